@@ -38,20 +38,20 @@ server: setup lib ## build the Kvrocks-style example server
 
 .PHONY: demo
 demo: server ## a real database, gated: the split-brain story with and without the gate (< 2 min once built)
-	@$(PY) demo/demo.py
+	@$(PY) examples/demo/demo.py
 
 .PHONY: demo-orchestrator
 demo-orchestrator: server python ## three nodes with skewed clocks, one compaction schedule: runs a tick, a killed runner (< 2 min once built)
-	@$(PY) demo/orchestrator.py
+	@$(PY) examples/demo/orchestrator.py
 
 .PHONY: demo-shards
 demo-shards: server python ## a database of four groups under load: slots move, leaders are killed, servers come and go (< 2 min once built)
-	@$(PY) demo/shards.py
+	@$(PY) examples/demo/shards.py
 
 .PHONY: demo-sql
 demo-sql: python ## a cluster under load, ten questions of an operator answered in psql, and one action (< 1 min once built)
 	@scripts/setup.sh $(VENV) sql
-	@$(PY) demo/operator_sql.py
+	@$(PY) examples/demo/operator_sql.py
 
 .PHONY: test
 test: verify test-rust test-python ## all tests, all set-up included
@@ -147,8 +147,8 @@ verify: setup ## read-only checks: format, lints, types, layering
 .PHONY: fix
 fix: setup ## format and rewrite generated files
 	@cargo fmt --all
-	@$(VENV)/bin/ruff check -q --fix python tests/python examples demo bench
-	@$(VENV)/bin/ruff format -q python tests/python examples demo bench
+	@$(VENV)/bin/ruff check -q --fix python tests/python examples bench
+	@$(VENV)/bin/ruff format -q python tests/python examples bench
 	@UPDATE_GENERATED=1 UPDATE_HEADER=1 cargo test -q --features capi --test header --test errors
 	@UPDATE_GENERATED=1 cargo test -q --features capi --lib admin::tests::the_guide
 

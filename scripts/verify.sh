@@ -7,8 +7,8 @@ cargo fmt --all --check
 scripts/progress.sh cargo clippy --all-targets --features capi -- -D warnings
 # Checks the library too, which the extension uses without its C interface.
 PYO3_BUILD_EXTENSION_MODULE=1 PYO3_PYTHON=$bin/python scripts/progress.sh cargo clippy -p tenure-python -p tenure-sql --all-targets -- -D warnings
-"$bin/ruff" check -q python tests/python examples demo bench
-"$bin/ruff" format -q --check python tests/python examples demo bench
+"$bin/ruff" check -q python tests/python examples bench
+"$bin/ruff" format -q --check python tests/python examples bench
 "$bin/python" -m mypy
 # Licences and sources need nothing but the registry's index, advisories a database.
 if ! command -v cargo-deny >/dev/null; then

@@ -24,7 +24,7 @@ use crate::store::{LogStore, Wal};
 
 /// A fuzz target: its name, its function, and valid inputs to begin with.
 pub struct FuzzTarget {
-    /// Name of the target, and of its corpus in `fuzz/corpus`.
+    /// Name of the target, and of its corpus in `tests/fuzz/corpus`.
     pub name: &'static str,
     /// Runs the target on any bytes.
     pub run: fn(&[u8]),
@@ -503,7 +503,7 @@ mod tests {
 
     fn corpus(name: &str) -> Vec<Vec<u8>> {
         let Ok(files) =
-            std::fs::read_dir(format!("{}/fuzz/corpus/{name}", env!("CARGO_MANIFEST_DIR")))
+            std::fs::read_dir(format!("{}/tests/fuzz/corpus/{name}", env!("CARGO_MANIFEST_DIR")))
         else {
             return Vec::new();
         };

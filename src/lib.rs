@@ -44,8 +44,6 @@ pub mod ops;
 pub mod orchestrator;
 pub mod plug;
 pub mod shards;
-pub mod store;
-
 #[cfg(test)]
-#[path = "../sim/mod.rs"]
 mod sim;
+pub mod store;

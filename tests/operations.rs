@@ -23,9 +23,9 @@ use tenure::ops::status::{locks, status};
 const LIMIT: Duration = Duration::from_secs(60);
 const MS: u64 = 1_000_000;
 
-/// Runs promtool in the folder `ops` and returns its output. `None` if it is not installed.
+/// Runs promtool in the folder `deploy` and returns its output. `None` if it is not installed.
 fn promtool(arguments: &[&str], input: &str) -> Option<String> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("ops");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy");
     let mut command = Command::new("promtool");
     command.args(arguments).current_dir(folder).stdin(Stdio::piped());
     let Ok(mut tool) = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn() else {
@@ -150,14 +150,14 @@ fn alerts_and_runbook_have_each_row_of_the_table() {
     let guide = fs::read_to_string(root.join("docs/operations.md")).unwrap();
     let sections: Vec<&str> = guide.lines().filter_map(|l| l.strip_prefix("### ")).collect();
     assert_eq!(sections, rows, "docs/operations.md");
-    let alerts = fs::read_to_string(root.join("ops/alerts.yml")).unwrap();
+    let alerts = fs::read_to_string(root.join("deploy/alerts.yml")).unwrap();
     let alerted = alerts.lines().filter_map(|l| l.split_once("{id=\"")?.1.split('"').next());
-    assert_eq!(alerted.collect::<Vec<_>>(), rows, "ops/alerts.yml");
+    assert_eq!(alerted.collect::<Vec<_>>(), rows, "deploy/alerts.yml");
     let linked = alerts.lines().filter_map(|l| l.split_once("operations.md#")?.1.strip_suffix('"'));
-    assert_eq!(linked.collect::<Vec<_>>(), rows, "ops/alerts.yml");
+    assert_eq!(linked.collect::<Vec<_>>(), rows, "deploy/alerts.yml");
     promtool(&["check", "rules", "alerts.yml"], "");
     promtool(&["test", "rules", "alerts_test.yml"], "");
-    let board = fs::read_to_string(root.join("ops/grafana.json")).unwrap();
+    let board = fs::read_to_string(root.join("deploy/grafana.json")).unwrap();
     let board: Value = serde_json::from_str(&board).unwrap();
     assert!(board["panels"].as_array().unwrap().len() > 5);
 }

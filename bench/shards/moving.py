@@ -23,7 +23,7 @@ from pathlib import Path
 import redis
 from typing_extensions import Self
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "demo"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "examples/demo"))
 
 from elastic import ElasticCluster
 from kvgate import wait_until

@@ -139,7 +139,7 @@ def test_random_calls_from_many_threads(c_program):
 
 
 def test_sequences_of_calls_that_the_fuzzer_found(c_program):
-    inputs = sorted((ROOT / "fuzz/corpus/calls").iterdir())
+    inputs = sorted((ROOT / "tests/fuzz/corpus/calls").iterdir())
     assert inputs
     run([c_program("fuzz"), "-", *inputs], seconds=300)
 

@@ -199,7 +199,7 @@ def test_every_lesson_names_tests_that_exist():
     assert [int(number) for number, _ in rows] == list(range(1, 31))
     files = [
         path
-        for place in ("src", "sim", "tests")
+        for place in ("src", "tests")
         for end in ("rs", "py")
         for path in (ROOT / place).rglob(f"*.{end}")
     ]

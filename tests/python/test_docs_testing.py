@@ -23,7 +23,6 @@ CLAUSES = re.findall(
 FILES: dict[str, list[Path]] = {}
 for folder, kind in (
     ("src", "rs"),
-    ("sim", "rs"),
     ("tests", "rs"),
     ("tests/python", "py"),
     ("tests/cpp", "cpp"),

@@ -1,4 +1,4 @@
-"""The unit ``ops/tenure@.service``, and what a member tells systemd."""
+"""The unit ``deploy/tenure@.service``, and what a member tells systemd."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import pytest
 
 from cluster import LIMIT, free_address
 
-UNIT = Path(__file__).parents[2] / "ops/tenure@.service"
+UNIT = Path(__file__).parents[2] / "deploy/tenure@.service"
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd-analyze")

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "demo"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "examples/demo"))
 
 from elastic import ElasticCluster
 from kvgate import BINARY

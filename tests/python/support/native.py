@@ -69,7 +69,7 @@ def history_checker() -> Path:
     program = TARGET / "debug/examples/check-history"
     build = ["cargo", "build", "-q", "--example", "check-history", "--features", "capi"]
     with alone("native"):
-        changed = max(source.stat().st_mtime for source in (ROOT / "sim").glob("*.rs"))
+        changed = max(source.stat().st_mtime for source in (ROOT / "src/sim").glob("*.rs"))
         if not program.exists() or program.stat().st_mtime < changed:
             run([*build, "--target-dir", TARGET], seconds=1200, cwd=ROOT)
     return program

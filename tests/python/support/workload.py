@@ -254,7 +254,7 @@ def history(where: Path) -> list[dict[str, Any]]:
 
 
 def operations(lines: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Converts the records to the form of ``sim/history.rs``."""
+    """Converts the records to the form of ``src/sim/history.rs``."""
 
     def ns(seconds: float) -> int:
         return int(seconds * 1e9)

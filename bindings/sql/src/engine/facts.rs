@@ -7,7 +7,7 @@ use tenure::admin::{ColumnType, Table};
 
 use super::types::PgType;
 
-/// Written by `sql/postgresql15.sh`.
+/// Written by `bindings/sql/postgresql15.sh`.
 const TEXT: &str = include_str!("postgresql15.txt");
 
 /// Number of the schema `tenure` in `pg_namespace`, and before that of its first table.

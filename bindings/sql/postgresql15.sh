@@ -1,7 +1,7 @@
 #!/bin/sh
 # Writes what the engine has to know of PostgreSQL: its types, casts, operators, functions and
 # relations. PGHOST and so on name a server of PostgreSQL 15 whose template1 is as initdb made it:
-#   sql/postgresql15.sh > sql/src/engine/postgresql15.txt
+#   bindings/sql/postgresql15.sh > bindings/sql/src/engine/postgresql15.txt
 PGDATABASE=template1 exec psql -XAtq -v ON_ERROR_STOP=1 <<'SQL'
 SET search_path = pg_catalog;
 CREATE TEMP VIEW kept AS SELECT t.* FROM pg_type t

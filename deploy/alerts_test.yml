@@ -1,4 +1,4 @@
-# `promtool test rules ops/alerts_test.yml`
+# `promtool test rules deploy/alerts_test.yml`
 rule_files: [alerts.yml]
 evaluation_interval: 15s
 tests:
