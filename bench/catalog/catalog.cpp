@@ -1,11 +1,9 @@
-// Benchmark of the catalog. Prints one JSON line for each figure. Usage: catalog
-// leases|commits|objects ROUNDS DIRECTORY
+// Benchmark of the catalog. Usage: catalog leases|commits|objects ROUNDS DIRECTORY
 #include <signal.h>
 #include <sys/prctl.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include <algorithm>
 #include <array>
 #include <atomic>
 #include <chrono>
@@ -15,6 +13,7 @@
 #include <thread>
 #include <vector>
 
+#include "report.h"
 #include "tenure.hpp"
 
 namespace {
@@ -24,18 +23,6 @@ using std::chrono::milliseconds;
 
 double ns_since(Clock::time_point begin) {
   return std::chrono::duration<double, std::nano>(Clock::now() - begin).count();
-}
-
-double median(std::vector<double> values) {
-  std::sort(values.begin(), values.end());
-  return values[values.size() / 2];
-}
-
-void report(const char *figure, const char *unit, double ours, double target, size_t n) {
-  std::printf(
-      "{\"figure\": \"%s\", \"unit\": \"%s\", \"ours\": %.1f, \"target\": %.1f, \"n\": %zu}\n",
-      figure, unit, ours, target, n);
-  std::fflush(stdout);
 }
 
 // Host that keeps nothing, and counts the batches that it gets.
@@ -63,13 +50,14 @@ void leases(int rounds) {
       tenure_catalog_lease lease;
       tenure_catalog_object object = TENURE_CATALOG_OBJECT_INIT;
       failed |= tenure_catalog_lease_open(catalog.get(), &lease, nullptr);
-      failed |= tenure_catalog_lease_get(lease, {"collection", 10}, {"orders", 6}, &object, nullptr);
+      failed |=
+          tenure_catalog_lease_get(lease, {"collection", 10}, {"orders", 6}, &object, nullptr);
       failed |= tenure_catalog_lease_finish(lease, nullptr);
     }
     times.push_back(ns_since(begin) / kEach);
     if (failed != 0) std::abort();
   }
-  report("lease of a definition through C: open, get, finish", "ns", median(times), 250,
+  report("lease of a definition through C: open, get, finish", "ns", median(times), "target", 250,
          times.size());
 }
 
@@ -86,17 +74,17 @@ tenure::Node member(size_t at, const std::string &directory) {
     peers += (i > 0 ? "," : "") + kNames[i] + "=" + addresses[i];
   }
   // On a busy machine a member may be late, and that is no reason for an election.
-  tenure::Node node = tenure::Node::open(tenure::Config::of({{"heartbeat_ms", "200"},
-                                                             {"election_min_ms", "3000"},
-                                                             {"election_max_ms", "5000"},
-                                                             {"session_ttl_ms", "60000"},
-                                                             {"request_timeout_ms", "30000"},
-                                                             {"node_id", kNames[at]},
-                                                             {"data_dir", directory + "/" + kNames[at]},
-                                                             {"listen", addresses[at]},
-                                                             {"peers", peers}})
-                                             .value())
-                          .value();
+  const tenure::Config config = tenure::Config::of({{"heartbeat_ms", "200"},
+                                                    {"election_min_ms", "3000"},
+                                                    {"election_max_ms", "5000"},
+                                                    {"session_ttl_ms", "60000"},
+                                                    {"request_timeout_ms", "30000"},
+                                                    {"node_id", kNames[at]},
+                                                    {"data_dir", directory + "/" + kNames[at]},
+                                                    {"listen", addresses[at]},
+                                                    {"peers", peers}})
+                                    .value();
+  tenure::Node node = tenure::Node::open(config).value();
   node.wait_ready(milliseconds(60'000)).value();
   return node;
 }
@@ -148,13 +136,8 @@ void commits(int rounds, const std::string &directory) {
       if (!change.commit(milliseconds(60'000)).value().is_settled) std::abort();
       changes.push_back(ns_since(begin) / 1e6);
     }
-    const double lock = median(locks);
-    std::printf(
-        "{\"figure\": \"a change until it has settled, 3 members\", \"unit\": \"ms\", \"ours\": "
-        "%.3f, \"reference\": \"a lock\", \"ref\": %.3f, \"ratio\": %.2f, \"target\": 4, \"n\": "
-        "%d}\n",
-        median(changes), lock, median(changes) / lock, rounds);
-    std::fflush(stdout);
+    report("a change until it has settled, 3 members", "ms", median(changes), "a lock",
+           median(locks), changes.size());
   }
   for (pid_t other : others) {
     kill(other, SIGKILL);
@@ -190,15 +173,16 @@ void objects() {
       }
       change.commit(milliseconds(60'000)).value();
     }
-    report("memory of a process with 100 000 objects of 1 KiB", "MB", resident_mb() - before, 160,
-           1);
+    report("memory of a process with 100 000 objects of 1 KiB", "MB", resident_mb() - before,
+           "target", 160, 1);
     catalog.close(milliseconds(60'000)).value();
   }
   const Clock::time_point begin = Clock::now();
   const tenure::Catalog catalog = tenure::Catalog::open(node, host, "collection").value();
   tenure::Catalog::Lease lease = catalog.lease().value();
   lease.get("collection", "c99999").value();
-  report("the same: until a host without data gives leases", "ms", ns_since(begin) / 1e6, 2'000, 1);
+  report("the same: until a host without data gives leases", "ms", ns_since(begin) / 1e6, "target",
+         2'000, 1);
 }
 
 }  // namespace

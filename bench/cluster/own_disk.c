@@ -1,5 +1,5 @@
-/* An fdatasync that takes SYNC_NS nanoseconds and writes nothing. Preloaded into members whose files are in memory, it stands for a disk
- * that no other member uses. */
+/* An fdatasync that takes SYNC_NS nanoseconds and writes nothing. Preloaded into members whose
+ * files are in memory, it simulates a dedicated disk. */
 #include <stdlib.h>
 #include <sys/prctl.h>
 #include <time.h>

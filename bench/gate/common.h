@@ -1,5 +1,4 @@
-// Shared parts of the gate benchmarks: access to the library's gate, clocks, and the printing of
-// figures.
+// Shared parts of the gate benchmarks: access to the library's gate, and clocks.
 #pragma once
 #include <linux/membarrier.h>
 #include <sched.h>
@@ -18,6 +17,7 @@
 #include <shared_mutex>
 #include <vector>
 
+#include "report.h"
 #include "tenure_gate.h"
 
 extern "C" {
@@ -42,16 +42,4 @@ inline void pin(int cpu) {
 template <class T>
 inline void keep(T const &value) {
   asm volatile("" : : "r,m"(value) : "memory");
-}
-
-inline double median(std::vector<double> v) {
-  std::sort(v.begin(), v.end());
-  return v.empty() ? 0 : v[v.size() / 2];
-}
-
-inline void figure(const char *name, const char *unit, double ours, const char *reference,
-                   double ref, size_t n) {
-  printf(
-      "{\"figure\": \"%s\", \"unit\": \"%s\", \"ours\": %.3f, \"reference\": \"%s\", \"ref\": %.3f, \"ratio\": %.3f, \"n\": %zu}\n",
-      name, unit, ours, reference, ref, ref > 0 ? ours / ref : 0.0, n);
 }

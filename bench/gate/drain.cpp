@@ -121,15 +121,15 @@ int main(int argc, char **argv) {
     char name[96], against[96];
     for (size_t h : {size_t(50), size_t(99)}) {
       snprintf(name, sizeof name, "drain p%zu, writes of %.1f us", h, double(write_ns) / 1e3);
-      figure(name, "us", ours.at(h) / 1e3, "shared counter", ref.at(h) / 1e3, ours.took.size());
+      report(name, "us", ours.at(h) / 1e3, "shared counter", ref.at(h) / 1e3, ours.took.size());
       snprintf(name, sizeof name, "drain p%zu, writes of %.1f us, beside its bound", h,
                double(write_ns) / 1e3);
       snprintf(against, sizeof against, "the write + 100 us");
-      figure(name, "us", ours.at(h) / 1e3, against, double(write_ns) / 1e3 + 100, ours.took.size());
+      report(name, "us", ours.at(h) / 1e3, against, double(write_ns) / 1e3 + 100, ours.took.size());
     }
     snprintf(name, sizeof name, "writes seen after a drain, of %llu",
              (unsigned long long)ours.writes);
-    figure(name, "writes", double(ours.late), "none may be", 0, size_t(drains));
+    report(name, "writes", double(ours.late), "target", 0, size_t(drains));
     if (ours.late || ours.failed)
       bad = 1, fprintf(stderr, "late %llu, failed %llu\n", (unsigned long long)ours.late,
                        (unsigned long long)ours.failed);

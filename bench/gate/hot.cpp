@@ -1,6 +1,6 @@
 // Benchmark of the gate's hot path, in ns for each call, beside the designs that a C++ team would
 // write itself. All candidates run in turn, in slices of 0.2 ms, so that changes in the machine's
-// speed affect them alike. The figures are medians over all rounds, on one thread and on two.
+// speed affect them alike. The results are medians over all rounds, on one thread and on two.
 #include <barrier>
 #include <thread>
 
@@ -109,7 +109,7 @@ int main(int argc, char **argv) {
   g_tsc = bench_gate_open(1, 2);
   const bool tsc = g_tsc != nullptr;
   if (!g_disabled || !g_log_only || !g_boottime) return fprintf(stderr, "no gate\n"), 1;
-  if (!tsc) fprintf(stderr, "the TSC is not usable here: its figures are left out\n");
+  if (!tsc) fprintf(stderr, "the TSC is not usable here: skipping its results\n");
   pin(0);
   std::vector<uint64_t> n(CASES);
   for (int c = 0; c < CASES; c++) {
@@ -157,34 +157,34 @@ int main(int argc, char **argv) {
   auto m1 = [&](int c) { return median(one[c]); };
   auto m2 = [&](int c) { return median(two[c]); };
   const size_t k = size_t(rounds);
-  figure("gate disabled, check", "ns", m1(OFF_CHECK), "relaxed load + compare", m1(LOAD), k);
-  figure("gate disabled, enter + finish", "ns", m1(OFF_WRITE), "relaxed load + compare", m1(LOAD),
+  report("gate disabled, check", "ns", m1(OFF_CHECK), "relaxed load + compare", m1(LOAD), k);
+  report("gate disabled, enter + finish", "ns", m1(OFF_WRITE), "relaxed load + compare", m1(LOAD),
          k);
-  figure("gate check, boottime", "ns", m1(BOOT_CHECK), "clock_gettime(CLOCK_BOOTTIME)",
+  report("gate check, boottime", "ns", m1(BOOT_CHECK), "clock_gettime(CLOCK_BOOTTIME)",
          m1(BOOT_READ), k);
-  figure("gate check, boottime, beside a team's own", "ns", m1(BOOT_CHECK),
+  report("gate check, boottime, beside a team's own", "ns", m1(BOOT_CHECK),
          "atomic deadline + steady_clock, once", m1(PR_ONCE), k);
-  figure("guarded write, boottime", "ns", m1(BOOT_WRITE),
+  report("guarded write, boottime", "ns", m1(BOOT_WRITE),
          "atomic deadline + steady_clock, twice (PR #3397)", m1(PR_TWICE), k);
-  figure("guarded write, boottime, 2 threads", "ns", m2(BOOT_WRITE), "the same on 1 thread",
+  report("guarded write, boottime, 2 threads", "ns", m2(BOOT_WRITE), "the same on 1 thread",
          m1(BOOT_WRITE), k);
   if (tsc) {
-    figure("gate check, tsc", "ns", m1(TSC_CHECK), "rdtsc", m1(TSC_READ), k);
-    figure("guarded write, tsc", "ns", m1(TSC_WRITE),
+    report("gate check, tsc", "ns", m1(TSC_CHECK), "rdtsc", m1(TSC_READ), k);
+    report("guarded write, tsc", "ns", m1(TSC_WRITE),
            "atomic deadline + steady_clock, twice (PR #3397)", m1(PR_TWICE), k);
-    figure("guarded write, tsc, 2 threads", "ns", m2(TSC_WRITE), "the same on 1 thread",
+    report("guarded write, tsc, 2 threads", "ns", m2(TSC_WRITE), "the same on 1 thread",
            m1(TSC_WRITE), k);
   }
-  figure("guarded write, log-only", "ns", m1(LOG_WRITE),
+  report("guarded write, log-only", "ns", m1(LOG_WRITE),
          "atomic deadline + steady_clock, twice (PR #3397)", m1(PR_TWICE), k);
-  figure("guarded write, boottime, beside a mutex", "ns", m1(BOOT_WRITE),
+  report("guarded write, boottime, beside a mutex", "ns", m1(BOOT_WRITE),
          "std::mutex + steady_clock, twice", m1(MUTEX), k);
-  figure("guarded write, boottime, 2 threads, beside a mutex", "ns", m2(BOOT_WRITE),
+  report("guarded write, boottime, 2 threads, beside a mutex", "ns", m2(BOOT_WRITE),
          "std::mutex + steady_clock, twice, 2 threads", m2(MUTEX), k);
-  figure("guarded write, boottime, 2 threads, beside a shared_mutex", "ns", m2(BOOT_WRITE),
+  report("guarded write, boottime, 2 threads, beside a shared_mutex", "ns", m2(BOOT_WRITE),
          "std::shared_mutex held, steady_clock twice, 2 threads", m2(SHARED_MUTEX), k);
-  figure("guarded write, boottime, beside a shared counter", "ns", m1(BOOT_WRITE),
+  report("guarded write, boottime, beside a shared counter", "ns", m1(BOOT_WRITE),
          "shared counter + steady_clock, twice", m1(COUNTER), k);
-  figure("guarded write, boottime, 2 threads, beside a shared counter", "ns", m2(BOOT_WRITE),
+  report("guarded write, boottime, 2 threads, beside a shared counter", "ns", m2(BOOT_WRITE),
          "shared counter + steady_clock, twice, 2 threads", m2(COUNTER), k);
 }

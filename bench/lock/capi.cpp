@@ -1,10 +1,8 @@
 // Benchmark of in-process locks through the C interface, against the locks of reference.cpp. Both
 // run in turn, in one process, in slices so short that most are not preempted on a shared machine.
-// Prints the medians, one JSON line for each figure.
 #include <sched.h>
 #include <time.h>
 
-#include <algorithm>
 #include <atomic>
 #include <cstdint>
 #include <cstdio>
@@ -13,6 +11,7 @@
 #include <thread>
 #include <vector>
 
+#include "report.h"
 #include "tenure.h"
 
 extern "C" {
@@ -93,15 +92,10 @@ struct Ours {
   }
 };
 
-double median(std::vector<double> &v) {
-  std::sort(v.begin(), v.end());
-  return v[v.size() / 2];
-}
-
 using Slice = std::function<double(size_t, uint64_t &)>;
 
 // Returns, for each table, the ns for an acquire and release on one thread, and on each of two. All
-// slices of one thread come first: after the others, half of a table is in another processor's cache.
+// slices of one thread come first: after the others, half of a table is in another CPU's cache.
 std::vector<std::pair<double, double>> run(const std::vector<Slice> &tables, int rounds) {
   std::vector<std::vector<double>> one(tables.size()), two(tables.size());
   std::atomic<int> turn{0}, ready{0}, done{0};
@@ -148,13 +142,6 @@ std::vector<std::pair<double, double>> run(const std::vector<Slice> &tables, int
   return out;
 }
 
-void report(const char *figure, double ours, const char *reference, double value, int n) {
-  std::printf(
-      "{\"figure\": \"%s\", \"unit\": \"ns\", \"ours\": %.1f, \"reference\": \"%s\", \"ref\": %.1f, \"ratio\": %.3f, \"n\": %d}\n",
-      figure, ours, reference, value, ours / value, n);
-  std::fflush(stdout);
-}
-
 }  // namespace
 
 int main(int argc, char **argv) {
@@ -172,12 +159,13 @@ int main(int argc, char **argv) {
   const auto t = run(
       {through_c(TENURE_LOCK_MANUAL), through_c(0), reference(single), reference(sharded)}, rounds);
   const char *one = "C++ unordered_map + mutex", *many = "C++ unordered_map + mutex, 64 shards";
-  report("lock acquire + release through C, 1 000 keys, 1 thread", t[0].first, one, t[2].first,
+  report("lock acquire + release through C, 1 000 keys, 1 thread", "ns", t[0].first, one,
+         t[2].first, rounds);
+  report("lock acquire + release through C, 1 000 keys, 2 threads", "ns", t[0].second, many,
+         t[3].second, rounds);
+  report("the same, renewed by the library, 1 thread", "ns", t[1].first, one, t[2].first, rounds);
+  report("the same, renewed by the library, 2 threads", "ns", t[1].second, many, t[3].second,
          rounds);
-  report("lock acquire + release through C, 1 000 keys, 2 threads", t[0].second, many, t[3].second,
-         rounds);
-  report("the same, renewed by the library, 1 thread", t[1].first, one, t[2].first, rounds);
-  report("the same, renewed by the library, 2 threads", t[1].second, many, t[3].second, rounds);
   reference_free(single);
   reference_free(sharded);
 }

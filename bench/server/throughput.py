@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import csv
 import io
-import json
 import os
 import statistics
 import subprocess
@@ -13,9 +12,8 @@ import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "examples/demo"))
-
 from kvgate import Granter, Server
+from report import report
 
 REQUESTS = int(os.environ.get("REQUESTS", "40000"))
 # Arguments of redis-benchmark for each load. Random keys keep clients from waiting for one another.
@@ -66,22 +64,21 @@ def measure(server: Server, mode: str, arguments: list[str]) -> Sample:
     return Sample(float(rows[-1]["rps"]), 1e6 * used / REQUESTS)
 
 
-def report(name: str, unit: str, on: list[float], off: list[float]) -> None:
-    line = {
-        "figure": f"server: {name}, gate on",
-        "unit": unit,
-        "ours": round(statistics.median(on), 2),
-        "reference": "the same server, gate disabled",
-        "ref": round(statistics.median(off), 2),
+def compare(name: str, unit: str, on: list[float], off: list[float]) -> None:
+    report(
+        f"server: {name}, gate on",
+        unit,
+        statistics.median(on),
+        "the same server, gate disabled",
+        statistics.median(off),
         # The ratio is taken of neighbouring runs, so slow changes of the machine cancel out.
-        "ratio": round(statistics.median(a / b for a, b in zip(on, off, strict=True)), 4),
-        "n": len(on),
-    }
-    print(json.dumps(line), flush=True)
+        ratio=statistics.median(a / b for a, b in zip(on, off, strict=True)),
+        n=len(on),
+    )
 
 
 def main() -> None:
-    rounds = int(sys.argv[1]) if len(sys.argv) > 1 else 21
+    rounds = int(sys.argv[1])
     with tempfile.TemporaryDirectory(prefix="kvgate-bench-") as directory:
         # The server has all slots, so no client is redirected.
         server = Server(Path(directory), "a", workers="1").start()
@@ -106,13 +103,13 @@ def main() -> None:
                             sample = measure(server, mode, arguments)
                             if number > 0:
                                 samples.append(sample)
-                    report(
-                        f"{name}",
+                    compare(
+                        name,
                         "requests/s",
                         [s.requests_a_second for s in on],
                         [s.requests_a_second for s in off],
                     )
-                    report(
+                    compare(
                         f"{name}, the server's CPU for each",
                         "us",
                         [s.cpu_us for s in on],

@@ -1,4 +1,4 @@
-"""Moves slots between real servers, and prints what clients notice of it. One JSON line a figure.
+"""Moves slots between real servers, and prints what clients notice of it.
 
 Two groups of two servers sync each write to disk, and copy at most 2 MB/s. ``ROUNDS`` sets the
 number of samples.
@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import csv
 import itertools
-import json
 import os
 import statistics
 import subprocess
@@ -21,20 +20,18 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import redis
-from typing_extensions import Self
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "examples/demo"))
-
 from elastic import ElasticCluster
 from kvgate import wait_until
 from ledger import Ledger
+from report import report
+from typing_extensions import Self
 
 import tenure
 
 KEYS = int(os.environ.get("KEYS", "20000"))
 SECONDS = 4  # length of a run under load, as far as it can be foreseen
 SIZE = 512
-# Slots that are moved. The load for the other figures goes to other slots.
+# Slots that are moved. The load for the other results goes to other slots.
 FIRST, LAST = 4_000, 4_999
 KILLS = 3
 # A copy leaves most of the disk to clients.
@@ -130,19 +127,6 @@ def load(cluster: ElasticCluster, requests: int) -> tuple[float, float]:
     return float(row["rps"]), float(row["p99_latency_ms"])
 
 
-def report(figure: str, unit: str, ours: float, reference: str, ref: float, n: int) -> None:
-    line = {
-        "figure": f"shards: {figure}",
-        "unit": unit,
-        "ours": round(ours, 2),
-        "reference": reference,
-        "ref": round(ref, 2),
-        "ratio": round(ours / ref, 4),
-        "n": n,
-    }
-    print(json.dumps(line), flush=True)
-
-
 def percentile(values: list[float], share: float) -> float:
     return sorted(values)[round(share * (len(values) - 1))]
 
@@ -162,10 +146,10 @@ def report_pauses(cluster: ElasticCluster, rounds: int) -> None:
             writes += [1e3 * (after - before) for before, after in itertools.pairwise(times)]
     for name, share in (("p50", 0.5), ("p99", 0.99)):
         ours, ref = percentile(pauses, share), percentile(writes, share)
-        report(f"writes held back by a move, {name}", "ms", ours, "a write", ref, rounds)
+        report(f"shards: writes held back by a move, {name}", "ms", ours, "a write", ref, n=rounds)
         ours, ref = percentile(gaps, share), percentile(calm, share)
-        figure = f"longest gap between writes of a slot that moves, {name}"
-        report(figure, "ms", ours, "as much time without a move", ref, rounds)
+        label = f"shards: longest gap between writes of a slot that moves, {name}"
+        report(label, "ms", ours, "as much time without a move", ref, n=rounds)
 
 
 def report_load(cluster: ElasticCluster, rounds: int) -> None:
@@ -175,10 +159,10 @@ def report_load(cluster: ElasticCluster, rounds: int) -> None:
         calm.append(load(cluster, requests))
         with moving(cluster):
             busy.append(load(cluster, requests))
-    figures = (("writes of other slots", "requests/s"), ("writes of other slots, p99", "ms"))
-    for place, (figure, unit) in enumerate(figures):
+    results = (("writes of other slots", "requests/s"), ("writes of other slots, p99", "ms"))
+    for place, (label, unit) in enumerate(results):
         ours, ref = (statistics.median(sample[place] for sample in s) for s in (busy, calm))
-        report(f"{figure} while slots move", unit, ours, "before the move", ref, rounds)
+        report(f"shards: {label} while slots move", unit, ours, "before the move", ref, n=rounds)
 
 
 def writes(client: redis.Redis) -> bool:
@@ -202,12 +186,12 @@ def report_kills(cluster: ElasticCluster) -> None:
             wait_until(lambda c=client: writes(c), 60, "the next leader")
             gaps.append(1e3 * (time.monotonic() - died))
         cluster.recover()
-    figure = "from the death of a leader to the next write"
-    report(figure, "ms", statistics.median(gaps), "the lease of its office", 2_000.0, KILLS)
+    label = "shards: from the death of a leader to the next write"
+    report(label, "ms", statistics.median(gaps), "lease TTL", 2_000.0, n=KILLS)
 
 
 def main() -> None:
-    rounds = int(sys.argv[1]) if len(sys.argv) > 1 else 11
+    rounds = int(sys.argv[1])
     with tempfile.TemporaryDirectory(prefix="kvgate-bench-") as name:
         directory = Path(name)
         with (

@@ -1,6 +1,6 @@
-// Benchmark of the routed write, in ns for each: it finds the gate of a random shard first. The gated
-// write of the same run is the reference. Both run in turn, in short slices, so that changes in the
-// machine's speed affect them alike.
+// Benchmark of the routed write, in ns for each: it finds the gate of a random shard first. The
+// gated write of the same run is the reference. Both run in turn, in short slices, so that changes
+// in the machine's speed affect them alike.
 #include "../gate/common.h"
 #include "tenure_route.h"
 
@@ -18,7 +18,8 @@ inline uint32_t draw(uint32_t shards) {
   return uint32_t(state >> 11) & (shards - 1);
 }
 
-__attribute__((noinline)) uint64_t gated(const tenure_gate_cell *cell, uint32_t shards, uint64_t n) {
+__attribute__((noinline)) uint64_t gated(const tenure_gate_cell *cell, uint32_t shards,
+                                         uint64_t n) {
   const uint64_t start = now_ns(CLOCK_MONOTONIC_RAW);
   for (uint64_t i = 0; i < n; i++) {
     tenure_gate_permit permit;
@@ -30,7 +31,8 @@ __attribute__((noinline)) uint64_t gated(const tenure_gate_cell *cell, uint32_t 
   return now_ns(CLOCK_MONOTONIC_RAW) - start;
 }
 
-__attribute__((noinline)) uint64_t routed(const tenure_routes *routes, uint32_t shards, uint64_t n) {
+__attribute__((noinline)) uint64_t routed(const tenure_routes *routes, uint32_t shards,
+                                          uint64_t n) {
   const uint64_t start = now_ns(CLOCK_MONOTONIC_RAW);
   for (uint64_t i = 0; i < n; i++) {
     tenure_route_permit permit;
@@ -51,7 +53,7 @@ int main(int argc, char **argv) {
     const tenure_gate_cell *cell = bench_gate_open(clock, 2);
     const char *name = clock == 0 ? "boottime" : "tsc";
     if (!cell) {
-      fprintf(stderr, "the clock %s is not usable here: its figures are left out\n", name);
+      fprintf(stderr, "the clock %s is not usable here: skipping its results\n", name);
       continue;
     }
     for (const uint32_t shards : {16384u, 1u << 20}) {
@@ -64,7 +66,7 @@ int main(int argc, char **argv) {
       }
       char text[96];
       snprintf(text, sizeof text, "routed write, %s, %u shards at random", name, shards);
-      figure(text, "ns", median(ours), "gated write of the same run", median(reference),
+      report(text, "ns", median(ours), "gated write of the same run", median(reference),
              size_t(rounds));
     }
   }

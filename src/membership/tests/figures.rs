@@ -1,4 +1,4 @@
-//! Figures of gossip in virtual time, one JSON line each.
+//! Gossip benchmark in virtual time. It is a unit test because it needs the test-only simulator.
 
 use serde_json::json;
 
@@ -6,11 +6,12 @@ use super::failures::time_to_death;
 use super::rig::{GossipWorld, LAN};
 use crate::membership::{GossipInput, PeerState};
 
-fn report(figure: &str, unit: &str, ours: f64, bound: f64, n: u64) {
-    let ratio = (ours / bound * 1e3).round() / 1e3;
+/// Prints one result in the format that bench/run.py validates.
+fn report(name: &str, unit: &str, ours: f64, target: f64, n: u64) {
+    let ratio = (ours / target * 1e3).round() / 1e3;
     let line = json!({
-        "figure": figure, "unit": unit, "ours": ours, "reference": "bound", "ref": bound,
-        "ratio": ratio, "n": n, "time": "virtual",
+        "name": name, "unit": unit, "ours": ours, "reference": "target", "ref": target,
+        "ratio": ratio, "n": n,
     });
     println!("{line}");
 }
@@ -22,8 +23,8 @@ fn processor_ns() -> f64 {
 }
 
 #[test]
-#[ignore = "a benchmark, run by bench/membership/run.sh"]
-fn figures() {
+#[ignore = "a benchmark; run it with `make bench SUITE=membership`"]
+fn benchmark() {
     let mut world = GossipWorld::new(5, LAN, 1);
     world.run(3_000);
     world.crash(2);
@@ -33,10 +34,10 @@ fn figures() {
     let taken_ms = world.run_until(1_000, "a suspicion", is_known);
     report("killed process suspected at its member", "ms", taken_ms as f64, 350.0, 1);
 
-    for (hosts, runs, bound_ms) in [(5, 101, 7_000.0), (100, 21, 13_000.0), (1_000, 5, 16_000.0)] {
+    for (hosts, runs, target_ms) in [(5, 101, 7_000.0), (100, 21, 13_000.0), (1_000, 5, 16_000.0)] {
         let taken_ms = time_to_death(hosts, 1, runs);
-        let figure = format!("killed process dead for all others of {hosts}");
-        report(&figure, "ms", taken_ms as f64, bound_ms, runs);
+        let name = format!("killed process dead for all others of {hosts}");
+        report(&name, "ms", taken_ms as f64, target_ms, runs);
     }
 
     for hosts in [20, 100] {
@@ -46,8 +47,8 @@ fn figures() {
         world.run(600_000);
         world.groups.fill(0);
         let taken_ms = world.run_until(60_000, "healing", GossipWorld::is_whole);
-        let figure = format!("halves of {hosts} whole again after 10 min apart");
-        report(&figure, "ms", taken_ms as f64, 10_000.0, 1);
+        let name = format!("halves of {hosts} whole again after 10 min apart");
+        report(&name, "ms", taken_ms as f64, 10_000.0, 1);
     }
 
     for hosts in [5, 1_000] {

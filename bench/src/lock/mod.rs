@@ -1,0 +1,159 @@
+//! The rows "in-process lock" of the performance targets: ours and the references in turn, in one
+//! process, in short slices most of which are not preempted on a shared machine; medians.
+//!
+//! `keys` locks are held by others all the while; each pair takes and gives back one of `keys`
+//! other names, at random.
+
+mod scale;
+pub mod tables;
+
+use std::sync::Barrier;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::SeqCst};
+
+use tables::{Cpp, Ours, RustMap, Table, Work};
+use tenure_bench::report::{median, report, target};
+
+use crate::Res;
+
+fn pin(cpu: usize) {
+    // SAFETY: the set is a live, zeroed cpu_set_t; a refusal only means that the thread is not
+    // pinned.
+    unsafe {
+        let mut set: libc::cpu_set_t = std::mem::zeroed();
+        libc::CPU_SET(cpu, &mut set);
+        libc::sched_setaffinity(0, size_of_val(&set), &set);
+    }
+}
+
+/// Returns the median or, if `BENCH_MIN` is set, the 2nd percentile, which is less noisy.
+fn summarize(samples: &mut [f64]) -> f64 {
+    let middle = median(samples);
+    if std::env::var_os("BENCH_MIN").is_some() { samples[samples.len() / 50] } else { middle }
+}
+
+/// Pairs in a slice.
+const PAIRS: usize = 400;
+
+/// For each table: ns a pair on one thread, and on each of two.
+fn measure(tables: &[&dyn Table], rounds: usize) -> Vec<(f64, f64)> {
+    let (bar, ready, stop) = (Barrier::new(2), AtomicU32::new(0), AtomicBool::new(false));
+    let (which, other) = (AtomicU32::new(0), AtomicU64::new(0));
+    let go = || {
+        ready.fetch_add(1, SeqCst);
+        while ready.load(SeqCst) < 2 {
+            std::hint::spin_loop();
+        }
+    };
+    let mut times = vec![(Vec::with_capacity(rounds), Vec::with_capacity(rounds)); tables.len()];
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            pin(1);
+            let mut seed = 0x0123_4567_89ab_cdef;
+            loop {
+                bar.wait();
+                if stop.load(SeqCst) {
+                    return;
+                }
+                let table = tables[which.load(SeqCst) as usize];
+                go();
+                other.store(table.slice(1, &mut seed, PAIRS).to_bits(), SeqCst);
+                bar.wait();
+            }
+        });
+        pin(0);
+        let mut seed = 0x0fed_cba9_8765_4321;
+        for _ in 0..rounds {
+            for (at, table) in tables.iter().enumerate() {
+                times[at].0.push(table.slice(0, &mut seed, PAIRS));
+                ready.store(0, SeqCst);
+                which.store(at as u32, SeqCst);
+                bar.wait();
+                go();
+                let mine = table.slice(0, &mut seed, PAIRS);
+                bar.wait();
+                times[at].1.push((mine + f64::from_bits(other.load(SeqCst))) / 2.0);
+            }
+        }
+        stop.store(true, SeqCst);
+        bar.wait();
+    });
+    times.iter_mut().map(|(one, two)| (summarize(one), summarize(two))).collect()
+}
+
+fn resident_bytes() -> u64 {
+    let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    let pages: u64 = text.split(' ').nth(1).and_then(|p| p.parse().ok()).unwrap_or(0);
+    pages * 4096
+}
+
+/// A million keys: what a lock costs in memory, and where cache misses decide.
+fn million(rounds: usize) {
+    let work = Work::new(1_000_000);
+    // First, while nothing else has been allocated.
+    let before = resident_bytes();
+    let ours = Ours::new(&work);
+    let each = (resident_bytes() - before) as f64 / work.held.len() as f64;
+    report("memory of a held lock, 1 M locks, 16-byte names", "B", each, target(160.0), 1);
+    let (rust, cpp) = (RustMap::new(&work), Cpp::new(&work, 64));
+    let times = measure(&[&ours, &rust, &cpp], rounds);
+    report(
+        "lock acquire + release, 1 M keys, 1 thread",
+        "ns",
+        times[0].0,
+        Some(("Rust HashMap + parking_lot", times[1].0)),
+        rounds,
+    );
+    report("lock acquire + release, 1 M keys, 1 thread", "ns", times[0].0, target(1200.0), rounds);
+    report(
+        "lock acquire + release, 1 M keys, 2 threads",
+        "ns",
+        times[0].1,
+        Some(("C++ unordered_map + mutex, 64 shards", times[2].1)),
+        rounds,
+    );
+}
+
+fn thousand(rounds: usize) {
+    let work = Work::new(1_000);
+    let (ours, rust, one, many) =
+        (Ours::new(&work), RustMap::new(&work), Cpp::new(&work, 1), Cpp::new(&work, 64));
+    let times = measure(&[&ours, &rust, &one, &many], rounds);
+    report(
+        "lock acquire + release, 1 000 keys, 1 thread",
+        "ns",
+        times[0].0,
+        Some(("Rust HashMap + parking_lot", times[1].0)),
+        rounds,
+    );
+    report(
+        "lock acquire + release, 1 000 keys, 1 thread",
+        "ns",
+        times[0].0,
+        Some(("C++ unordered_map + mutex", times[2].0)),
+        rounds,
+    );
+    report(
+        "lock acquire + release, 1 000 keys, 2 threads",
+        "ns",
+        times[0].1,
+        Some(("C++ unordered_map + mutex, 64 shards", times[3].1)),
+        rounds,
+    );
+}
+
+pub fn run(mode: &str, rounds: usize) -> Res<()> {
+    if !matches!(mode, "all" | "1m" | "1k" | "scale") {
+        return Err(crate::USAGE.into());
+    }
+    if matches!(mode, "all" | "1m") {
+        million(rounds);
+    }
+    if matches!(mode, "all" | "1k") {
+        thousand(rounds * 10);
+    }
+    if matches!(mode, "all" | "scale") {
+        scale::restore();
+        scale::expire();
+    }
+    Ok(())
+}

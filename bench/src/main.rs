@@ -1,0 +1,49 @@
+//! The Rust benchmarks. bench/run.py builds this program and supplies its arguments.
+
+mod cluster;
+mod durable;
+mod lock;
+mod plan;
+
+use std::path::Path;
+use std::process::ExitCode;
+
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+type Res<T> = Result<T, Failure>;
+
+const USAGE: &str = "usage:
+  tenure-bench lock all|1k|1m|scale ROUNDS
+  tenure-bench durable DIRECTORY ROUNDS
+  tenure-bench cluster all|alone|disks|expire|full|idle DIRECTORY ROUNDS SECONDS
+  tenure-bench failover all|switch DIRECTORY ROUNDS
+  tenure-bench plan
+DIRECTORY must be an empty directory on the disk to be measured.";
+
+fn run(args: &[&str]) -> Res<()> {
+    match *args {
+        ["lock", mode, rounds] => lock::run(mode, rounds.parse()?)?,
+        ["durable", dir, rounds] => durable::run(Path::new(dir), rounds.parse()?),
+        ["cluster", mode, dir, rounds, seconds] => {
+            cluster::run(mode, Path::new(dir), rounds.parse()?, seconds.parse()?)?;
+        }
+        ["failover", mode, dir, rounds] => {
+            cluster::run_failover(mode, Path::new(dir), rounds.parse()?)?;
+        }
+        ["plan"] => plan::run(),
+        // The cluster benchmarks start this program again for each member.
+        ["member", ref settings @ ..] => cluster::member::run(settings)?,
+        _ => return Err(USAGE.into()),
+    }
+    Ok(())
+}
+
+fn main() -> ExitCode {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    match run(&args.iter().map(String::as_str).collect::<Vec<_>>()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("tenure-bench: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
