@@ -1,7 +1,7 @@
 /**
  * Tenure: leases, a write gate and distributed locks inside a database process.
  *
- * This file is generated from src/ffi (tests/header.rs) and checked in. It is the contract;
+ * This file is generated from src/ffi by `make fix` and checked in. It is the contract;
  * docs/c-api.md is the guide.
  *
  * Handles. Objects are named by numbers, each in a struct of its own type, passed by value. A

@@ -47,3 +47,5 @@ pub mod shards;
 #[cfg(test)]
 mod sim;
 pub mod store;
+#[cfg(test)]
+mod waiting;

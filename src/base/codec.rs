@@ -14,7 +14,7 @@ pub use bincode::{Decode, Encode};
 
 use super::error::{Error, Result};
 use super::status::Status;
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 
 /// Length of an envelope's header, in bytes.
 pub const HEADER: usize = 12;
@@ -208,7 +208,7 @@ impl EnvelopeHeader {
     /// Returns whether `body` has the length and the checksum that the header gives.
     pub fn matches(&self, body: &[u8]) -> bool {
         body.len() == self.length
-            && (planted!("message-without-checksum")
+            && (mutant!("message-without-checksum")
                 || crc32c::crc32c_append(self.prefix, body) == self.crc)
     }
 }

@@ -13,7 +13,7 @@ pub mod ids;
 pub mod interrupt;
 pub mod key;
 pub mod level;
-pub(crate) mod planted;
+pub(crate) mod mutant;
 pub mod process;
 pub mod rng;
 pub mod secret_file;

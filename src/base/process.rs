@@ -3,7 +3,7 @@
 
 #![allow(unsafe_code)]
 
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use std::cell::Cell;
 use std::mem::MaybeUninit;
 use std::sync::Once;
@@ -53,7 +53,7 @@ pub fn check_generation(opened: u64) -> Result<()> {
 /// Returns whether the process has not forked since the generation was `opened`.
 #[inline]
 pub fn is_generation(opened: u64) -> bool {
-    generation() == opened || planted!("fork-unnoticed")
+    generation() == opened || mutant!("fork-unnoticed")
 }
 
 /// Gives freed memory back to the system after a large piece of work. Otherwise glibc keeps it

@@ -1,5 +1,5 @@
 //! The table of statuses: every result that a call can have. cbindgen turns [`Status`] into the
-//! C enum; `tests/errors.rs` generates the Python classes and `docs/errors.md` from
+//! C enum; `make fix` generates the Python classes and `docs/errors.md` from
 //! [`Status::spec`], and fails when a checked-in copy differs.
 //!
 //! The numbers never change: new ones are appended. A retired number stays here as a comment and

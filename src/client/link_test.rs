@@ -3,7 +3,6 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, mpsc};
-use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
@@ -20,8 +19,8 @@ use crate::net::{
     ConnectionRefusal, Hello, Net, NetSettings, Party, PartyRole, ResponseFuture, Tcp,
     TransportSecurity,
 };
+use crate::waiting::{LIMIT, wait_until};
 
-const LIMIT: Duration = Duration::from_secs(60);
 const SESSION: SessionId = SessionId(7);
 
 /// A member without a ledger.
@@ -183,7 +182,7 @@ fn link(address: &str) -> (&'static ClusterLink, Arc<ClientProcess>) {
         secret: None,
         breaker: crate::net::BreakerSettings::default(),
         rng: Box::new(SystemRng::new().unwrap()),
-        timeout: LIMIT,
+        timeout: *LIMIT,
     };
     (
         Box::leak(Box::new(
@@ -210,14 +209,6 @@ fn submit(
     told
 }
 
-fn until(what: &str, mut done: impl FnMut() -> bool) {
-    let end = Instant::now() + LIMIT;
-    while !done() {
-        assert!(Instant::now() < end, "not in time: {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
-
 #[test]
 fn a_session_that_was_opened_over_the_last_connection_goes_on_over_the_next() {
     let runtime =
@@ -231,17 +222,17 @@ fn a_session_that_was_opened_over_the_last_connection_goes_on_over_the_next() {
         SessionId(0),
         Op::OpenSession { nonce: 1, name: "s".into(), ttl_ms: 1000 },
     );
-    until("the opening is under way", || first.openings.load(SeqCst) > 0);
+    wait_until("the opening is under way", || first.openings.load(SeqCst) > 0);
     *first.leader.lock().unwrap() = Some(next);
-    until("the other member is asked", || {
-        submit(link, &process, SessionId(0), Op::Tick).recv_timeout(LIMIT).unwrap().unwrap();
+    wait_until("the other member is asked", || {
+        submit(link, &process, SessionId(0), Op::Tick).recv_timeout(*LIMIT).unwrap().unwrap();
         second.attached.load(SeqCst) > 0
     });
     first.opens.send_replace(true);
-    let Outcome::Session { id, .. } = opened.recv_timeout(LIMIT).unwrap().unwrap() else {
+    let Outcome::Session { id, .. } = opened.recv_timeout(*LIMIT).unwrap().unwrap() else {
         panic!("no session")
     };
-    let renewed = submit(link, &process, id, Op::RenewSession).recv_timeout(LIMIT).unwrap();
+    let renewed = submit(link, &process, id, Op::RenewSession).recv_timeout(*LIMIT).unwrap();
     assert!(matches!(renewed, Ok(Outcome::Renewed { .. })), "{renewed:?}");
     link.close();
 }
@@ -254,16 +245,16 @@ fn a_member_that_may_not_answer_is_left() {
         runtime.block_on(async { (member("a").await, member("b").await) });
     let (link, process) = link(&address);
     *first.leader.lock().unwrap() = Some(next);
-    until("the leader is used", || {
-        submit(link, &process, SessionId(0), Op::Tick).recv_timeout(LIMIT).unwrap().unwrap();
+    wait_until("the leader is used", || {
+        submit(link, &process, SessionId(0), Op::Tick).recv_timeout(*LIMIT).unwrap().unwrap();
         second.attached.load(SeqCst) > 0
     });
-    until("the connection", || link.member().as_deref() == Some("b"));
+    wait_until("the connection", || link.member().as_deref() == Some("b"));
     *first.leader.lock().unwrap() = None;
     link.leave_member("a");
     assert_eq!(link.member().as_deref(), Some("b"), "another one is in use");
     link.leave_member("b");
-    until("the other member is used", || link.member().as_deref() == Some("a"));
+    wait_until("the other member is used", || link.member().as_deref() == Some("a"));
     link.close();
 }
 
@@ -277,10 +268,10 @@ fn an_operation_that_the_member_cannot_read_is_not_sent() {
     let newer = Op::Annotate { key, token: Token(1), metadata: LATEST.to_vec() };
     let refused = submit(link, &process, SessionId(0), newer);
     let readable = submit(link, &process, SessionId(0), Op::Tick);
-    let refused = refused.recv_timeout(LIMIT).unwrap().unwrap_err();
+    let refused = refused.recv_timeout(*LIMIT).unwrap().unwrap_err();
     assert_eq!(refused.status(), Status::Unsupported, "{refused}");
     assert!(refused.message().ends_with("upgrade a first"), "{refused}");
-    assert_eq!(readable.recv_timeout(LIMIT).unwrap().unwrap(), Outcome::Ticked);
+    assert_eq!(readable.recv_timeout(*LIMIT).unwrap().unwrap(), Outcome::Ticked);
     link.close();
 }
 
@@ -293,14 +284,14 @@ fn a_member_that_breaks_off_leaves_the_link_with_the_one_before() {
     second.breaks.store(true, SeqCst);
     let (link, process) = link(&address);
     *first.leader.lock().unwrap() = Some(next);
-    until("the other member is asked", || {
-        submit(link, &process, SessionId(0), Op::Tick).recv_timeout(LIMIT).unwrap().unwrap();
+    wait_until("the other member is asked", || {
+        submit(link, &process, SessionId(0), Op::Tick).recv_timeout(*LIMIT).unwrap().unwrap();
         second.attached.load(SeqCst) > 0
     });
     *first.leader.lock().unwrap() = None;
     let news = encode_events(&[SessionEvent::Granted(SESSION, 1, Token(1), 1000)]).unwrap();
-    until("news are heard again", || {
-        submit(link, &process, SessionId(0), Op::Tick).recv_timeout(LIMIT).unwrap().unwrap();
+    wait_until("news are heard again", || {
+        submit(link, &process, SessionId(0), Op::Tick).recv_timeout(*LIMIT).unwrap().unwrap();
         let asked = first.last.lock().unwrap().clone().unwrap();
         drop(asked.send_event(NEWS, &news));
         process.heard.load(SeqCst) > 0

@@ -23,7 +23,7 @@ use super::roster::{KNOWN_MAX, NodeRefusal, RosterChange};
 use super::runtime::{now, spawn};
 use super::types::MemberIdentity;
 use super::wire::{self, MessageLane, PeerRequest, PeerResponse, SenderIdentity, number_of};
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
 
@@ -51,7 +51,7 @@ impl MemberCore {
     ) -> Result<PeerResponse> {
         let (sender, answer) = self.ask_anybody(to, lane, ask, records, timeout).await?;
         let expected = to.disk == 0 || sender.sighting.disk == to.disk;
-        if !expected && !planted!("any-voter-counts") {
+        if !expected && !mutant!("any-voter-counts") {
             return Err(NodeRefusal::OtherDisk.error(&sender.name));
         }
         Ok(answer)
@@ -226,7 +226,7 @@ pub(super) fn check(
     let open = matches!(ask, PeerRequest::Probe | PeerRequest::Join { .. });
     if !open
         && !core.is_member(&sender.name, sender.sighting.disk)
-        && !planted!("any-node-is-obeyed")
+        && !mutant!("any-node-is-obeyed")
     {
         match ask {
             PeerRequest::Append { .. }

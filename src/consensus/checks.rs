@@ -12,7 +12,7 @@ use super::node::linearize;
 use super::runtime::now;
 use super::types::MemberIdentity;
 use super::wire::{MessageLane, PeerRequest, PeerResponse};
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::{Error, Result, Status};
 use crate::ledger::Request;
 
@@ -42,7 +42,7 @@ pub(super) async fn check_change(
     // A host that has opened its catalog must not miss a change that begins later.
     timeout(limit, linearize(core)).await.map_err(late)?.map_err(error_for_peers)?;
     let checkers = core.shared.live().state.ledger.catalog_checkers(id);
-    let Some(checkers) = checkers.filter(|_| !planted!("change-not-checked")) else {
+    let Some(checkers) = checkers.filter(|_| !mutant!("change-not-checked")) else {
         return Ok(());
     };
     ask_hosts(core, change, &checkers, deadline).await

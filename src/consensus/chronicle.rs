@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn c5_each_change_of_the_members_is_told_once() {
+    fn each_membership_change_is_reported_once() {
         let seen = |rows: &[(&str, bool)]| {
             rows.iter().map(|(name, votes)| ((*name).to_owned(), *votes)).collect()
         };

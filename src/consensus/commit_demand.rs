@@ -16,7 +16,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use super::core::MemberCore;
 use super::runtime::now;
 use super::types::TypeConfig;
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 
 /// Time for which a follower needs commits at once after it has passed a caller's request on.
@@ -63,7 +63,7 @@ impl CommitDemand {
 
     /// On the leader: returns whether nobody at a follower waits for commits.
     pub fn can_wait(&self, follower: u64) -> bool {
-        planted!("commit-held-back")
+        mutant!("commit-held-back")
             || lock(&self.followers).get(&follower).is_some_and(|demand| demand.can_wait)
     }
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
 use crate::base::Token;
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 
 /// Tokens of the grants whose releases were answered and are neither applied nor lost.
@@ -26,7 +26,7 @@ impl EarlyReleases {
     /// Notes the release of a grant. `None` if a release of the same grant was answered before: the
     /// second one has to learn that the session no longer holds the lock.
     pub fn begin(self: &Arc<EarlyReleases>, token: Token) -> Option<EarlyRelease> {
-        let is_new = lock(&self.tokens).insert(token) || planted!("second-release-answered");
+        let is_new = lock(&self.tokens).insert(token) || mutant!("second-release-answered");
         is_new.then(|| EarlyRelease { releases: self.clone(), token })
     }
 

@@ -12,7 +12,7 @@ use super::core::MemberCore;
 use super::errors::unavailable;
 use super::queue::OperationBatch;
 use super::types::MemberIdentity;
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::{Error, FeatureLevel, Result, Status};
 
 /// Checks that a node of this level can read the ledger.
@@ -21,7 +21,7 @@ use crate::base::{Error, FeatureLevel, Result, Status};
 /// [`Status::Refused`] for a node of an older release.
 pub(super) fn check_node(core: &MemberCore, name: &str, level: FeatureLevel) -> Result<()> {
     let needed = core.shared.live().state.ledger.level();
-    if level >= needed || planted!("older-node-let-in") {
+    if level >= needed || mutant!("older-node-let-in") {
         return Ok(());
     }
     let release = needed.release();
@@ -41,7 +41,7 @@ pub(super) fn refuse_unreadable(
     readers: impl FnOnce() -> Vec<MemberIdentity>,
 ) {
     let newest = batch.requests.iter().map(|request| request.op.since()).max();
-    if newest.is_none_or(|newest| newest == FeatureLevel::FIRST) || planted!("unreadable-entry") {
+    if newest.is_none_or(|newest| newest == FeatureLevel::FIRST) || mutant!("unreadable-entry") {
         return;
     }
     let in_use = core.shared.live().state.ledger.level();

@@ -6,7 +6,7 @@
 //! failure ends the log: all present and later callers get the error, and the node takes no
 //! part in the cluster until it is opened again.
 
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
@@ -319,7 +319,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        if planted!("vote-not-stored") {
+        if mutant!("vote-not-stored") {
             return Ok(());
         }
         self.mark_durably(|index| index.marks.vote = Some(vote.into())).await
@@ -535,7 +535,7 @@ impl LogWriterState {
 
     /// Makes the write that [`LogStore::sync_data`] has left, after the callers have their answers.
     fn finish_sync(&mut self) {
-        if self.dead.is_none() && !planted!("replica-acknowledges-before-sync") {
+        if self.dead.is_none() && !mutant!("replica-acknowledges-before-sync") {
             let done = self.store.sync();
             self.note(&done);
         }
@@ -567,7 +567,7 @@ impl LogWriterState {
             room.retry_while_full(|| self.store.append(self.store.last_index() + 1, &left))?;
             left = later;
         }
-        if !records.is_empty() && !planted!("replica-acknowledges-before-sync") {
+        if !records.is_empty() && !mutant!("replica-acknowledges-before-sync") {
             self.store.sync_data()?;
             #[cfg(test)]
             self.synced

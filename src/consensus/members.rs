@@ -14,7 +14,7 @@ use super::roster::{self, NodeRefusal, RosterChange};
 use super::runtime::{now, spawn};
 use super::types::{MemberIdentity, RaftEntryId, check_members};
 use super::wire::{MessageLane, PeerRequest, PeerResponse, SenderIdentity, number_of};
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Result, Status};
 use crate::net::AdminCommand;
@@ -128,7 +128,7 @@ pub(super) async fn finish_changes(core: Arc<MemberCore>) {
         let begun = begun_change(&core);
         if begun.is_some()
             && begun == before
-            && !planted!("half-changed-voters")
+            && !mutant!("half-changed-voters")
             && let Ok(raft) = core.raft()
             && let Err(error) =
                 raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), true).await

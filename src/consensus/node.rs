@@ -34,7 +34,7 @@ use super::state_machine::{
 use super::types::StoredMembership;
 use super::wire::{MessageLane, PeerRequest, PeerResponse};
 use crate::base::interrupt::receive;
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Clock, Error, Result, Status as Code, process};
 use crate::ledger::{Ledger, Request};
@@ -206,7 +206,7 @@ impl RunningMember {
         drop(spawn(members::finish_changes(core.clone())));
         let knows_members = core.raft()?.is_initialized().await.map_err(fatal)?;
         // A learner asks again, because the leader that has let it in may be gone.
-        if !knows_members || !(core.is_voter(core.number) || planted!("learner-for-ever")) {
+        if !knows_members || !(core.is_voter(core.number) || mutant!("learner-for-ever")) {
             drop(spawn(members::join(core.clone())));
         }
         Ok(RunningMember { core, log_thread })
@@ -629,7 +629,7 @@ pub(super) async fn expect_commits(core: Arc<MemberCore>) {
 
 /// Waits until this member has applied everything that was answered before the call.
 pub(super) async fn linearize(core: &Arc<MemberCore>) -> Result<()> {
-    if planted!("stale-read") {
+    if mutant!("stale-read") {
         return Ok(());
     }
     let deadline = now() + core.options.timeout;

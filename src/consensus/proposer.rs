@@ -21,7 +21,7 @@ use super::queue::{OperationBatch, ProposalQueue};
 use super::runtime::{now, spawn};
 use super::types::{ProposalResponder, TypeConfig};
 use super::wire::{MessageLane, PeerRequest, PeerResponse};
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, SessionId, Status};
 use crate::ledger::{LogEntry, Op, Request};
@@ -249,7 +249,7 @@ async fn propose(core: &Arc<MemberCore>, mut batch: OperationBatch, term: u64) {
             // lately.
             Err(ClientWriteError::ForwardToLeader(_)) => told.queue.put_back(batch, false),
             Err(ClientWriteError::LogEntryDiscarded(_)) => {
-                told.queue.put_back(batch, !planted!("replaced-entry-repeated"))
+                told.queue.put_back(batch, !mutant!("replaced-entry-repeated"))
             }
             Err(other) => batch.fail(&unavailable(other.to_string())),
         }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::errors::unavailable;
 use super::runtime::now;
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
 use crate::ledger::{Op, Outcome, Request};
@@ -294,7 +294,7 @@ impl ProposalQueue {
     /// As [`ProposalQueue::take`], for another member that leads. The batch may be empty.
     pub fn take_to_forward(&self) -> Option<OperationBatch> {
         let mut batch = self.take()?;
-        if !planted!("forwarded-twice") {
+        if !mutant!("forwarded-twice") {
             batch.drop_forwarded();
         }
         Some(batch)

@@ -25,7 +25,7 @@ use super::snapshot::{ClusterSnapshotHeader, IncomingSnapshot, SnapshotContent};
 use super::succession;
 use super::types::{RaftEntryId, TypeConfig, Vote};
 use super::wire::{self, PeerRequest, PeerResponse, SenderIdentity};
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::{Error, FeatureLevel, Result, Status};
 use crate::ledger::Request;
 
@@ -373,7 +373,7 @@ pub(super) async fn read_index(core: &Arc<MemberCore>) -> Result<u64> {
         .map_err(|e| unavailable(e.to_string()))?;
     // A release may have been answered before it was committed. So the read has to wait for those
     // that are in the queue or were the last in the log when it began.
-    if !planted!("read-misses-release") {
+    if !mutant!("read-misses-release") {
         core.early_releases.wait_for(&releases).await;
     }
     let applied = core.shared.live().state.applied;

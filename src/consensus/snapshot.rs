@@ -18,7 +18,7 @@ use super::roster::Roster;
 use super::runtime::now;
 use super::types::{RaftEntryId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status, process};
 use crate::ledger::{Params, Restore};
@@ -252,7 +252,7 @@ pub(super) fn rebuild(
     let mut state = load(base)?.map_or_else(|| ReplicatedState::new(params), |(_, state)| state);
     let replayed = replay(&mut state, log, upto.index, &mut drop);
     let saving = lock(saving);
-    if !planted!("older-snapshot-wins")
+    if !mutant!("older-snapshot-wins")
         && stored_about(base)?.is_some_and(|stored| stored.last.index >= upto.index)
     {
         return Ok(None);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::base::Clock;
 use crate::base::clock::NS_PER_MS;
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::ledger::{Ledger, Stamp};
 use crate::store::{ClockMark, ClockMarkFile};
 
@@ -88,8 +88,7 @@ impl Stamper {
             return false;
         };
         let same = mark.run != 0 && mark.run == self.clock.run_id();
-        if !same || !counted || anchor.instance == self.boot || planted!("restart-stops-the-clock")
-        {
+        if !same || !counted || anchor.instance == self.boot || mutant!("restart-stops-the-clock") {
             return false;
         }
         // The anchor is rounded down to whole milliseconds. If the mark is older than the

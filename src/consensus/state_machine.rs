@@ -20,7 +20,7 @@ use super::log::RaftLog;
 use super::runtime::now;
 use super::snapshot::{self, ClusterSnapshotHeader, RaftSnapshot, SnapshotContent};
 use super::types::{RaftEntryId, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
 use crate::ledger::{Event, KeyPattern, Request, WatchStart};
@@ -188,7 +188,7 @@ impl LedgerStateMachine {
                 }
                 EntryPayload::Membership(m) => {
                     live.state.applied = Some(at);
-                    if live.seated.log_id().is_none() || !planted!("founders-for-ever") {
+                    if live.seated.log_id().is_none() || !mutant!("founders-for-ever") {
                         live.seated = StoredMembership::new(Some(entry.log_id), m);
                     }
                 }
@@ -251,7 +251,7 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
         let seated = meta.last_membership.clone();
         let (shared, stored_seat) = (self.shared.clone(), LoggedMembership::from(&seated));
         let saved = snapshot::run_on_thread(self.shared.inline, "tenure-snap-put", move || {
-            if planted!("snapshot-not-stored") {
+            if mutant!("snapshot-not-stored") {
                 return Ok((state, 0));
             }
             let bytes = shared.room.retry_while_full(|| {

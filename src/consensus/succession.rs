@@ -18,7 +18,7 @@ use super::errors::fatal;
 use super::types::MemberIdentity;
 use super::wire::{MessageLane, PeerRequest, PeerResponse};
 use crate::base::Result;
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 
 /// Time limit for a look at the leader, and for the answer of another member about it.
 const LOOK: Duration = Duration::from_millis(100);
@@ -105,7 +105,7 @@ async fn stand_for(core: &Arc<MemberCore>, leader: &MemberIdentity) -> Result<()
         .map(|heir| core.ask(heir, MessageLane::Control, &ask, &[], LOOK))
         .collect();
     let mut agreed = 1;
-    while agreed <= voters.len() / 2 && !planted!("leader-deposed-by-one") {
+    while agreed <= voters.len() / 2 && !mutant!("leader-deposed-by-one") {
         match answers.next().await {
             Some(Ok(PeerResponse::Voted { granted: true, .. })) => agreed += 1,
             Some(_) => {}

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::core::{MemberCore, RaftRole};
 use super::runtime::now;
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::{Rng, SeededRng};
 
 /// Maximum number of times that the pause between elections doubles.
@@ -42,7 +42,7 @@ impl ElectionPause {
             self.unled += u32::from(term != self.term);
             (self.term, self.role, self.since) = (term, role, now());
         }
-        if self.unled == 0 || planted!("elections-without-pause") {
+        if self.unled == 0 || mutant!("elections-without-pause") {
             return None;
         }
         let pause = core.options.timing.election_min * (1 << (self.unled - 1).min(DOUBLINGS));

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard};
 
 use super::client_access::certified_name;
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Key, Result, SessionId};
 use crate::client::SessionEvent;
@@ -51,7 +51,7 @@ impl ClientSessions {
         let owns = |session: SessionId| {
             session.0 == 0 || owned.is_some_and(|owned| owned.contains(&session))
         };
-        requests.iter().map(|r| owns(r.session) || planted!("anybody-uses-a-session")).collect()
+        requests.iter().map(|r| owns(r.session) || mutant!("anybody-uses-a-session")).collect()
     }
 
     /// Returns whether the connection owns all of these sessions.

@@ -1,16 +1,17 @@
 //! Clients of members on real threads, disks and sockets.
 
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, mpsc};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::raft::RaftEngine;
-use super::raft_test::{LIMIT, RaftTestCluster, eventually};
+use super::raft_test::RaftTestCluster;
 use super::{ClientEngine, EventSink, LedgerReader};
 use crate::base::{Key, Result, SessionId, Status, SystemRng, Token};
 use crate::client::ClusterLinkOptions;
 use crate::ledger::{Event, Op, Outcome, Request, Spec, TerminationReason};
 use crate::net::{AdminCommand, Tcp, TcpOptions, TransportSecurity};
+use crate::waiting::{LIMIT, wait_until};
 
 #[derive(Default)]
 pub(super) struct ClientEventLog(pub(super) Mutex<Vec<Event>>);
@@ -47,7 +48,7 @@ fn connect_to(addresses: Vec<String>, name: &str) -> ClientEngineWith {
         secret: None,
         breaker: crate::net::BreakerSettings::default(),
         rng: Box::new(SystemRng::new().unwrap()),
-        timeout: LIMIT,
+        timeout: *LIMIT,
     };
     (ClientEngine::open(options, seen.clone()).unwrap(), seen)
 }
@@ -79,7 +80,7 @@ impl TestClient {
     fn take_away(&self, name: &str) {
         let op = Op::ForceRelease { key: key(name), token: None, delay_ms: None };
         let request = Request { session: SessionId(0), seq: 0, op };
-        until("the lock to be taken away", || self.engine.execute(&request).is_ok());
+        wait_until("the lock to be taken away", || self.engine.execute(&request).is_ok());
     }
 
     fn wait(&self, name: &str, req: u64) -> mpsc::Receiver<Result<Outcome>> {
@@ -99,23 +100,6 @@ pub(super) fn acquire(name: &str, wait_ms: Option<u64>, req: u64) -> Op {
     Op::Acquire { key: key(name), spec: Spec { ttl_ms: 600_000, ..Spec::default() }, wait_ms, req }
 }
 
-pub(super) fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let end = Instant::now() + LIMIT;
-    while !condition() {
-        assert!(Instant::now() < end, "not in time: {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
-
-fn leader_of(members: &[RaftEngine]) -> usize {
-    let mut found = None;
-    until("a leader", || {
-        found = members.iter().position(|m| m.status().leads);
-        found.is_some()
-    });
-    found.unwrap()
-}
-
 #[test]
 fn a_client_takes_and_gives_back_and_sees() {
     let place = RaftTestCluster::new(3);
@@ -130,16 +114,16 @@ fn a_client_takes_and_gives_back_and_sees() {
     let info = other.engine.lock(&key("k")).unwrap().unwrap();
     assert_eq!((info.holders[0].name.as_str(), info.holders[0].token), ("c1", token));
     assert_eq!(client.engine.locks(b"", None, 10).unwrap().len(), 1);
-    until("all members to be known", || client.engine.members().unwrap().1.len() == 3);
+    wait_until("all members to be known", || client.engine.members().unwrap().1.len() == 3);
     let waits = other.wait("k", 2);
-    until("the wait to be seen", || {
+    wait_until("the wait to be seen", || {
         !client.engine.lock(&key("k")).unwrap().unwrap().waiters.is_empty()
     });
     assert_eq!(
         client.run(Op::Release { key: key("k"), token }).unwrap(),
         Outcome::Released { left: 0 }
     );
-    let Outcome::Granted { token: next, .. } = waits.recv_timeout(LIMIT).unwrap().unwrap() else {
+    let Outcome::Granted { token: next, .. } = waits.recv_timeout(*LIMIT).unwrap().unwrap() else {
         panic!("no grant")
     };
     assert!(next > token);
@@ -150,7 +134,7 @@ fn a_client_takes_and_gives_back_and_sees() {
         token: next,
         why: TerminationReason::Forced,
     };
-    until("the loss to be told", || other.seen.0.lock().unwrap().contains(&lost));
+    wait_until("the loss to be told", || other.seen.0.lock().unwrap().contains(&lost));
     assert!(client.seen.0.lock().unwrap().is_empty(), "what concerns others is not told");
     drop(members);
 }
@@ -192,15 +176,11 @@ fn a_wait_and_a_loss_survive_the_death_of_the_member_that_was_asked() {
     let kept = holder.try_acquire("kept", 2).unwrap();
     let other = TestClient::new(connect(&place, "c2", &[0, 1, 2]), 2);
     let waits = other.wait("k", 7);
-    until("the wait to be seen", || {
+    wait_until("the wait to be seen", || {
         holder.engine.lock(&key("k")).unwrap().is_some_and(|l| l.waiters.len() == 1)
     });
-    let mut asked = None;
-    until("a connection", || {
-        asked = other.engine.status().unwrap().member;
-        asked.is_some()
-    });
-    let index = asked.unwrap().0[1..].parse::<usize>().unwrap();
+    let asked = wait_until("a connection", || other.engine.status().unwrap().member);
+    let index = asked.0[1..].parse::<usize>().unwrap();
     members[index].take().unwrap().close();
     // While the member is gone, the wait ends and a lock is taken away. No connection exists
     // that could report either event.
@@ -209,7 +189,7 @@ fn a_wait_and_a_loss_survive_the_death_of_the_member_that_was_asked() {
         holder.run(Op::Release { key: key("k"), token }).unwrap(),
         Outcome::Released { .. }
     ));
-    let Outcome::Granted { token: next, .. } = waits.recv_timeout(LIMIT).unwrap().unwrap() else {
+    let Outcome::Granted { token: next, .. } = waits.recv_timeout(*LIMIT).unwrap().unwrap() else {
         panic!("no grant")
     };
     assert!(next > token);
@@ -219,7 +199,7 @@ fn a_wait_and_a_loss_survive_the_death_of_the_member_that_was_asked() {
         token: kept,
         why: TerminationReason::Forced,
     };
-    until("the loss to be told", || holder.seen.0.lock().unwrap().contains(&lost));
+    wait_until("the loss to be told", || holder.seen.0.lock().unwrap().contains(&lost));
     let again = other.engine.lock(&key("k")).unwrap().unwrap();
     assert_eq!(
         (again.holders.len(), again.waiters.len(), again.holders[0].token),
@@ -233,53 +213,40 @@ fn a_wait_and_a_loss_survive_the_death_of_the_member_that_was_asked() {
 fn leaders_come_and_go_and_nothing_is_done_twice() {
     let place = RaftTestCluster::new(3);
     let members: Vec<_> = (0..3).map(|i| place.open(i).unwrap()).collect();
-    let client = Arc::new(TestClient::new(connect(&place, "c1", &[0, 1, 2]), 1));
-    let (worker, done) = (client.clone(), Arc::new(AtomicU64::new(0)));
-    let changes = Arc::new(AtomicU64::new(0));
-    let (told, changed, end) = (done.clone(), changes.clone(), Instant::now() + LIMIT);
-    let work = std::thread::spawn(move || {
-        let mut tokens = Vec::new();
-        // Goes on until leaders have changed, however late the other thread runs. An operation takes
-        // a change of leader or two, and that takes long on a busy machine.
-        let few = || changed.load(SeqCst) <= 2 && Instant::now() < end;
-        let enough = Instant::now() + Duration::from_secs(10);
-        for n in (0..).take_while(|n| *n < 300 && Instant::now() < enough || few()) {
-            let name = format!("k{}", n % 7);
-            // No other session takes this lock: it would still be held if a grant had been made
-            // without an answer.
-            let token = worker.try_acquire(&name, n + 1).unwrap();
-            tokens.push(token);
-            assert_eq!(
-                worker.run(Op::Release { key: key(&name), token }).unwrap(),
-                Outcome::Released { left: 0 },
-                "told as it was done"
-            );
-            told.fetch_add(1, SeqCst);
+    let client = TestClient::new(connect(&place, "c1", &[0, 1, 2]), 1);
+    let (cycles, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+    let worker = std::thread::spawn({
+        let (cycles, stop) = (cycles.clone(), stop.clone());
+        move || {
+            let mut tokens = Vec::new();
+            for n in (1..).take_while(|_| !stop.load(SeqCst)) {
+                let name = format!("k{}", n % 7);
+                // No other session takes this lock. It would be held if an acquire had been applied
+                // twice, and a release that was applied twice would be rejected.
+                let token = client.try_acquire(&name, n).unwrap();
+                tokens.push(token);
+                let released = client.run(Op::Release { key: key(&name), token }).unwrap();
+                assert_eq!(released, Outcome::Released { left: 0 });
+                cycles.fetch_add(1, SeqCst);
+            }
+            tokens
         }
-        tokens
     });
-    let (mut before, mut idle) = (0, 0);
-    while !work.is_finished() {
-        // An operation survives several changes of the leader, but not an endless series of
-        // them: on a busy machine it would time out.
-        let now = done.load(SeqCst);
-        idle = if now == before { idle + 1 } else { 0 };
-        before = now;
-        if idle > 4 {
-            eventually("something is done under this leader", || {
-                done.load(SeqCst) != now || work.is_finished()
-            });
-            continue;
-        }
-        let leader = leader_of(&members);
-        if members[leader].consensus().admin(AdminCommand::TransferLeader(None)).is_ok() {
-            changes.fetch_add(1, SeqCst);
-        }
+    // Every short-lived term doubles the election backoff, so an unbounded series of transfers
+    // could outlast any request timeout.
+    for _ in 0..4 {
+        wait_until("a leadership transfer", || {
+            let mut leaders = members.iter().filter(|member| member.status().leads);
+            leaders.any(|m| m.consensus().admin(AdminCommand::TransferLeader(None)).is_ok())
+        });
+        let before = cycles.load(SeqCst);
+        wait_until("progress under the new leader", || {
+            cycles.load(SeqCst) >= before + 8 || worker.is_finished()
+        });
     }
-    let tokens = work.join().unwrap();
+    stop.store(true, SeqCst);
+    let tokens = worker.join().unwrap();
     assert!(tokens.is_sorted_by(|a, b| a < b), "tokens strictly increase");
-    let changes = changes.load(SeqCst);
-    assert!(changes > 2, "only {changes} changes of leader: nothing was tried");
 }
 
 #[test]

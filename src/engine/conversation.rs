@@ -405,11 +405,7 @@ mod tests {
             seeds().chunks(8).for_each(|some| hold(&member, &some.concat()));
             let end = member.engine.consensus().read_local(|ledger| ledger.applied().index);
             // Snapshots are written beside the log, and may come later.
-            let start = Instant::now();
-            while snapshot_parts(&member) < 2 {
-                assert!(start.elapsed() < LIMIT, "no snapshot was made");
-                std::thread::sleep(Duration::from_millis(5));
-            }
+            crate::waiting::wait_until("a snapshot", || snapshot_parts(&member) >= 2);
             member.engine.close();
             member = FuzzedMember::open(member.disk.kill_process(), opens, member.address);
             member.assert_healthy();

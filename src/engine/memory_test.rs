@@ -1,7 +1,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::*};
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::base::{
     Clock, Key, Rng, SeededRng, SessionId, Status, SystemClock, Token, VirtualClock,
@@ -12,6 +12,7 @@ use crate::ledger::{
 };
 
 use super::{EventSink, LedgerReader, MemoryEngine};
+use crate::waiting::wait_until;
 
 #[derive(Default)]
 struct EventLog(Mutex<Vec<Event>>, AtomicU64);
@@ -68,14 +69,6 @@ fn token(outcome: Outcome) -> Token {
     }
 }
 
-fn wait_for(what: &str, mut done: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !done() {
-        assert!(start.elapsed() < Duration::from_secs(20), "{what}");
-        thread::sleep(Duration::from_millis(1));
-    }
-}
-
 const MS: u64 = 1_000_000;
 
 #[test]
@@ -98,7 +91,9 @@ fn a_waiter_blocks_until_the_release() {
             token(engine.execute(&ask(b, op)).unwrap())
         })
     };
-    wait_for("the queue", || engine.lock(&key("k")).unwrap().is_some_and(|l| l.waiters.len() == 1));
+    wait_until("the queue", || {
+        engine.lock(&key("k")).unwrap().is_some_and(|l| l.waiters.len() == 1)
+    });
     assert_eq!(engine.release(a, &key("k"), held).unwrap(), Outcome::Released { left: 0 });
     assert!(waiter.join().unwrap() > held);
     assert_eq!(engine.lock(&key("k")).unwrap().unwrap().holders[0].session, b);
@@ -227,7 +222,9 @@ fn a_panic_inside_poisons_everything() {
             Op::Acquire { key: key("k"), spec: Spec::default(), wait_ms: Some(u64::MAX), req: 2 };
         thread::spawn(move || engine.execute(&ask(b, op)))
     };
-    wait_for("the queue", || engine.lock(&key("k")).unwrap().is_some_and(|l| l.waiters.len() == 1));
+    wait_until("the queue", || {
+        engine.lock(&key("k")).unwrap().is_some_and(|l| l.waiters.len() == 1)
+    });
     trap.0.store(true, SeqCst);
     let releaser = engine.clone();
     assert!(
@@ -264,6 +261,7 @@ fn a_callback_may_use_the_engine() {
 fn threads_exclude_each_other_and_all_get_served() {
     const THREADS: u64 = 6;
     const ROUNDS: u64 = 400;
+    const HOUR_MS: u32 = 3_600_000;
     let log = Arc::new(EventLog::default());
     let engine = Arc::new(MemoryEngine::new(Params::default(), 16, Arc::new(SystemClock), log));
     let names = ["a", "b", "c"];
@@ -285,7 +283,9 @@ fn threads_exclude_each_other_and_all_get_served() {
             (engine.clone(), inside.clone(), last.clone(), served.clone());
         thread::spawn(move || {
             let mut rng = SeededRng::new(number);
-            let session = open(&engine, u128::from(number) + 1, 60_000);
+            // The clock is real here, and nothing may expire.
+            let session = open(&engine, u128::from(number) + 1, HOUR_MS);
+            let spec = Spec { ttl_ms: HOUR_MS, ..Spec::default() };
             let enter = |at: usize, token: u64| {
                 assert_eq!(inside[at].fetch_add(1, SeqCst), 0, "two holders of {}", names[at]);
                 assert!(last[at].swap(token, SeqCst) < token, "tokens of {} went back", names[at]);
@@ -301,14 +301,9 @@ fn threads_exclude_each_other_and_all_get_served() {
                 let wait_ms =
                     [None, Some(0), Some(1), Some(u64::MAX), Some(u64::MAX)][rng.below(5) as usize];
                 let op = if several {
-                    Op::AcquireAll {
-                        keys: keys.clone(),
-                        spec: Spec::default(),
-                        wait_ms,
-                        req: round,
-                    }
+                    Op::AcquireAll { keys: keys.clone(), spec: spec.clone(), wait_ms, req: round }
                 } else {
-                    Op::Acquire { key: keys[0].clone(), spec: Spec::default(), wait_ms, req: round }
+                    Op::Acquire { key: keys[0].clone(), spec: spec.clone(), wait_ms, req: round }
                 };
                 let token = match engine.execute(&ask(session, op)).unwrap() {
                     Outcome::Granted { token, .. } => token,
@@ -339,7 +334,7 @@ fn threads_exclude_each_other_and_all_get_served() {
                 }
                 assert!(matches!(
                     engine.execute(&ask(session, Op::RenewSession)).unwrap(),
-                    Outcome::Renewed { remaining_ms: 60_000, .. }
+                    Outcome::Renewed { remaining_ms: 3_600_000, .. }
                 ));
             }
             assert_eq!(engine.execute(&ask(session, Op::CloseSession)).unwrap(), Outcome::Closed);
@@ -451,7 +446,7 @@ fn threads_and_time_leave_nothing_behind() {
     };
     let workers: Vec<_> = (0..THREADS).map(work).collect();
     workers.into_iter().for_each(|w| w.join().unwrap());
-    wait_for("everything to run out", || {
+    wait_until("everything to run out", || {
         clock.advance(3 * MS);
         engine.counts().unwrap().sessions == 0
     });

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::base::interrupt::receive;
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Clock, Error, Key, NodeId, Result, Rng, SessionId, Status, SystemRng, Token};
 use crate::consensus::{
@@ -315,7 +315,7 @@ fn settle(front: &Arc<RaftEngineCore>, consensus: &Weak<Consensus>) {
     // That grant may still appear here, with its release lost, so it is checked again later.
     let (known, unknown): (Vec<_>, Vec<_>) = running.read_local(|ledger| {
         let last = ledger.last_token();
-        due.into_iter().partition(|r| r.token <= last || planted!("unapplied-release-dropped"))
+        due.into_iter().partition(|r| r.token <= last || mutant!("unapplied-release-dropped"))
     });
     for released in unknown {
         settle_later(

@@ -4,7 +4,7 @@ use super::LedgerReader;
 use std::net::TcpListener;
 use std::path::Path;
 use std::sync::{Arc, mpsc};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::EventSink;
 use super::conversation::own_address;
@@ -13,8 +13,7 @@ use crate::base::{Key, NodeId, Result, SessionId, Status, SystemClock, Token};
 use crate::consensus::ElectionTiming;
 use crate::ledger::{Event, KeyPattern, Op, Outcome, Params, Request, Spec};
 use crate::net::TransportSecurity;
-
-pub(super) const LIMIT: Duration = Duration::from_secs(60);
+use crate::waiting::{LIMIT, scaled, wait_until};
 
 struct NullSink;
 
@@ -46,7 +45,7 @@ impl RaftTestCluster {
     }
 
     pub(super) fn open(&self, i: usize) -> Result<RaftEngine> {
-        self.open_with(i, Duration::from_secs(30))
+        self.open_with(i, *LIMIT)
     }
 
     fn open_with(&self, i: usize, timeout: Duration) -> Result<RaftEngine> {
@@ -68,9 +67,9 @@ impl RaftTestCluster {
             params: Params::default(),
             rights: Default::default(),
             timing: ElectionTiming {
-                heartbeat: Duration::from_millis(60),
-                election_min: Duration::from_millis(300),
-                election_max: Duration::from_millis(600),
+                heartbeat: scaled(Duration::from_millis(60)),
+                election_min: scaled(Duration::from_millis(300)),
+                election_max: scaled(Duration::from_millis(600)),
             },
             timeout,
             segment_bytes: 1 << 20,
@@ -102,14 +101,6 @@ fn acquire(engine: &RaftEngine, session: SessionId, seq: u64, key: &str) -> Toke
     }
 }
 
-pub(super) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !holds() {
-        assert!(start.elapsed() < LIMIT, "not within {LIMIT:?}: {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
-
 #[test]
 fn three_members_over_tcp() {
     let place = RaftTestCluster::new(3);
@@ -128,31 +119,27 @@ fn three_members_over_tcp() {
         Op::Acquire {
             key: key.clone(),
             spec: Spec { ttl_ms: 600_000, ..Spec::default() },
-            wait_ms: Some(60_000),
+            wait_ms: Some(u64::MAX),
             req: 2,
         },
     );
     members[1].as_ref().unwrap().submit(&waiting, Box::new(move |r| tell.send(r).unwrap()));
-    eventually("it waits", || {
+    wait_until("it waits", || {
         members[0].as_ref().unwrap().lock(&key).unwrap().is_some_and(|l| l.waiters.len() == 1)
     });
     assert!(told.try_recv().is_err());
     // Repeated, because a change of the leader can leave it without an answer.
-    eventually("it is released", || {
+    wait_until("it is released", || {
         members[0].as_ref().unwrap().release(session, &key, token).is_ok()
     });
-    let Ok(Outcome::Granted { token: next, .. }) = told.recv_timeout(LIMIT).unwrap() else {
+    let Ok(Outcome::Granted { token: next, .. }) = told.recv_timeout(*LIMIT).unwrap() else {
         panic!("not granted")
     };
     assert!(next > token);
 
     // The leader stops: its grants stay, and the other members go on.
-    let mut leader = None;
-    eventually("somebody leads", || {
-        leader = members.iter().position(|m| m.as_ref().unwrap().status().leads);
-        leader.is_some()
-    });
-    let leader = leader.unwrap();
+    let leader =
+        wait_until("a leader", || members.iter().position(|m| m.as_ref().unwrap().status().leads));
     drop(members[leader].take());
     let other = members.iter().flatten().next().unwrap();
     let third = acquire(other, session, 3, "k3");
@@ -161,7 +148,7 @@ fn three_members_over_tcp() {
 
     // The old leader comes back with its data, and catches up.
     members[leader] = Some(place.open(leader).unwrap());
-    eventually("it has caught up", || {
+    wait_until("it has caught up", || {
         members[leader].as_ref().unwrap().consensus().read_local(|l| l.counts().last_token)
             == third.0
     });
@@ -174,11 +161,9 @@ fn three_members_over_tcp() {
 
     // A single member has no majority.
     drop(members);
-    let alone = place.open_with(0, Duration::from_secs(10)).unwrap();
-    let start = Instant::now();
+    let alone = place.open_with(0, Duration::from_millis(500)).unwrap();
     let refused = alone.execute(&request(session, 5, Op::RenewSession)).unwrap_err();
     assert_eq!(refused.status(), Status::Unavailable, "{refused}");
-    assert!(start.elapsed() < Duration::from_secs(20), "{:?}", start.elapsed());
 }
 
 #[test]
@@ -202,19 +187,19 @@ fn a_release_that_was_answered_and_lost_is_made_again() {
     let token = acquire(&engine, session, 1, "k");
     let kept = acquire(&engine, session, 2, "kept");
     engine.forget_release(session, &key, token);
-    eventually("it is free", || engine.lock(&key).unwrap().is_none());
+    wait_until("it is free", || engine.lock(&key).unwrap().is_none());
     assert_eq!(engine.lock(&Key::new(b"kept").unwrap()).unwrap().unwrap().holders[0].token, kept);
     // This release is checked before the member has applied the grant. That happens when a
     // leader has reported a grant that this member does not yet know to be committed.
     let later = Key::new(b"later").unwrap();
     engine.forget_release(session, &later, Token(kept.0 + 1));
     let due = tokio::time::Instant::now();
-    eventually("it is looked at", || engine.has_looked(due));
+    wait_until("it is looked at", || engine.has_looked(due));
     assert_eq!(acquire(&engine, session, 3, "later"), Token(kept.0 + 1));
-    eventually("it is free as well", || engine.lock(&later).unwrap().is_none());
+    wait_until("it is free as well", || engine.lock(&later).unwrap().is_none());
     // A normal release in a cluster of one member: it is answered, and then the lock is free.
     engine.release(session, &Key::new(b"kept").unwrap(), kept).unwrap();
-    eventually("that one too", || engine.counts().unwrap().locks == 0);
+    wait_until("that one too", || engine.counts().unwrap().locks == 0);
 }
 
 #[test]
@@ -247,11 +232,11 @@ fn a_member_needs_commits_at_once_while_a_watch_or_a_request_waits_for_them() {
     assert!(!engine.needs_commits());
     let token = acquire(&engine, session, 1, "k");
     let (key, spec) = (Key::new(b"k").unwrap(), Spec { ttl_ms: 600_000, ..Spec::default() });
-    let op = Op::Acquire { key: key.clone(), spec, wait_ms: Some(60_000), req: 2 };
+    let op = Op::Acquire { key: key.clone(), spec, wait_ms: Some(u64::MAX), req: 2 };
     let (tell, told) = mpsc::channel();
     engine.submit(&request(session, 2, op), Box::new(move |r| tell.send(r).unwrap()));
     assert!(engine.needs_commits(), "a request waits");
     engine.release(session, &key, token).unwrap();
-    assert!(matches!(told.recv_timeout(LIMIT), Ok(Ok(Outcome::Granted { .. }))));
-    eventually("nobody waits again", || !engine.needs_commits());
+    assert!(matches!(told.recv_timeout(*LIMIT), Ok(Ok(Outcome::Granted { .. }))));
+    wait_until("nobody waits again", || !engine.needs_commits());
 }

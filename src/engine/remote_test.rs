@@ -1,9 +1,10 @@
 //! Answers and events of a client that has changed to another member.
 #![allow(clippy::unwrap_used)]
 
-use super::super::client_test::{TestClient, acquire, connect, key, until};
-use super::super::raft_test::{LIMIT, RaftTestCluster};
+use super::super::client_test::{TestClient, acquire, connect, key};
+use super::super::raft_test::RaftTestCluster;
 use super::*;
+use crate::waiting::{LIMIT, wait_until};
 
 #[test]
 fn a_wait_whose_end_was_told_over_the_former_connection_ends() {
@@ -17,26 +18,26 @@ fn a_wait_whose_end_was_told_over_the_former_connection_ends() {
     let (tell, told) = mpsc::channel();
     let queued = Box::new(move |request, answer| drop(tell.send((request, answer))));
     client.engine.link.submit(request, queued);
-    let (request, answer) = told.recv_timeout(LIMIT).unwrap();
+    let (request, answer) = told.recv_timeout(*LIMIT).unwrap();
     assert!(matches!(answer, Ok(Outcome::Queued { .. })), "{answer:?}");
     other.run(Op::Release { key: key("k"), token }).unwrap();
     // Nobody waits for the event yet, as if it had been dropped.
     let is_grant = |event: &Event| matches!(event, Event::Granted { req: 2, .. });
-    until("the grant to be told", || client.seen.0.lock().unwrap().iter().any(is_grant));
+    wait_until("the grant to be told", || client.seen.0.lock().unwrap().iter().any(is_grant));
     let (front, op) = (&client.engine.front, SessionRequestId { session, req: 2 });
     let (tell, told) = mpsc::channel();
     front.delivery.park(op, Box::new(move |answer| drop(tell.send(answer))));
     let former = front.kept().connections;
     front.reconnected();
     front.asked(op, request, answer, former);
-    let granted = told.recv_timeout(LIMIT).unwrap();
+    let granted = told.recv_timeout(*LIMIT).unwrap();
     assert!(matches!(granted, Ok(Outcome::Granted { .. })), "{granted:?}");
     // A wait whose answer the cluster no longer has ends, too.
     let (tell, told) = mpsc::channel();
     front.delivery.park(op, Box::new(move |answer| drop(tell.send(answer))));
     let request = Request { session, seq: 0, op: acquire("k", Some(u64::MAX), 2) };
     front.asked(op, request, Ok(Outcome::Refused(Refusal::Forgotten)), former);
-    let ended = told.recv_timeout(LIMIT).unwrap();
+    let ended = told.recv_timeout(*LIMIT).unwrap();
     assert_eq!(ended.unwrap_err().status(), Status::Unavailable);
     drop(member);
 }

@@ -6,9 +6,9 @@ use std::time::Duration;
 use super::EpochFence;
 use crate::base::{Error, Status};
 use crate::store::crash_disk::{CrashDisk, DiskFault};
+use crate::waiting::{LIMIT, wait_until};
 
 const NOW: Duration = Duration::ZERO;
-const LONG: Duration = Duration::from_secs(60);
 
 fn open(disk: &CrashDisk) -> Result<EpochFence, Error> {
     EpochFence::open_on(Box::new(disk.clone()), "fence", None)
@@ -91,7 +91,7 @@ fn a_higher_epoch_waits_for_writes_of_lower_ones_and_refuses_new_ones_at_once() 
     assert_eq!(fence.enter("table", 5, NOW).unwrap_err().status(), Status::Timeout);
     // The epoch is raised nevertheless: no lower epoch is admitted any more, here or after a
     // restart.
-    assert_eq!(fence.enter("table", 4, LONG).unwrap_err().token(), 5);
+    assert_eq!(fence.enter("table", 4, *LIMIT).unwrap_err().token(), 5);
     assert_eq!(open(&disk).unwrap().highest("table").unwrap(), 5);
     // Another resource is not affected.
     drop(fence.enter("index", 1, NOW).unwrap());
@@ -99,7 +99,7 @@ fn a_higher_epoch_waits_for_writes_of_lower_ones_and_refuses_new_ones_at_once() 
     let waiter = std::thread::spawn({
         let fence = fence.clone();
         move || {
-            let pass = fence.enter("table", 5, LONG);
+            let pass = fence.enter("table", 5, *LIMIT);
             tell.send(()).unwrap();
             pass.map(|p| p.epoch())
         }
@@ -118,13 +118,11 @@ fn a_waiter_that_is_overtaken_is_refused() {
     let old = fence.enter("", 1, NOW).unwrap();
     let waiter = std::thread::spawn({
         let fence = fence.clone();
-        move || fence.enter("", 2, LONG).map(|p| p.epoch())
+        move || fence.enter("", 2, *LIMIT).map(|p| p.epoch())
     });
-    while fence.highest("").unwrap() != 2 {
-        std::thread::yield_now();
-    }
+    wait_until("epoch 2 is stored", || fence.highest("").unwrap() == 2);
     assert_eq!(fence.enter("", 3, NOW).unwrap_err().status(), Status::Timeout);
     drop(old);
     assert!(matches!(waiter.join().unwrap(), Err(e) if e.token() == 3));
-    assert_eq!(fence.enter("", 3, LONG).unwrap().epoch(), 3);
+    assert_eq!(fence.enter("", 3, *LIMIT).unwrap().epoch(), 3);
 }

@@ -1,5 +1,5 @@
 //! Memory layout of a gate. `include/tenure_gate.h` repeats the layout field by field, and
-//! `tests/gate_header.rs` compares the two.
+//! `tests/integration/gate/inline_header.rs` compares the two.
 
 use super::platform::{AtomicWord, NativePlatform, Platform};
 

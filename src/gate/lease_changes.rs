@@ -1,6 +1,6 @@
 //! Changes of a gate's lease: grant, renewal, loss, drain, end.
 
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
 use super::calibration::ClockReading;
@@ -64,7 +64,7 @@ impl Publisher {
         self.check_owner(beat.epoch)?;
         let trusted = beat.nonce.is_none() && self.options.trust_receipt;
         let sent = match beat.nonce {
-            Some(_) if planted!("heartbeat-from-receipt") => Ok(now.moment),
+            Some(_) if mutant!("heartbeat-from-receipt") => Ok(now.moment),
             Some(nonce) => self.nonces.sent(nonce).ok_or(HeartbeatRefusal::UnknownNonce),
             None if trusted => Ok(now.moment),
             None => Err(HeartbeatRefusal::NoNonce),
@@ -144,7 +144,7 @@ impl Publisher {
             return Ok(());
         }
         self.check_epoch(epoch, true)?;
-        if !planted!("superseded-ignored") {
+        if !mutant!("superseded-ignored") {
             self.drop_lease(DenialReason::Superseded, events);
         }
         let remembered = self.remember(epoch);
@@ -282,7 +282,7 @@ impl Publisher {
         // being refused at this moment may still show in the count.
         let idle = words.idle.load(Acquire) == words.drain.load(Relaxed);
         let left = self.cell.in_flight();
-        if left != 0 && !idle && !planted!("drain-without-waiting") {
+        if left != 0 && !idle && !mutant!("drain-without-waiting") {
             return Err(Error::new(Status::Timeout, format!("{left} writes are still in flight")));
         }
         protocol::retract(self.cell.words());

@@ -3,8 +3,8 @@
 
 #![allow(unsafe_code)]
 
-#[cfg(tenure_mutants)]
-use crate::base::planted::planted;
+#[cfg(feature = "mutants")]
+use crate::base::mutant::mutant;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering, compiler_fence, fence};
 
 use crate::base::{Error, Result};
@@ -109,14 +109,14 @@ impl Platform for NativePlatform {
     fn full_fence() {
         fence(Ordering::SeqCst);
     }
-    #[cfg(tenure_mutants)]
+    #[cfg(feature = "mutants")]
     fn planted(mistake: PlantedMistake) -> bool {
         match mistake {
-            PlantedMistake::NoBarrier => planted!("drain-without-barrier"),
-            PlantedMistake::EpochIgnored => planted!("finish-ignores-epoch"),
-            PlantedMistake::LeaveEarly => planted!("leave-before-verdict"),
-            PlantedMistake::NoRetract => planted!("old-window-under-new-epoch"),
-            PlantedMistake::NoFirstWait => planted!("grace-without-first-wait"),
+            PlantedMistake::NoBarrier => mutant!("drain-without-barrier"),
+            PlantedMistake::EpochIgnored => mutant!("finish-ignores-epoch"),
+            PlantedMistake::LeaveEarly => mutant!("leave-before-verdict"),
+            PlantedMistake::NoRetract => mutant!("old-window-under-new-epoch"),
+            PlantedMistake::NoFirstWait => mutant!("grace-without-first-wait"),
             _ => false,
         }
     }

@@ -2,7 +2,7 @@
 //! in the gate's cell. Time is an argument, storage is a trait, and changes are returned as
 //! events.
 
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 
@@ -226,7 +226,7 @@ impl Publisher {
         }
         let budget_ns = self.options.drain_budget_ns.unwrap_or(ttl_ns / 10).min(ttl_ns);
         let end = held
-            .filter(|_| !planted!("late-heartbeat-shortens"))
+            .filter(|_| !mutant!("late-heartbeat-shortens"))
             .map_or(end, |lease| later(lease.end, end));
         self.lease = Some(Lease { epoch, end, ttl_ns, budget_ns, at_risk_told: false });
         let was_open = self.open && held.is_some();
@@ -449,7 +449,7 @@ impl Publisher {
         if epoch == 0 || epoch >= EPOCH_END {
             return Err(Error::invalid("epoch", format_args!("{epoch} is not in 1..2^63")));
         }
-        if epoch < seen && !planted!("lower-epoch-accepted") {
+        if epoch < seen && !mutant!("lower-epoch-accepted") {
             let text = format!("election version mismatch: local={seen}, received={epoch}");
             return Err(Error::new(Status::Fenced, text).with_token(seen));
         }
@@ -467,7 +467,7 @@ impl Publisher {
     /// Stores a higher epoch durably, then publishes it as the highest seen.
     pub(super) fn remember(&mut self, epoch: u64) -> Result<()> {
         if epoch > self.epoch_seen {
-            if !planted!("epoch-not-stored") {
+            if !mutant!("epoch-not-stored") {
                 self.epochs.persist_all(&[(&self.name, epoch)])?;
             }
             self.epoch_seen = epoch;

@@ -7,7 +7,7 @@
 //! ends early.
 
 use crate::base::codec::{Decode, Encode};
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 
 /// Time added to every ttl, ms. Stamps are rounded down to whole milliseconds, so the difference
 /// of two stamps may be up to 1 ms longer than the time between them. A grant made at clock `c`
@@ -83,13 +83,13 @@ impl ReplicatedClock {
 
     /// Moves the clock by the stamp of an entry that has the term `log_term` in the log.
     pub(super) fn advance(&mut self, stamp: &Stamp, log_term: u64, max_step: u64) {
-        if stamp.term != log_term && !planted!("clock-counts-old-terms") {
+        if stamp.term != log_term && !mutant!("clock-counts-old-terms") {
             // The entry was stamped in an older term and appended later, so the time in between
             // is unknown.
             return;
         }
         if stamp.term != self.term
-            || (stamp.instance != self.boot && !planted!("clock-anchored-by-term"))
+            || (stamp.instance != self.boot && !mutant!("clock-anchored-by-term"))
         {
             (self.term, self.boot, self.last_ticks) = (stamp.term, stamp.instance, stamp.ticks_ms);
             return;
@@ -99,7 +99,7 @@ impl ReplicatedClock {
         // The full reading is remembered even if the step is cut, so the rest is never added
         // later.
         self.last_ticks = self.last_ticks.max(stamp.ticks_ms);
-        self.now += if planted!("clock-step-uncut") { passed } else { passed.min(max_step) };
+        self.now += if mutant!("clock-step-uncut") { passed } else { passed.min(max_step) };
     }
 }
 

@@ -6,7 +6,7 @@
 //! from the records.
 
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, FeatureLevel, Key, Result, SessionId, Status};
 
@@ -473,7 +473,7 @@ impl Ledger {
         ledger.applied = header.applied;
         ledger.clock = header.clock;
         ledger.generation = header.generation;
-        ledger.common.set_last_token(if planted!("tokens-forgotten-by-snapshot") {
+        ledger.common.set_last_token(if mutant!("tokens-forgotten-by-snapshot") {
             0
         } else {
             header.last_token

@@ -11,7 +11,7 @@ use super::peer::{PeerChange, PeerRecord, PeerState};
 use super::pings::PendingPings;
 use super::rumours::Rumours;
 use super::table::{OWN, PeerIndex, PeerTable};
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::{Rng, SeededRng};
 
 /// Longest pause between two rounds of gossip, ms.
@@ -287,7 +287,7 @@ impl Detector {
             target: &table[target].name,
         });
         let receiver = &table[to];
-        if receiver.state != PeerState::Alive && !planted!("accusation-withheld") {
+        if receiver.state != PeerState::Alive && !mutant!("accusation-withheld") {
             writer.claim(&receiver.claim());
         }
         // A rumour reaches everybody within log n rounds; twice that makes up for losses.
@@ -302,7 +302,7 @@ impl Detector {
 
     fn run_timers(&mut self) {
         let late_ms = self.next_deadline_ms().map_or(0, |due| self.now_ms.saturating_sub(due));
-        if late_ms > self.options.direct_ms / 2 && !planted!("standstill-ignored") {
+        if late_ms > self.options.direct_ms / 2 && !mutant!("standstill-ignored") {
             // This process stood still. Answers may have been lost meanwhile, refutations too.
             self.pings.clear();
             self.patient_until_ms = self.now_ms + 2 * self.options.direct_ms + self.gossip_ms();

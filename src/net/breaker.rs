@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::{Config, Result};
 
 use super::now;
@@ -107,7 +107,7 @@ impl CircuitBreaker {
         if self.time(now()) < until {
             return false;
         }
-        if planted!("every-call-tries") {
+        if mutant!("every-call-tries") {
             return true;
         }
         let next = self.pause_end();

@@ -233,7 +233,7 @@ mod tests {
                 drop(tokio::time::timeout(Duration::from_millis(20), to.readable()).await);
             }
         };
-        tokio::time::timeout(Duration::from_secs(60), arrival).await.unwrap();
+        tokio::time::timeout(*crate::waiting::LIMIT, arrival).await.unwrap();
         assert_eq!(&buffer, b"hell");
     }
 

@@ -14,7 +14,7 @@ use std::collections::HashMap;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use ring::hkdf;
 
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 
 use super::datagram::{DATAGRAM_MAX, DropReason};
 
@@ -196,7 +196,7 @@ impl DatagramSealer {
         let (id, boot, counter) =
             (number(&clear[1..5]) as u32, number(&clear[5..13]), number(&clear[13..]));
         let known = self.senders.get(&boot);
-        if known.is_some_and(|sender| !sender.window.is_new(counter)) && !planted!("replay-heard") {
+        if known.is_some_and(|sender| !sender.window.is_new(counter)) && !mutant!("replay-heard") {
             return Err(DropReason::Replay);
         }
         let kept = known.and_then(|sender| sender.key.as_ref()).filter(|(kept, _)| *kept == id);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::Env;
 use super::member;
-use crate::base::{Config, Error, NodeId, Result, Status, SystemRng};
+use crate::base::{Config, Error, NodeId, Result, SystemRng};
 use crate::engine::{
     ClientEngine, DurableEngine, DurableOptions, Engine, EventSink, MemoryEngine, PluggedEngine,
     PluggedOptions, RaftEngine,
@@ -111,7 +111,7 @@ fn etcd(config: &Config, id: &str) -> Result<Arc<dyn LockService>> {
 #[cfg(not(feature = "etcd"))]
 fn etcd(_config: &Config, _id: &str) -> Result<Arc<dyn LockService>> {
     Err(Error::new(
-        Status::Unsupported,
+        crate::base::Status::Unsupported,
         "etcd: this build has no etcd adapter (cargo feature `etcd`)",
     ))
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use serde::Serialize;
 
 use super::stores::MachineGenerationStore;
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::{Clock, Config, Moment, Result};
 
 const MS: u64 = 1_000_000;
@@ -239,7 +239,7 @@ impl LedgerClockCheck {
             let ledger_ms = clock_ms.saturating_sub(*then);
             own_ms + GRAIN_MS < ledger_ms * 98 / 100
         };
-        if self.samples.iter().any(slow) && !planted!("slow-clock-ignored") {
+        if self.samples.iter().any(slow) && !mutant!("slow-clock-ignored") {
             self.samples.clear();
             self.wanted = CLEAN;
             return true;

@@ -14,7 +14,7 @@ use super::peers::NodePeers;
 use super::report;
 use super::session::{Session, SessionObserver, SessionState};
 use super::wake::WakeSignal;
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
 use crate::engine::{CheckCallback, EventSink};
@@ -121,7 +121,7 @@ impl NodeCore {
         if !self.context.begin_poison(why) {
             return;
         }
-        for gate in self.gates.iter().filter(|_| !planted!("poison-leaves-gates")) {
+        for gate in self.gates.iter().filter(|_| !mutant!("poison-leaves-gates")) {
             gate.poison();
         }
         tracing::error!(node = %self.context.id, why, "the node is poisoned");

@@ -305,7 +305,7 @@ mod tests {
             d.event(poisoned(n));
         }
         for n in 0..100 {
-            assert_eq!(rx.recv_timeout(Duration::from_secs(10)).unwrap(), poisoned(n));
+            assert_eq!(rx.recv_timeout(*crate::waiting::LIMIT).unwrap(), poisoned(n));
         }
         d.close();
     }

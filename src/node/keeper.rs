@@ -12,7 +12,7 @@ use super::core::NodeCore;
 use super::event::LossReason;
 use super::wake::WakeSignal;
 use crate::base::Moment;
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::gate::DenialReason;
 
 /// Longest sleep of the keeper, ns. A missed wake-up delays a round by no more than this.
@@ -58,7 +58,7 @@ fn check_clocks(core: &NodeCore) {
     let (signs, restored) = core.clock_monitor().look(&*core.context.clock);
     let count = &core.clock_counts;
     count.checks.fetch_add(1, Relaxed);
-    if restored && !planted!("restored-machine-ignored") {
+    if restored && !mutant!("restored-machine-ignored") {
         count.restores.fetch_add(1, Relaxed);
         tracing::warn!(
             "the machine was restored, cloned or moved: gates close, sessions are given up"
@@ -70,7 +70,7 @@ fn check_clocks(core: &NodeCore) {
         if let Some(peers) = core.peers.get() {
             peers.renew_key();
         }
-    } else if signs.suspended && !planted!("suspend-ignored") {
+    } else if signs.suspended && !mutant!("suspend-ignored") {
         count.suspends.fetch_add(1, Relaxed);
         tracing::warn!("the machine was suspended: gates close until their leases are confirmed");
         core.gates.distrust(DenialReason::Suspended, None);

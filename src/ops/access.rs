@@ -83,7 +83,7 @@ mod tests {
 
     // F60.
     #[test]
-    fn o6_a_web_page_cannot_ask_this_machine() {
+    fn loopback_request_with_a_foreign_host_header_is_rejected() {
         let settings = Config::new();
         for host in ["localhost", "LOCALHOST:7080", "127.0.0.1:7080", "[::1]:7080", "[::1]"] {
             assert_eq!(status(&settings, &format!("Host: {host}"), "/status", true), 200, "{host}");
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn o6_other_machines_see_health_and_metrics_and_the_rest_by_token() {
+    fn remote_requests_need_a_token_except_for_health_and_metrics() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("token");
         let mut settings = Config::new();

@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn c5_a_change_of_the_cluster_is_shown_once() {
+    fn cluster_change_is_listed_once() {
         let leads = |at_ms: u64| json!({"at_ms": at_ms, "text": "c leads.", "scope": "cluster"});
         let lost = json!({"at_ms": 9, "text": "The lock k was lost.", "scope": "ledger"});
         let own = json!({"at_ms": 7, "text": "The gate g opened.", "scope": "node"});

@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn o1_o2_the_listener_is_there_before_the_node_and_ends_with_it() {
+    fn listener_starts_before_the_node_and_stops_with_it() {
         let pid = std::process::id();
         let address =
             format!("127.{}.{}.{}:7080", 64 + (pid >> 16) % 128, pid >> 8 & 255, pid & 255);
@@ -292,7 +292,7 @@ mod tests {
         })
         .unwrap();
         assert!(ask(&address, "/health/ready").starts_with("HTTP/1.1 200 "));
-        node.close(Duration::from_secs(60)).unwrap();
+        node.close(*crate::waiting::LIMIT).unwrap();
         assert!(TcpStream::connect(&address).is_err());
         let refused = open(&config, || Err(Error::invalid("node", "is refused"))).unwrap_err();
         assert!(refused.message().starts_with("node: "));

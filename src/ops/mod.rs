@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn o2_a_node_that_is_being_opened_lives_and_is_not_ready() {
+    fn starting_node_is_live_but_not_ready() {
         let ask = |target| {
             answer_for(None, &OpsRequest { method: "GET", target, ..OpsRequest::default() })
         };

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::base::SessionId;
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::ledger::schedules::{
     Claim, OrchOp, OrchestratorState, OverlapPolicy, Pause, Run, RunScope, RunState, Schedule,
     ScheduleEntry, SkipReason, WindowStatus, Worker,
@@ -418,7 +418,7 @@ fn rank(definition: &Schedule, at_ms: i64) -> i64 {
 
 /// Returns the instant by which a tick is named.
 fn nominal(tick_ms: i64, now_ms: i64) -> i64 {
-    if planted!("tick-from-wall-clock") { now_ms } else { tick_ms }
+    if mutant!("tick-from-wall-clock") { now_ms } else { tick_ms }
 }
 
 struct ScheduleTarget {

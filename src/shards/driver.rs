@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::command::{CallAnswer, CallId, DriverCommand, HostCall};
 use super::moving::MoveDuty;
 use super::office::GroupDuty;
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::{Error, Result, SessionId, Status, Token};
 use crate::ledger::routes::{
     DriveOp, GroupRow, KeptData, MISSING_MAX, MoveKind, MoveRow, MoveStep, NOTE_MAX, NodeState,
@@ -212,7 +212,7 @@ impl DriverView<'_> {
 
     /// Returns whether the table was read anew after a call. Otherwise has it read.
     pub(super) fn is_read_after(&mut self, call: CallId) -> bool {
-        let read = self.read > call || planted!("lead-by-old-table");
+        let read = self.read > call || mutant!("lead-by-old-table");
         self.wants_table |= !read;
         read
     }
@@ -394,7 +394,7 @@ impl ShardDriver {
         let leader = self.leaders.get(table.group_name(row.group()));
         let latest = self.sources.entry(id).or_default();
         *latest = epoch.max(*latest).max(leader.map_or(Token(0), |leader| leader.epoch));
-        if epoch < *latest && !planted!("former-source-copies") {
+        if epoch < *latest && !mutant!("former-source-copies") {
             return fenced("another leader of the source copies");
         }
         Ok(())

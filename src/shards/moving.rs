@@ -4,7 +4,7 @@ use super::command::{
     CallAnswer, CallId, CopyProgress, DriverCommand, HostCall, MoveEvent, MoveNews, ShardCopy,
 };
 use super::driver::{DriverOptions, DriverView, DutyPace, clip};
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::{Error, Status, Token};
 use crate::ledger::routes::{
     AbortReason, DriveOp, MoveEnd, MoveKind, MoveRow, MoveStep, RouteObjection, RouteOutcome,
@@ -325,7 +325,7 @@ impl MoveDuty {
         }
         let MoveKind::Shards { runs, to, .. } = &row.kind else { return };
         if let Some(fault) = table.fault(row)
-            && !planted!("bad-row-driven")
+            && !mutant!("bad-row-driven")
         {
             // The move is left as it is, and no other one waits for it.
             self.pace.retry_us = view.now_us + RECORD_US;
@@ -489,7 +489,7 @@ impl MoveDuty {
         let mut fence = known.unwrap_or(FenceAttempt {
             number: attempt,
             began_us: now_us,
-            stage: if planted!("position-before-grace") {
+            stage: if mutant!("position-before-grace") {
                 FenceStage::Position
             } else {
                 FenceStage::Grace

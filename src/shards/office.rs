@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use super::command::{CallAnswer, CallId, DriverCommand, HostCall, Replication};
 use super::driver::{DriverView, DutyPace};
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::{Error, Status, Token};
 use crate::ledger::routes::{
     AbortReason, DriveOp, GroupMember, GroupRow, MoveKind, MoveStep, NodeState, RouteOutcome,
@@ -306,7 +306,7 @@ impl GroupDuty {
         for (node, acked) in members.into_iter().zip(&state.acked) {
             if let Some(admission) = self.admission.as_mut().filter(|a| a.member.node == node) {
                 let want = *admission.want.get_or_insert(position);
-                admission.confirmed |= *acked >= want || planted!("admit-unconfirmed");
+                admission.confirmed |= *acked >= want || mutant!("admit-unconfirmed");
             }
             let watch = self.acks.entry(node).or_insert(AckWatch { want: position, missed: 0 });
             if *acked >= watch.want {
@@ -468,7 +468,7 @@ impl GroupDuty {
         patience: u32,
         view: &mut DriverView<'_>,
     ) -> bool {
-        if group.in_sync() <= group.min_in_sync as usize && !planted!("too-few-in-sync") {
+        if group.in_sync() <= group.min_in_sync as usize && !mutant!("too-few-in-sync") {
             return false;
         }
         let missed = |member: &GroupMember| match member.session.0 {

@@ -9,7 +9,7 @@
 //! replaced by an older copy is refused. If the parent cannot be written, the directory is
 //! *unmarked*: see [`DataDir::is_marked`].
 
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -229,7 +229,7 @@ impl DataDir {
                         return Err(Error::new(Status::DataForeign, why));
                     }
                     if (marker.opens > identity.opens || marker.generation > identity.generation)
-                        && !planted!("old-copy-accepted")
+                        && !mutant!("old-copy-accepted")
                     {
                         let why = format!(
                             "{}: older than {} remembers, as if restored from a copy",
@@ -405,7 +405,7 @@ fn may_create(
     owner: &DirectoryOwner<'_>,
     how: &str,
 ) -> Result<()> {
-    if read_marker(beside, name)?.is_some() && !planted!("create-on-open") {
+    if read_marker(beside, name)?.is_some() && !mutant!("create-on-open") {
         let marker = beside.path().join(marker_name(name));
         return Err(Error::new(
             Status::DataLost,

@@ -4,7 +4,7 @@
 //! this library, which also covers the table and the key, so a value under the wrong key counts
 //! as damage. The whole file is checked when it is opened.
 
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
@@ -270,7 +270,7 @@ fn wrap(table: &str, key: &[u8], value: &[u8]) -> Vec<u8> {
 fn verified<'a>(table: &str, key: &[u8], stored: &'a [u8]) -> Result<&'a [u8]> {
     match stored.split_first_chunk::<4>() {
         Some((crc, value))
-            if planted!("state-without-checksum")
+            if mutant!("state-without-checksum")
                 || checksum(table, key, value).to_le_bytes() == *crc =>
         {
             Ok(value)

@@ -10,10 +10,11 @@ use openraft::raft::VoteRequest;
 use super::super::encoding::{LogPosition, StoredVote};
 use super::super::types::{RaftEntryId, Vote};
 use super::super::wire::MessageLane;
-use super::rig::{ClusterRig, LIMIT, acquire, eventually, key};
+use super::rig::{ClusterRig, acquire, key};
 use crate::base::{SessionId, Status, Token};
 use crate::ledger::{Event, Op, Outcome};
 use crate::net::AdminCommand;
+use crate::waiting::wait_until_virtual;
 
 #[tokio::test(start_paused = true)]
 async fn one_member_is_a_cluster_and_keeps_what_it_granted() {
@@ -141,7 +142,7 @@ async fn a_waiter_on_any_member_is_told_there() {
     rig.execute(leader, holder, Op::Release { key: key("k"), token }).await.unwrap();
     for i in 0..3 {
         let granted = |e: &Event| matches!(e, Event::Granted { session, req: 9, token: t, .. } if *session == waiter && *t > token);
-        eventually("the grant is seen", || {
+        wait_until_virtual("the grant is seen", || {
             rig.hosts[i].seen.events.lock().unwrap().iter().any(granted)
         })
         .await;
@@ -154,7 +155,7 @@ async fn time_passes_in_the_ledger_though_nobody_asks_for_anything() {
     let short = rig.open_session(0, 1_000).await;
     rig.acquire(0, short, "k").await.unwrap();
     let start = Instant::now();
-    eventually("the session has run out", || {
+    wait_until_virtual("the session has run out", || {
         rig.core(1).shared.live().state.ledger.sessions().is_empty()
     })
     .await;
@@ -168,7 +169,7 @@ async fn time_passes_in_the_ledger_though_nobody_asks_for_anything() {
     rig.kill(leader).await;
     let start = Instant::now();
     let left = (leader + 1) % 3;
-    eventually("the session has run out", || {
+    wait_until_virtual("the session has run out", || {
         rig.core(left).shared.live().state.ledger.sessions().is_empty()
     })
     .await;
@@ -241,7 +242,7 @@ async fn heartbeats_wait_behind_no_snapshot() {
     for i in 0..600 {
         rig.acquire(leader, session, &format!("k{i}")).await.unwrap();
     }
-    eventually("what the other lacks is purged", || {
+    wait_until_virtual("what the other lacks is purged", || {
         super::super::node::status(rig.core(leader)).purged_end > 256
     })
     .await;
@@ -269,7 +270,7 @@ async fn the_leadership_can_be_handed_over() {
         let token = rig.acquire(to, session, "k").await.unwrap();
         assert!(start.elapsed() < Duration::from_millis(100), "{:?}", start.elapsed());
         rig.execute(to, session, Op::Release { key: key("k"), token }).await.unwrap();
-        eventually("the new leader leads", || rig.leads(to)).await;
+        wait_until_virtual("the new leader leads", || rig.leads(to)).await;
     }
     rig.converge().await;
 }
@@ -290,7 +291,8 @@ async fn a_broken_disk_ends_the_leader_and_only_it() {
         Status::Unavailable,
         "in doubt, and no fault of the member that was asked: {failed}"
     );
-    eventually("it has ended", || rig.hosts[leader].seen.ended.lock().unwrap().is_some()).await;
+    wait_until_virtual("it has ended", || rig.hosts[leader].seen.ended.lock().unwrap().is_some())
+        .await;
     // The command is sent to the leader that has failed, and carried out by the next one.
     let order = AdminCommand::CreateJoinToken { hash: [7; 32], node: "z".into(), ttl_ms: 60_000 };
     let ordered =
@@ -321,20 +323,16 @@ async fn nodes_come_and_go() {
             .map(|m| m.name)
             .collect::<Vec<_>>()
     };
-    eventually("four voters", || voters(&rig, d).len() == 4).await;
+    wait_until_virtual("four voters", || voters(&rig, d).len() == 4).await;
     assert_eq!(rig.holder(d, "k").await.unwrap(), Some(token));
     let order = AdminCommand::RemoveMember("a".into());
     super::super::members::admin(rig.core(1).clone(), order).await.unwrap();
-    eventually("three voters", || !voters(&rig, d).contains(&"a".to_owned())).await;
+    wait_until_virtual("three voters", || !voters(&rig, d).contains(&"a".to_owned())).await;
     // A removed node does not come back with its old disk.
     rig.kill(0).await;
     rig.boot(0).await.unwrap();
     let ended = &rig.hosts[0].seen.ended;
-    let deadline = Instant::now() + LIMIT;
-    while ended.lock().unwrap().is_none() {
-        assert!(Instant::now() < deadline, "the removed node is told");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    wait_until_virtual("the removed node stops", || ended.lock().unwrap().is_some()).await;
     assert_eq!(ended.lock().unwrap().as_ref().unwrap().status(), Status::DataForeign);
     let session2 = rig.open_session(1, 50_000).await;
     assert!(rig.acquire(1, session2, "k9").await.unwrap() > token);
@@ -349,8 +347,10 @@ async fn a_disk_that_was_wiped_copied_or_doubled_is_refused() {
     let leader = rig.leader().await;
     let victim = (leader + 1) % 3;
     let refused = async |rig: &ClusterRig, want: Status| {
-        eventually("it is refused", || rig.hosts[victim].seen.ended.lock().unwrap().is_some())
-            .await;
+        wait_until_virtual("it is refused", || {
+            rig.hosts[victim].seen.ended.lock().unwrap().is_some()
+        })
+        .await;
         let why = rig.hosts[victim].seen.ended.lock().unwrap().clone().unwrap();
         assert_eq!(why.status(), want, "{why}");
     };
@@ -370,7 +370,7 @@ async fn a_disk_that_was_wiped_copied_or_doubled_is_refused() {
     // With its own disk the member is accepted again.
     rig.hosts[victim].log = good;
     rig.boot(victim).await.unwrap();
-    eventually("its start is remembered", || {
+    wait_until_virtual("its start is remembered", || {
         let me = &rig.core(victim).me;
         (0..3).all(|i| rig.core(i).shared.live().state.roster.is_known(&me.name, &me.sighting))
     })
@@ -406,10 +406,10 @@ async fn a_wiped_node_that_first_gets_messages_for_its_predecessor_is_refused() 
         rig.net.part_one_way(&name, &other.name);
     }
     rig.boot(victim).await.unwrap();
-    eventually("it has heard of the leader", || rig.core(victim).term() > 0).await;
+    wait_until_virtual("it has heard of the leader", || rig.core(victim).term() > 0).await;
     rig.net.heal();
     let ended = || rig.hosts[victim].seen.ended.lock().unwrap().clone();
-    eventually("it is refused", || ended().is_some()).await;
+    wait_until_virtual("it is refused", || ended().is_some()).await;
     assert_eq!(ended().unwrap().status(), Status::DataForeign);
 }
 
@@ -427,7 +427,7 @@ async fn an_old_copy_is_refused_by_a_leader_that_has_just_started() {
             rig.acquire(0, session, &format!("k{i}")).await.unwrap();
         }
         let name = rig.hosts[old].name.clone();
-        eventually("its progress is in the log", || {
+        wait_until_virtual("its progress is in the log", || {
             let live = rig.core(other).shared.live();
             live.state.roster.marks().get(&name).is_some_and(|end| *end > 100)
         })
@@ -439,7 +439,8 @@ async fn an_old_copy_is_refused_by_a_leader_that_has_just_started() {
         for i in 0..3 {
             rig.boot(i).await.unwrap();
         }
-        eventually("it is refused", || rig.hosts[old].seen.ended.lock().unwrap().is_some()).await;
+        wait_until_virtual("it is refused", || rig.hosts[old].seen.ended.lock().unwrap().is_some())
+            .await;
         let why = rig.hosts[old].seen.ended.lock().unwrap().clone().unwrap();
         assert_eq!(why.status(), Status::DataLost, "{why}");
         rig.acquire(leader, session, "after").await.unwrap();
@@ -451,7 +452,7 @@ async fn an_old_copy_is_refused_by_a_leader_that_has_just_started() {
 
 // I-20.
 #[tokio::test(start_paused = true)]
-async fn i20_no_second_vote_in_a_term_after_a_restart() {
+async fn restarted_member_does_not_vote_twice_in_a_term() {
     const TERM: u64 = 1_000;
     let mut rig = ClusterRig::start(3, 12).await;
     let voter = (rig.leader().await + 1) % 3;

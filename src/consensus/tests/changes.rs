@@ -8,8 +8,9 @@ use tokio::time::{Instant, sleep};
 
 use super::super::node::status;
 use super::super::wire::MessageLane;
-use super::rig::{ClusterRig, acquire, eventually};
+use super::rig::{ClusterRig, acquire};
 use crate::base::Status;
+use crate::waiting::wait_until_virtual;
 
 /// Returns the sets of voters as a member knows them: two while the voters change.
 fn voters(rig: &ClusterRig, at: usize) -> Vec<BTreeSet<String>> {
@@ -58,13 +59,13 @@ async fn a_node_that_joins_while_the_leader_is_killed_becomes_a_voter() {
     // The log does not reach the newcomer, so that the leader waits after the first step.
     rig.net.fill("d", MessageLane::Bulk);
     rig.boot_with(d, founders()).await.unwrap();
-    eventually("the first step", || {
+    wait_until_virtual("the first step", || {
         status(rig.core(left)).members.iter().any(|m| m.name == "d" && !m.voter)
     })
     .await;
     rig.kill(leader).await;
     rig.net.heal();
-    eventually("the newcomer votes", || voters(&rig, left) == [founders_and_d()]).await;
+    wait_until_virtual("the newcomer votes", || voters(&rig, left) == [founders_and_d()]).await;
     rig.boot(leader).await.unwrap();
     rig.converge().await;
 }
@@ -80,11 +81,11 @@ async fn a_learner_that_restarts_asks_again_for_its_vote() {
     // The leader takes the first step, and is killed before the second one.
     let (number, member) = (rig.core(d).number, rig.core(d).me.member());
     rig.core(leader).raft().unwrap().add_learner(number, member, true).await.unwrap();
-    eventually("it knows the members", || rig.core(d).knows_members()).await;
+    wait_until_virtual("it knows the members", || rig.core(d).knows_members()).await;
     rig.kill(leader).await;
     rig.kill(d).await;
     rig.boot_with(d, founders()).await.unwrap();
-    eventually("it votes", || voters(&rig, left) == [founders_and_d()]).await;
+    wait_until_virtual("it votes", || voters(&rig, left) == [founders_and_d()]).await;
     rig.boot(leader).await.unwrap();
     rig.converge().await;
 }
@@ -99,7 +100,8 @@ async fn a_change_of_voters_is_finished_by_the_next_leader() {
         let others = [(leader + 1) % 3, (leader + 2) % 3];
         let d = rig.add("d");
         rig.boot_with(d, founders()).await.unwrap();
-        eventually("the first step", || others.iter().any(|i| voters(&rig, *i).len() == 2)).await;
+        wait_until_virtual("the first step", || others.iter().any(|i| voters(&rig, *i).len() == 2))
+            .await;
         let names = others.map(|i| rig.hosts[i].name.as_str());
         rig.net.part(&[&rig.hosts[leader].name], &[names[0], names[1], "d"]);
         rig.kill(leader).await;
@@ -107,7 +109,7 @@ async fn a_change_of_voters_is_finished_by_the_next_leader() {
         let next = rig.leader_among(&[others[0], others[1], d]).await;
         halves += usize::from(voters(&rig, next).len() == 2);
         for i in [others[0], others[1], d] {
-            eventually("one set of voters", || voters(&rig, i) == [founders_and_d()]).await;
+            wait_until_virtual("one set of voters", || voters(&rig, i) == [founders_and_d()]).await;
         }
     }
     assert!(halves > 0, "I-35: no leader was killed between the two steps");
@@ -132,7 +134,7 @@ async fn an_entry_of_another_leader_answers_nobody() {
     for name in ["one", "two"] {
         let before = end(old);
         lost.push(rig.submit(old, session, 0, acquire(name, None, 1)));
-        eventually("the operation has its place in the log", || end(old) > before).await;
+        wait_until_virtual("the operation has its place in the log", || end(old) > before).await;
     }
     // The next leader has entries of its own at the same places.
     let new = rig.leader_among(&others).await;

@@ -6,9 +6,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::super::node::expect_commits;
-use super::rig::{ClusterRig, acquire, eventually, key};
+use super::rig::{ClusterRig, acquire, key};
 use crate::base::Token;
 use crate::ledger::{Event, Op};
+use crate::waiting::wait_until_virtual;
 
 /// Bound for commits that must not be held back until the next heartbeat, which comes every 80 ms.
 /// Messages take up to 1 ms each way.
@@ -35,7 +36,7 @@ async fn an_idle_follower_learns_of_a_commit_by_the_next_heartbeat() {
     for round in 0..10 {
         let token = rig.acquire(leader, session, &format!("k{round}")).await.unwrap();
         let start = Instant::now();
-        eventually("it is applied", || applied(&rig, follower) >= token).await;
+        wait_until_virtual("it is applied", || applied(&rig, follower) >= token).await;
         assert!(start.elapsed() <= Duration::from_millis(90), "{:?}", start.elapsed());
         late += u32::from(start.elapsed() > AT_ONCE);
     }
@@ -56,7 +57,7 @@ async fn a_waiter_at_an_idle_follower_gets_the_lock_at_once() {
         rig.execute(leader, holder, Op::Release { key: key(&name), token }).await.unwrap();
         let start = Instant::now();
         let granted = |e: &Event| matches!(e, Event::Granted { token: t, .. } if *t > token);
-        eventually("the grant is seen", || {
+        wait_until_virtual("the grant is seen", || {
             rig.hosts[follower].seen.events.lock().unwrap().iter().any(granted)
         })
         .await;
@@ -76,7 +77,7 @@ async fn the_first_watch_at_an_idle_follower_sees_a_change_at_once() {
         expect_commits(rig.core(follower).clone()).await;
         let token = rig.acquire(leader, session, &format!("k{round}")).await.unwrap();
         let start = Instant::now();
-        eventually("it is applied", || applied(&rig, follower) >= token).await;
+        wait_until_virtual("it is applied", || applied(&rig, follower) >= token).await;
         assert!(start.elapsed() <= AT_ONCE, "round {round}: {:?}", start.elapsed());
     }
 }
@@ -103,11 +104,11 @@ async fn a_leader_that_leads_again_does_not_go_by_who_was_idle_before() {
     for (from, to) in [(leader, (leader + 2) % 3), ((leader + 2) % 3, leader)] {
         let raft = rig.core(from).raft().unwrap();
         raft.trigger().transfer_leader(rig.core(to).number).await.unwrap();
-        eventually("it leads", || rig.leads(to) && !rig.leads(from)).await;
+        wait_until_virtual("it leads", || rig.leads(to) && !rig.leads(from)).await;
         rig.hosts[follower].seen.is_idle.store(false, SeqCst);
     }
     let token = rig.acquire(leader, session, "k").await.unwrap();
     let start = Instant::now();
-    eventually("it is applied", || applied(&rig, follower) >= token).await;
+    wait_until_virtual("it is applied", || applied(&rig, follower) >= token).await;
     assert!(start.elapsed() <= AT_ONCE, "{:?}", start.elapsed());
 }

@@ -9,9 +9,10 @@ use super::super::encoding::StoredVote;
 use super::super::members;
 use super::super::roster::NodeInstance;
 use super::super::wire::{self, PeerRequest, PeerResponse, SenderIdentity};
-use super::rig::{ClusterRig, eventually};
+use super::rig::ClusterRig;
 use crate::base::{Error, Status};
 use crate::net::AdminCommand;
+use crate::waiting::wait_until_virtual;
 
 /// Sends a request to a member in the name of `sender`.
 async fn say(
@@ -125,14 +126,14 @@ async fn a_member_that_was_away_follows_colleagues_that_it_has_not_met() {
     let votes = |rig: &ClusterRig| {
         super::super::node::status(rig.core(here)).members.iter().any(|m| m.name == "d" && m.voter)
     };
-    eventually("the new member votes", || votes(&rig)).await;
+    wait_until_virtual("the new member votes", || votes(&rig)).await;
     let transfer = AdminCommand::TransferLeader(Some("d".into()));
     members::admin(rig.core(here).clone(), transfer).await.unwrap();
-    eventually("the new member leads", || rig.leads(new)).await;
+    wait_until_virtual("the new member leads", || rig.leads(new)).await;
     let session = rig.open_session(new, 60_000).await;
     let token = rig.acquire(new, session, "k").await.unwrap();
     rig.boot(away).await.unwrap();
-    eventually("it has caught up", || {
+    wait_until_virtual("it has caught up", || {
         rig.core(away)
             .shared
             .live()
@@ -149,7 +150,7 @@ async fn let_in(rig: &mut ClusterRig, name: &str, seed: &str) -> usize {
     let new = rig.add(name);
     rig.boot_with(new, vec![seed.into()]).await.unwrap();
     let number = rig.core(new).number;
-    eventually("the new member votes", || {
+    wait_until_virtual("the new member votes", || {
         let members = super::super::node::status(rig.core(new)).members;
         rig.core(new).member(number).is_some() && members.iter().any(|m| m.name == name && m.voter)
     })
@@ -212,7 +213,7 @@ async fn a_member_that_was_away_finds_the_cluster_by_its_seeds_when_nobody_it_kn
     let session = rig.open_session(d, 60_000).await;
     rig.acquire(d, session, "k").await.unwrap();
     rig.boot_with(2, vec!["d".into(), "e".into()]).await.unwrap();
-    eventually("it has caught up", || {
+    wait_until_virtual("it has caught up", || {
         rig.core(2).shared.live().state.ledger.lock(&super::rig::key("k")).is_some()
     })
     .await;
@@ -230,11 +231,11 @@ async fn a_member_that_was_away_follows_a_colleague_whose_disk_was_replaced() {
     members::admin(rig.core(d).clone(), AdminCommand::TransferLeader(Some("a".into())))
         .await
         .unwrap();
-    eventually("it leads", || rig.leads(new)).await;
+    wait_until_virtual("it leads", || rig.leads(new)).await;
     let session = rig.open_session(new, 60_000).await;
     rig.acquire(new, session, "k").await.unwrap();
     rig.boot(2).await.unwrap();
-    eventually("it has caught up", || {
+    wait_until_virtual("it has caught up", || {
         rig.core(2).shared.live().state.ledger.lock(&super::rig::key("k")).is_some()
     })
     .await;

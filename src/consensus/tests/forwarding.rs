@@ -1,15 +1,16 @@
 //! Operations that followers forward to their leader.
 
 use super::super::MessageLane;
-use super::rig::{ClusterRig, LIMIT, acquire, eventually};
+use super::rig::{ClusterRig, acquire};
 use crate::ledger::Outcome;
+use crate::waiting::{VIRTUAL_LIMIT, wait_until_virtual};
 
 // Otherwise each change of the leader would double the operations that are not answered yet.
 #[tokio::test(start_paused = true)]
 async fn a_former_leader_forwards_nothing_that_another_member_forwards() {
     let mut rig = ClusterRig::new(5, 81);
     // Longer than this test waits for anything.
-    rig.timeout = 10 * LIMIT;
+    rig.timeout = 10 * VIRTUAL_LIMIT;
     for i in 0..5 {
         rig.boot(i).await.unwrap();
     }
@@ -24,14 +25,15 @@ async fn a_former_leader_forwards_nothing_that_another_member_forwards() {
     // The leader takes the operation, and reaches no majority for it.
     rig.net.part(&names(&[old]), &names(&others[1..]));
     let told = rig.submit(asker, session, 1, acquire("k", None, 1));
-    eventually("the leader has the operation", || rig.core(old).queue.counts() != (0, 0)).await;
+    wait_until_virtual("the leader has the operation", || rig.core(old).queue.counts() != (0, 0))
+        .await;
     let new = rig.leader_among(&others).await;
     assert!(matches!(told.await, Ok(Ok(Outcome::Granted { .. }))));
 
     // A copy that the former leader forwards from now on would stay on its way.
     rig.net.heal();
     rig.net.fill(&rig.hosts[new].name, MessageLane::Client);
-    eventually("the former leader follows", || !rig.leads(old)).await;
+    wait_until_virtual("the former leader follows", || !rig.leads(old)).await;
     rig.converge().await;
-    eventually("the copy is dropped", || rig.core(old).queue.counts() == (0, 0)).await;
+    wait_until_virtual("the copy is dropped", || rig.core(old).queue.counts() == (0, 0)).await;
 }

@@ -12,11 +12,12 @@ use super::super::change::ReplicatedState;
 use super::super::encoding::{self, LogPosition};
 use super::super::log::sight::{LogView, ObservedEntry};
 use super::super::node::status;
-use super::rig::{ClusterRig, LIMIT, key, stores};
+use super::rig::{ClusterRig, key, stores};
 use crate::base::Status;
 use crate::ledger::{Op, Params};
 use crate::net::AdminCommand;
 use crate::store::crash_disk::{CrashDisk, DiskFault};
+use crate::waiting::VIRTUAL_LIMIT;
 
 /// Index of the member whose disk loses power.
 const VICTIM: usize = 1;
@@ -159,7 +160,7 @@ async fn cut(
     let own = cluster.rig.snapshot_after;
     rig.snapshot_after = if own == u64::MAX { u64::MAX } else { 512 };
     // The power cut may come before the member has started.
-    let booted = timeout(LIMIT, rig.boot(VICTIM)).await.unwrap();
+    let booted = timeout(VIRTUAL_LIMIT, rig.boot(VICTIM)).await.unwrap();
     let start = Instant::now();
     while disk.hits() == 0 && start.elapsed() < QUIET {
         sleep(Duration::from_millis(1)).await;

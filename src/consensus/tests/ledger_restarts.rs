@@ -195,7 +195,7 @@ impl RestartRun {
 }
 
 #[test]
-fn i38_nothing_outlives_its_ttl_however_often_the_stamping_process_restarts() {
+fn leases_expire_on_time_across_repeated_restarts() {
     let (mut ended, mut restarts) = (0, 0);
     for seed in 1..60 {
         let place = tempfile::tempdir().unwrap();

@@ -6,10 +6,11 @@ use tokio::time::sleep;
 
 use super::super::members;
 use super::super::node::status;
-use super::rig::{ClusterRig, eventually, key};
+use super::rig::{ClusterRig, key};
 use crate::base::{Error, FeatureLevel, Result, SessionId, Status, Token};
 use crate::ledger::{LATEST, Op, Outcome};
 use crate::net::AdminCommand;
+use crate::waiting::wait_until_virtual;
 
 /// Executes the operation that only the latest release has.
 async fn use_latest(rig: &ClusterRig, at: usize, session: SessionId) -> Result<Outcome> {
@@ -109,7 +110,7 @@ async fn a_node_that_cannot_read_the_ledger_comes_in_after_its_upgrade() {
         rig.acquire(0, session, &format!("k{round}")).await.unwrap();
     }
     let leader = rig.leader().await;
-    eventually("the log's start is only in the snapshot", || {
+    wait_until_virtual("the log's start is only in the snapshot", || {
         status(rig.core(leader)).purged_end > 8
     })
     .await;
@@ -126,7 +127,7 @@ async fn a_node_that_cannot_read_the_ledger_comes_in_after_its_upgrade() {
     rig.kill(new).await;
     rig.net.set_level("d", FeatureLevel::OWN);
     rig.boot_with(new, vec!["a".into()]).await.unwrap();
-    eventually("it votes", || {
+    wait_until_virtual("it votes", || {
         status(rig.core(leader)).members.iter().any(|member| member.name == "d" && member.voter)
     })
     .await;

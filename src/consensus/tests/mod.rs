@@ -10,6 +10,7 @@ mod door;
 mod early_releases;
 mod forwarding;
 mod installing;
+mod leases;
 mod ledger_restarts;
 mod levels;
 mod poison;

@@ -6,6 +6,7 @@ use super::rig::ClusterRig;
 use crate::base::Status;
 use crate::base::codec::{self, EnvelopeKind};
 use crate::ledger::Op;
+use crate::waiting::wait_until_virtual;
 
 /// Returns a command to create a join token for a name that is too long. The check of proposals
 /// would refuse it.
@@ -53,7 +54,7 @@ async fn all_members_leave_out_an_entry_that_cannot_be_read() {
     }
     let snapshot =
         |i: usize| rig.core(i).shared.snapshot_bytes.load(std::sync::atomic::Ordering::Relaxed);
-    super::rig::eventually("a snapshot", || (0..3).all(|i| snapshot(i) > 0)).await;
+    wait_until_virtual("a snapshot", || (0..3).all(|i| snapshot(i) > 0)).await;
 }
 
 // I-13: a member never skips an entry that others can apply.
@@ -68,9 +69,7 @@ async fn an_entry_of_a_newer_version_ends_the_member() {
         .client_write_ff(RaftCommand::new(newer.into()), None)
         .await
         .unwrap();
-    super::rig::eventually("it has ended", || {
-        super::super::node::status(rig.core(0)).ended.is_some()
-    })
-    .await;
+    wait_until_virtual("it has ended", || super::super::node::status(rig.core(0)).ended.is_some())
+        .await;
     assert_eq!(rig.core(0).shared.skipped.load(std::sync::atomic::Ordering::Relaxed), 0);
 }

@@ -6,10 +6,11 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::super::recovery::Survivor;
-use super::rig::{ClusterRig, acquire, eventually, stores};
+use super::rig::{ClusterRig, acquire, stores};
 use crate::base::{SessionId, Status};
 use crate::ledger::{Op, Outcome};
 use crate::store::crash_disk::CrashDisk;
+use crate::waiting::wait_until_virtual;
 
 /// Returns the disk of member `a` of three: it holds a lock, and its log ends with entries that are
 /// not known to be committed.
@@ -90,7 +91,7 @@ async fn a_survivor_goes_on_alone_and_its_former_fellows_are_refused() {
         }
         for i in [1, 2] {
             let seen = Arc::clone(&rig.hosts[i].seen);
-            eventually("it is told", || seen.ended.lock().unwrap().is_some()).await;
+            wait_until_virtual("it is told", || seen.ended.lock().unwrap().is_some()).await;
             let why = seen.ended.lock().unwrap().clone().unwrap();
             assert_eq!(why.status(), Status::DataForeign);
             assert!(why.message().contains("empty directory"), "{why}");
@@ -101,7 +102,7 @@ async fn a_survivor_goes_on_alone_and_its_former_fellows_are_refused() {
         // With an empty disk one may come back, even under its old name.
         let i = rig.add("b");
         rig.boot_with(i, vec!["a".into()]).await.unwrap();
-        eventually("it is a voter", || {
+        wait_until_virtual("it is a voter", || {
             let core = rig.core(i);
             core.is_voter(core.number)
         })

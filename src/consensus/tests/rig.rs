@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::super::core::RaftRole;
 use super::super::disk_space::DiskSpace;
 use super::super::errors::unavailable;
+use super::super::members;
 use super::super::memory_log::MemoryLog;
 use super::super::node::{ConsensusParts, RunningMember};
 use super::super::queue::Forwarding;
@@ -24,8 +25,10 @@ use crate::base::{
     Clock, Error, FeatureLevel, Key, Result, Rng, SeededRng, SessionId, Status, Token,
 };
 use crate::ledger::{Event, KeyPattern, Op, Outcome, Params, Request, Spec, WatchStart};
+use crate::net::AdminCommand;
 use crate::store::crash_disk::CrashDisk;
 use crate::store::{ClockMarkFile, LogStore, RedbState, SnapshotHead, StateStore, Wal};
+use crate::waiting::wait_until_virtual;
 
 /// Size of the log's segments on a [`CrashDisk`], bytes.
 const SEGMENT: u64 = 32 << 10;
@@ -337,8 +340,6 @@ pub(crate) struct ClusterRig {
     seq: std::sync::atomic::AtomicU64,
 }
 
-pub(crate) const LIMIT: Duration = Duration::from_secs(20);
-
 impl ClusterRig {
     /// Starts a cluster of `count` members, called `a`, `b` and so on, and waits for a leader.
     pub async fn start(count: usize, seed: u64) -> ClusterRig {
@@ -496,13 +497,25 @@ impl ClusterRig {
             });
             leaders.max().map(|(_, i)| i)
         };
-        eventually("a leader", || leading().is_some()).await;
-        leading().unwrap()
+        wait_until_virtual("a leader", leading).await
+    }
+
+    /// Transfers leadership to another member, and waits for a leader.
+    pub async fn change_leader(&self) {
+        let before = self.leader().await;
+        // The command is rejected until a quorum has confirmed the leader. If none does, another
+        // leader is elected anyway.
+        let transfer = AdminCommand::TransferLeader(None);
+        if members::admin(self.core(before).clone(), transfer).await.is_ok() {
+            let has_changed = || (0..self.hosts.len()).any(|i| i != before && self.leads(i));
+            wait_until_virtual("another leader", has_changed).await;
+        }
+        self.leader().await;
     }
 
     /// Waits for a leader among these members, and returns it.
     pub async fn leader_among(&self, among: &[usize]) -> usize {
-        eventually("a leader on this side", || among.iter().any(|i| self.leads(*i))).await;
+        wait_until_virtual("a leader on this side", || among.iter().any(|i| self.leads(*i))).await;
         *among.iter().find(|i| self.leads(**i)).unwrap()
     }
 
@@ -566,8 +579,10 @@ impl ClusterRig {
                 .map(|r| r.core.shared.live().state.applied)
                 .collect::<Vec<_>>()
         };
-        eventually("all members have applied the same", || ends().windows(2).all(|w| w[0] == w[1]))
-            .await;
+        wait_until_virtual("all members have applied the same", || {
+            ends().windows(2).all(|w| w[0] == w[1])
+        })
+        .await;
         let hashes: Vec<u64> = self
             .hosts
             .iter()
@@ -613,13 +628,4 @@ pub(crate) fn key(name: &str) -> Key {
 
 pub(crate) fn acquire(name: &str, wait_ms: Option<u64>, req: u64) -> Op {
     Op::Acquire { key: key(name), spec: Spec::default(), wait_ms, req }
-}
-
-/// Polls until `holds` returns true.
-pub(crate) async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !holds() {
-        assert!(start.elapsed() < LIMIT, "not within {LIMIT:?}: {what}");
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
 }

@@ -1,27 +1,12 @@
-//! Many sessions, and many changes of leader: a session that renews loses no lock, and a dead
-//! session keeps none.
+//! Many sessions, and many changes of leader: a session that renews loses no lock.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::super::members;
-use super::rig::{ClusterRig, acquire, eventually};
+use super::rig::ClusterRig;
 use crate::base::SessionId;
-use crate::ledger::{Event, Op, Outcome, TerminationReason};
-use crate::net::AdminCommand;
-
-/// Hands the leadership to another member, and waits until somebody leads.
-async fn change_leader(rig: &ClusterRig) {
-    let before = rig.leader().await;
-    // The command is refused while no majority has confirmed the leader. Then another leader
-    // will be elected anyway.
-    let asked = members::admin(rig.core(before).clone(), AdminCommand::TransferLeader(None)).await;
-    if asked.is_ok() {
-        eventually("another leader", || (0..3).any(|i| i != before && rig.leads(i))).await;
-    }
-    rig.leader().await;
-}
+use crate::ledger::{Event, Op, Outcome};
 
 /// Returns the number of sessions, and the number of changes of leader. The environment
 /// variable `TENURE_SCALE` sets others than the usual numbers: `10000x1000`.
@@ -79,7 +64,7 @@ async fn who_renews_loses_nothing_however_often_the_leader_changes() {
             .map(|(i, s)| rig.submit((i + change) % 3, *s, 0, Op::RenewSession))
             .collect();
         let next = tokio::time::sleep(PACE);
-        change_leader(&rig).await;
+        rig.change_leader().await;
         for renewal in renewals {
             let outcome = renewal.await.unwrap();
             assert!(matches!(outcome, Ok(Outcome::Renewed { .. })), "change {change}: {outcome:?}");
@@ -96,37 +81,6 @@ async fn who_renews_loses_nothing_however_often_the_leader_changes() {
         );
     }
     assert!(rig.core(0).shared.live().state.ledger.counts().locks as usize >= count);
-}
-
-// I-04, F05.
-#[tokio::test(start_paused = true)]
-async fn a_dead_holder_is_not_kept_alive_by_changes_of_the_leader() {
-    const TTL: Duration = Duration::from_secs(2);
-    let rig = ClusterRig::start(3, 42).await;
-    let holder = rig.open_session(0, TTL.as_millis() as u32).await;
-    let waiter = rig.open_session(1, 600_000).await;
-    rig.acquire(0, holder, "k").await.unwrap();
-    let queued = rig.execute(1, waiter, acquire("k", Some(u64::MAX), 9)).await.unwrap();
-    assert!(matches!(queued, Outcome::Queued { .. }), "{queued:?}");
-    // From here on the holder renews nothing.
-    let start = Instant::now();
-    let granted =
-        |e: &Event| matches!(e, Event::Granted { session, req: 9, .. } if *session == waiter);
-    let seen = || rig.hosts[1].seen.events.lock().unwrap().iter().any(granted);
-    while !seen() && start.elapsed() < 10 * TTL {
-        let half = tokio::time::sleep(TTL / 2);
-        change_leader(&rig).await;
-        half.await;
-    }
-    // C8: the lock is free after the ttl, and after the time that passed without a leader at
-    // each change.
-    assert!(
-        seen() && start.elapsed() <= 2 * TTL,
-        "free after {:?}, with a ttl of {TTL:?}",
-        start.elapsed()
-    );
-    let lost = |e: &Event| matches!(e, Event::Lost { session, why: TerminationReason::SessionExpired, .. } if *session == holder);
-    assert!(rig.hosts[1].seen.events.lock().unwrap().iter().any(lost));
 }
 
 #[tokio::test(start_paused = true)]

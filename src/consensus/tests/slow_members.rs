@@ -7,9 +7,10 @@ use tokio::time::{Instant, sleep};
 use super::super::node::linearize;
 use super::super::roster::RosterChange;
 use super::super::wire::MessageLane;
-use super::rig::{ClusterRig, eventually};
+use super::rig::ClusterRig;
 use super::snapshots::{purge_more, short_logs};
 use crate::net::AdminCommand;
+use crate::waiting::wait_until_virtual;
 
 /// Takes a lock now and then while something is slow. Checks that this always succeeds, and that the
 /// leader stays.
@@ -106,7 +107,7 @@ async fn a_read_does_not_wait_for_entries_that_the_next_leader_lacks() {
         let note = RosterChange::Marked { ends: Vec::new() };
         drop(tokio::spawn(async move { core.write_roster_change(&note).await }));
     }
-    eventually("the leader has entries that nobody else has", || end() >= before + 8).await;
+    wait_until_virtual("the leader has entries that nobody else has", || end() >= before + 8).await;
     let core = rig.core(reader).clone();
     let read = tokio::spawn(async move { linearize(&core).await });
     // Until the reader knows up to which entry it has to wait.

@@ -15,8 +15,9 @@ use super::super::snapshot::{parts, stored_about};
 use super::super::state_machine::LedgerStateMachine;
 use super::super::types::RaftEntryId;
 use super::super::wire::{self, PeerRequest, PeerResponse};
-use super::rig::{ClusterRig, eventually};
+use super::rig::ClusterRig;
 use crate::base::{SessionId, Status};
+use crate::waiting::wait_until_virtual;
 
 /// Sends a request of one member to another one, whatever the network does.
 async fn send(rig: &ClusterRig, (from, to): (usize, usize), ask: PeerRequest, records: &[Bytes]) {
@@ -42,7 +43,7 @@ async fn a_member_that_has_more_than_a_snapshot_keeps_it() {
     }
     let (raft, store) = (rig.core(leader).raft().unwrap(), rig.hosts[leader].state.clone());
     raft.trigger().snapshot().await.unwrap();
-    eventually("a snapshot", || stored_about(store.as_ref()).unwrap().is_some()).await;
+    wait_until_virtual("a snapshot", || stored_about(store.as_ref()).unwrap().is_some()).await;
     for i in 10..20 {
         rig.acquire(leader, session, &format!("k{i}")).await.unwrap();
     }
@@ -63,7 +64,7 @@ async fn a_member_that_has_more_than_a_snapshot_keeps_it() {
     send(&rig, way, PeerRequest::SnapshotEnd { id, parts: number, ballot }, &[]).await;
     let (prev, commit) = (Some(last()), Some(last()));
     send(&rig, way, PeerRequest::Append { ballot, prev, commit }, &[]).await;
-    eventually("it has applied all entries", || {
+    wait_until_virtual("it has applied all entries", || {
         rig.core(behind).shared.live().state.applied == Some(last())
     })
     .await;

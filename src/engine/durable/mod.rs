@@ -26,7 +26,7 @@ mod threads_test;
 mod upkeep;
 mod write;
 
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::*};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
@@ -280,7 +280,7 @@ impl DurableEngineCore {
 
     /// Ends the engine with [`Status::Poisoned`] and the message of `cause`.
     fn poison(&self, cause: &Error) {
-        if planted!("disk-error-survived") {
+        if mutant!("disk-error-survived") {
             return;
         }
         self.end(&poisoned_by(cause));
@@ -528,7 +528,7 @@ impl DataDirValues {
             return;
         }
         let (shared, error) = (self.0.clone(), poisoned_by(error));
-        if planted!("disk-error-survived") || shared.ended.set(error.clone()).is_err() {
+        if mutant!("disk-error-survived") || shared.ended.set(error.clone()).is_err() {
             return;
         }
         // Gates store their epochs under locks that the end of the node needs.

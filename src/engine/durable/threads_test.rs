@@ -1,12 +1,11 @@
 //! The durable engine with threads, on a real disk.
 
-use std::time::Instant;
-
 use super::durable_test::{HOUR, RecordingSink, acquire, key, open_session, options, request};
 use super::*;
 use crate::base::{SeededRng, SystemClock};
 use crate::ledger::WaitEnd;
 use crate::store::DirectoryOwner;
+use crate::waiting::{LIMIT, wait_until};
 
 fn open_real(path: &std::path::Path, ear: Arc<RecordingSink>) -> Result<DurableEngine> {
     let owner = DirectoryOwner { cluster_id: "c", node_id: None, create: true };
@@ -15,7 +14,29 @@ fn open_real(path: &std::path::Path, ear: Arc<RecordingSink>) -> Result<DurableE
 }
 
 #[test]
-fn many_threads_share_their_syncs() {
+fn queued_operations_share_a_sync() {
+    const OPERATIONS: u64 = 40;
+    let temporary = tempfile::tempdir().unwrap();
+    let engine = open_real(&temporary.path().join("data"), Arc::default()).unwrap();
+    let Ok(Outcome::Session { id, .. }) = engine.execute(&open_session("a", 1)) else { panic!() };
+    let before = engine.status().syncs;
+    // The operations queue up as if another write were in progress.
+    lock(&engine.shared.queue).writing = true;
+    let (sender, results) = std::sync::mpsc::channel();
+    for n in 0..OPERATIONS {
+        let sender = sender.clone();
+        let done = Box::new(move |result| sender.send(result).unwrap());
+        engine.submit(&acquire(id, n, None, HOUR, n), done);
+    }
+    engine.shared.lead();
+    for _ in 0..OPERATIONS {
+        assert!(matches!(results.recv_timeout(*LIMIT), Ok(Ok(Outcome::Granted { .. }))));
+    }
+    assert_eq!(engine.status().syncs - before, 1);
+}
+
+#[test]
+fn concurrent_threads_get_unique_tokens_that_survive_a_restart() {
     let temporary = tempfile::tempdir().unwrap();
     let path = temporary.path().join("data");
     let ear = Arc::new(RecordingSink::default());
@@ -60,12 +81,10 @@ fn many_threads_share_their_syncs() {
             });
         }
     });
-    let status = engine.status();
     let mut tokens = tokens.into_inner().unwrap();
     tokens.sort_unstable();
     tokens.dedup();
     assert_eq!(tokens.len() as u64, 12 * pairs);
-    assert!(status.syncs < 12 * pairs, "{} syncs for {} pairs", status.syncs, 12 * pairs);
     assert_eq!(engine.counts().unwrap().locks, 0);
 
     // After `close` the directory may be opened again although the old engine still exists. The
@@ -136,17 +155,10 @@ fn the_writers_turn_is_passed_on() {
         })
         .collect();
     // The limit is for one answer, because a slow disk needs long for all of them.
-    let (mut last, mut since) = (0, Instant::now());
-    while !threads.iter().all(std::thread::JoinHandle::is_finished) {
-        let now = answered.load(SeqCst);
-        if now != last {
-            (last, since) = (now, Instant::now());
-        }
-        assert!(
-            since.elapsed() < Duration::from_secs(30),
-            "somebody waits for a turn that never comes"
-        );
-        std::thread::sleep(Duration::from_millis(1));
+    let finished = || threads.iter().all(std::thread::JoinHandle::is_finished);
+    while !finished() {
+        let before = answered.load(SeqCst);
+        wait_until("the next writer's turn", || answered.load(SeqCst) != before || finished());
     }
     assert!(threads.into_iter().all(|t| t.join().unwrap()));
 }
@@ -161,19 +173,20 @@ fn a_blocked_caller_gets_the_lock_when_it_is_free_and_closing_ends_its_wait() {
     let Ok(Outcome::Granted { token, .. }) = engine.execute(&acquire(a, 1, None, HOUR, 1)) else {
         panic!()
     };
-    let waiters = |n| while engine.lock(&key(1)).unwrap().map_or(0, |l| l.waiters.len()) != n {};
+    let queued = || engine.lock(&key(1)).unwrap().is_some_and(|lock| lock.waiters.len() == 1);
     std::thread::scope(|scope| {
         let second = scope.spawn(|| engine.execute(&acquire(a, 1, Some(u64::MAX), HOUR, 2)));
-        waiters(1);
+        wait_until("the request is queued", queued);
         engine.release(a, &key(1), token).unwrap();
         assert!(matches!(second.join().unwrap(), Ok(Outcome::Granted { .. })));
         let third = scope.spawn(|| engine.execute(&acquire(a, 1, Some(1), HOUR, 3)));
-        while !third.is_finished() {
+        wait_until("the request times out", || {
             engine.tick().unwrap();
-        }
+            third.is_finished()
+        });
         assert!(matches!(third.join().unwrap(), Ok(Outcome::WaitEnded(WaitEnd::Timeout))));
         let fourth = scope.spawn(|| engine.execute(&acquire(a, 1, Some(u64::MAX), HOUR, 4)));
-        waiters(1);
+        wait_until("the request is queued", queued);
         engine.close();
         assert_eq!(fourth.join().unwrap().unwrap_err().status(), Status::Closed);
     });
@@ -189,11 +202,9 @@ fn a_release_that_was_answered_early_is_synced_soon() {
     };
     let syncs = engine.status().syncs;
     engine.release(id, &key(1), token).unwrap();
-    let start = Instant::now();
-    while engine.status().syncs == syncs {
-        assert!(start.elapsed() < Duration::from_secs(20), "nobody synced it");
-    }
-    assert!(!engine.shared.unsynced_release.load(SeqCst));
+    wait_until("the release is synced", || {
+        engine.status().syncs != syncs && !engine.shared.unsynced_release.load(SeqCst)
+    });
 }
 
 #[test]
@@ -202,23 +213,20 @@ fn dropping_it_in_a_forked_child_waits_for_nobody() {
     let temporary = tempfile::tempdir().unwrap();
     let path = temporary.path().join("data");
     let engine = open_real(&path, Arc::default()).unwrap();
+    let limit_s = LIMIT.as_secs().try_into().unwrap();
     // SAFETY: the child drops one object and exits without running exit handlers.
     let child = unsafe { libc::fork() };
     if child == 0 {
+        // SAFETY: sets a timer, whose signal kills the child if it hangs.
+        unsafe { libc::alarm(limit_s) };
         // A panic that left this function would make the child exit like a test that has passed.
         let dropped = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(engine)));
         // SAFETY: as above.
         unsafe { libc::_exit(i32::from(dropped.is_err())) };
     }
-    let (start, mut code) = (Instant::now(), -1);
-    // SAFETY: asks for the state of the child that was just created.
-    while unsafe { libc::waitpid(child, &mut code, libc::WNOHANG) } == 0 {
-        if start.elapsed() > Duration::from_secs(20) {
-            // SAFETY: the child that was just created.
-            unsafe { libc::kill(child, libc::SIGKILL) };
-            panic!("the child hangs");
-        }
-    }
+    let mut code = -1;
+    // SAFETY: waits for the child that was just created.
+    unsafe { libc::waitpid(child, &mut code, 0) };
     assert_eq!(code, 0);
     assert!(
         matches!(engine.execute(&open_session("a", 1)), Ok(Outcome::Session { .. })),

@@ -1,7 +1,7 @@
 //! The writer of the log: turns all queued operations into one entry, writes and applies it, and
 //! answers the callers.
 
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::Ordering::*;
 use std::sync::{Arc, PoisonError};
@@ -315,7 +315,7 @@ impl DurableEngineCore {
             writer.log.append(index, &[&writer.buffer])?;
         }
         writer.entries += 1;
-        if entry.ops.iter().any(|r| self.is_strict(&r.op)) && !planted!("acknowledge-before-sync") {
+        if entry.ops.iter().any(|r| self.is_strict(&r.op)) && !mutant!("acknowledge-before-sync") {
             self.sync(writer)?;
         } else if entry.ops.iter().any(|r| matches!(r.op, Op::Release { .. })) {
             self.unsynced_release.store(true, Relaxed);
@@ -337,7 +337,7 @@ impl DurableEngineCore {
         // This event means that a tick or a release has let a waiter have its lock. That tick or
         // release may not be on the disk yet. Until it is, not even a query may see the grant.
         if writer.events.iter().any(|e| matches!(e, Event::Granted { .. }))
-            && !planted!("hand-off-before-sync")
+            && !mutant!("hand-off-before-sync")
         {
             self.sync(writer)?;
         }

@@ -1,6 +1,7 @@
 //! Tests of grants, heartbeats, epochs and clocks: what opens a gate, and for how long.
 
 use super::*;
+use crate::waiting::wait_until;
 
 #[test]
 fn closed_until_the_first_grant_and_after_a_restart() {
@@ -280,27 +281,19 @@ fn the_real_clocks_open_and_close_a_gate() {
         let mut core =
             Publisher::new(setup, &ClockReading::now(&clock, true), &mut events).unwrap();
         // Learning the rate of the TSC would take a part of the short lease, and a pause the rest.
-        let began = Moment::now(&clock);
-        while core.wants_tsc()
-            && core.calibration.observe(&ClockReading::now(&clock, true)).is_none()
-        {
-            assert!(began.elapsed_ns(Moment::now(&clock)) < 60_000 * MS);
-        }
+        wait_until("the TSC is calibrated", || {
+            !core.wants_tsc()
+                || core.calibration.observe(&ClockReading::now(&clock, true)).is_some()
+        });
         let start = Moment::now(&clock);
         let now = ClockReading::now(&clock, core.wants_tsc());
         core.grant(3, 200 * MS, now.moment, &now, &mut events).unwrap();
-        let mut used = core.status(now.moment).clock;
-        let mut closed_at = None;
-        while closed_at.is_none() {
+        let (used, reason) = wait_until("the gate closes", || {
             core.tick(&ClockReading::now(&clock, core.wants_tsc()), &mut events);
-            used = core.status(Moment::now(&clock)).clock;
-            match core.cell().enter() {
-                Ok(permit) => drop(permit),
-                Err(reason) => closed_at = Some((reason, start.elapsed_ns(Moment::now(&clock)))),
-            }
-            assert!(start.elapsed_ns(Moment::now(&clock)) < 10_000 * MS);
-        }
-        let (reason, at) = closed_at.unwrap();
+            let used = core.status(Moment::now(&clock)).clock;
+            core.cell().enter().err().map(|reason| (used, reason))
+        });
+        let at = start.elapsed_ns(Moment::now(&clock));
         assert_eq!(reason, DenialReason::Expired);
         assert!(at > 100 * MS, "closed after {at} ns");
         if policy == ClockPolicy::Tsc && tsc_is_invariant() && !core.wants_tsc() {

@@ -10,7 +10,7 @@ use super::object::{CatalogEffect, CatalogObject, FamilyVersion, ObjectName};
 use super::op::{CatalogObjection, CatalogStep, ObjectEdit};
 use super::table::CatalogTable;
 use super::{EFFECTS_MAX, HOST_KINDS_MAX};
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 
 type StepResult = Result<(), CatalogObjection>;
 
@@ -229,7 +229,7 @@ impl<'a> BatchChange<'a> {
     /// Checks that no host may still use a former object of this name.
     fn take_name(&self, name: &ObjectName) -> StepResult {
         match self.unsettled.takes(name) {
-            Some(family) if !planted!("change-without-wait") => {
+            Some(family) if !mutant!("change-without-wait") => {
                 Err(CatalogObjection::NameTaken { family })
             }
             _ => Ok(()),
@@ -237,7 +237,7 @@ impl<'a> BatchChange<'a> {
     }
 
     fn may_change(&self, family: u64) -> StepResult {
-        if self.unsettled.has(family) && !planted!("change-without-wait") {
+        if self.unsettled.has(family) && !mutant!("change-without-wait") {
             return Err(CatalogObjection::Unsettled { family });
         }
         Ok(())

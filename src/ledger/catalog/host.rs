@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::object::{FamilyVersion, ObjectName};
 use crate::base::SessionId;
 use crate::base::codec::{Decode, Encode};
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 
 /// Host of the catalog, as the ledger knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -63,7 +63,7 @@ impl CatalogHost {
     fn follows(&self, family: u64, change: &FamilyChange) -> bool {
         let uses_older = self.old.get(&family).is_some_and(|used| *used < change.version);
         self.applied.max(self.from) >= change.since
-            && (!uses_older || planted!("old-versions-ignored"))
+            && (!uses_older || mutant!("old-versions-ignored"))
     }
 
     pub(super) fn row(&self, now: u64) -> CatalogHostRow {

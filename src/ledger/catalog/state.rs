@@ -20,7 +20,7 @@ use super::op::{
 use super::table::CatalogTable;
 use super::{CATALOG_MAX, HOSTS_MAX, WATCHED};
 use crate::base::codec::{self, Decode, Encode};
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Result, SessionId};
 
@@ -180,7 +180,7 @@ impl CatalogState {
         }
         let applied = position.filter(|_| !reset).map_or(0, |position| position.version);
         let version = self.head.version;
-        let from = if planted!("newcomer-not-waited-for") { u64::MAX } else { version };
+        let from = if mutant!("newcomer-not-waited-for") { u64::MAX } else { version };
         let host = CatalogHost {
             session,
             name,
@@ -193,7 +193,7 @@ impl CatalogState {
             ..CatalogHost::default()
         };
         self.hosts.insert(session, host);
-        let version = if planted!("newcomer-at-its-old-position") { applied } else { version };
+        let version = if mutant!("newcomer-at-its-old-position") { applied } else { version };
         Ok(CatalogOutcome::Opened { version, reset })
     }
 
@@ -272,7 +272,7 @@ impl CatalogState {
         lives: &dyn Fn(SessionId) -> bool,
     ) -> CatalogOutcome {
         if let Some(version) = self.answer_to(id)
-            && !planted!("batch-applied-again")
+            && !mutant!("batch-applied-again")
         {
             return CatalogOutcome::Committed { version };
         }
@@ -334,7 +334,7 @@ impl CatalogState {
                 if is_full { Err(CatalogObjection::Full { max: CATALOG_MAX }) } else { Ok(()) }
             });
             if let Err(why) = judged {
-                if !planted!("batch-half-done") {
+                if !mutant!("batch-half-done") {
                     change.undo();
                 }
                 return Err((at, why));

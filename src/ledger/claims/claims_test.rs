@@ -62,7 +62,7 @@ fn taken(tick_ms: i64, token: u64) -> Outcome {
 }
 
 #[test]
-fn a1_one_caller_gets_each_tick_with_a_larger_token() {
+fn each_tick_is_claimed_once_with_an_increasing_token() {
     let mut b = Bench::new();
     assert_eq!(b.claim("backup", 100, 1), claimed(1));
     assert_eq!(b.claim("backup", 100, 2), taken(100, 1));
@@ -75,7 +75,7 @@ fn a1_one_caller_gets_each_tick_with_a_larger_token() {
 
 // I-10.
 #[test]
-fn a1_a_retry_gets_its_tick_after_later_ones_were_claimed() {
+fn retried_claim_succeeds_after_later_ticks_were_claimed() {
     let mut b = Bench::new();
     b.claim("backup", 0, 0);
     for later in 1..REMEMBERED as i64 {
@@ -89,7 +89,7 @@ fn a1_a_retry_gets_its_tick_after_later_ones_were_claimed() {
 
 // I-14.
 #[test]
-fn a1_a_snapshot_has_the_claims() {
+fn claims_survive_a_snapshot() {
     let mut b = Bench::new();
     let jobs = (0..1_000).map(|n| claim(&format!("job{n}"), n, n as u128));
     b.apply(jobs.chain([claim("job7", 50, 51)]).collect());
@@ -105,7 +105,7 @@ fn a1_a_snapshot_has_the_claims() {
 
 // I-32.
 #[test]
-fn a1_old_jobs_make_room_for_new_ones() {
+fn old_jobs_are_evicted_for_new_ones() {
     let mut b = Bench::new();
     let jobs = |from: u64, to: u64| (from..to).map(|n| claim(&format!("job{n:05}"), 1, n.into()));
     b.apply(jobs(0, JOBS_MAX - 1).collect());

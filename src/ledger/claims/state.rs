@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::base::codec::{Decode, Encode};
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::{Key, Result, Token};
 
 use super::super::bounds::entries;
@@ -112,7 +112,7 @@ impl Component for Claims {
                 return Ok(ClaimOutcome::Claimed { token: *token });
             }
             let TickClaim { tick_ms: last_ms, token, .. } = record.last;
-            if *tick_ms <= last_ms && !planted!("tick-claimed-twice") {
+            if *tick_ms <= last_ms && !mutant!("tick-claimed-twice") {
                 return Ok(ClaimOutcome::Taken { tick_ms: last_ms, token });
             }
             earlier = std::mem::take(&mut record.earlier);

@@ -87,7 +87,7 @@ impl OfficeBench {
 const VOID: GateOutcome = GateOutcome::Refused(GateObjection::Void);
 
 #[test]
-fn c3_an_order_is_void_after_its_time() {
+fn switchover_command_expires_after_its_deadline() {
     let mut rig = OfficeBench::new();
     assert_eq!(rig.order(1), GateOutcome::Refused(GateObjection::NoGate), "a plain lock");
     rig.campaign();
@@ -112,7 +112,7 @@ fn c3_an_order_is_void_after_its_time() {
 
 // I-14.
 #[test]
-fn c3_an_order_fails_with_its_holder_and_survives_a_snapshot() {
+fn switchover_command_fails_with_its_holder_and_survives_a_snapshot() {
     let mut rig = OfficeBench::new();
     rig.campaign();
     assert!(matches!(rig.order(1), GateOutcome::Ordered { .. }));

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn c5_many_losses_at_once_leave_room_for_others() {
+    fn burst_of_losses_does_not_evict_other_events() {
         let mut history = History::default();
         history.add(lost("k", "first"), 5);
         (0..100_000).for_each(|n| history.add(lost(&n.to_string(), "worker"), 6));
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn c5_the_history_is_bounded_and_its_numbers_go_on() {
+    fn history_is_bounded_and_sequence_numbers_keep_increasing() {
         let mut history = History::default();
         let long = HistoryEvent { note: "é".repeat(1_000), ..lost(&"k".repeat(1_024), "h") };
         for n in 0..3_000 {

@@ -1,6 +1,6 @@
 //! Operations on one key.
 
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use hashbrown::hash_table::Entry as Bucket;
 
 use crate::base::{SessionId, Token};
@@ -202,7 +202,7 @@ impl Stripe {
         let mut record = self.entries[entry].holds;
         while record != NONE
             && self.records[record].id != token.0
-            && !planted!("renew-without-token")
+            && !mutant!("renew-without-token")
         {
             record = self.records[record].next();
         }
@@ -220,7 +220,7 @@ impl Stripe {
         session: SessionId,
         slot: &SessionSlot,
     ) -> bool {
-        (of == Sessions::slot_number(session) || planted!("release-by-anybody"))
+        (of == Sessions::slot_number(session) || mutant!("release-by-anybody"))
             && cx.known_now().is_none_or(|now| now < Self::deadline(r, slot).0)
     }
 
@@ -276,7 +276,7 @@ impl Stripe {
         if extra == NONE && first != NONE && !common.watched.any() {
             let r = &self.records[first];
             if r.delay() == 0 && r.amount() == 1 {
-                if (r.id != token.0 && !planted!("release-without-token"))
+                if (r.id != token.0 && !mutant!("release-without-token"))
                     || !Self::is_current(cx, r, self.lists[r.list].slot, session, slot)
                 {
                     return self.not_holder(Some(entry));
@@ -483,7 +483,7 @@ impl Stripe {
             let r = &self.records[waiter];
             let waits = !r.is(GROUP) && now < r.since;
             if let Some(slot) = self.slot_of(cx, waiter).filter(|slot| waits && slot.lives(now))
-                && (slot.body().name == to || planted!("hand-over-to-anybody"))
+                && (slot.body().name == to || mutant!("hand-over-to-anybody"))
                 && !cx.common.excludes(&key, slot.id())
             {
                 break slot;

@@ -1,7 +1,7 @@
 //! The holders and the queue of a key, and how they change.
 
 use crate::base::Token;
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 
 use super::super::clock::HIDDEN_MS;
 use super::super::component::Eligibility;
@@ -19,7 +19,7 @@ impl Stripe {
     /// Returns whether a grant of this kind and amount is compatible with the present holders.
     pub(crate) fn fits(&self, entry: u32, kind: u8, amount: u32) -> bool {
         let first = self.entries[entry].holds;
-        if first == NONE || planted!("two-holders") {
+        if first == NONE || mutant!("two-holders") {
             return true;
         }
         match (self.records[first].kind(), kind) {
@@ -254,7 +254,7 @@ impl Stripe {
         let (session, key) = (self.session_of(cx, record), self.entries[entry].name.key());
         self.remove_hold(cx, record);
         let delay = delay.unwrap_or(own);
-        if delay != 0 && why != TerminationReason::Closed && !planted!("lock-delay-forgotten") {
+        if delay != 0 && why != TerminationReason::Closed && !mutant!("lock-delay-forgotten") {
             let until = at + u64::from(delay);
             let extra = self.extra_mut(entry);
             if until > extra.delay_until {
@@ -292,7 +292,7 @@ impl Stripe {
             }
             let now = cx.now();
             let Some(slot) = self.slot_of(cx, first) else { return };
-            let alive = planted!("grant-to-the-dead")
+            let alive = mutant!("grant-to-the-dead")
                 || slot.lives(now)
                 || cx.common.sessions.judge(slot, now);
             let r = &self.records[first];
@@ -307,7 +307,7 @@ impl Stripe {
             }
             if !alive {
                 self.end_wait(cx, first, end_reasons(slot.life()).1);
-            } else if over && !planted!("wait-without-end") {
+            } else if over && !mutant!("wait-without-end") {
                 self.end_wait(cx, first, WaitEnd::Timeout);
             } else if delay_until > now || !self.fits(entry, r.kind(), r.amount()) {
                 return;

@@ -5,7 +5,7 @@
 //! of its end. A session ends by one compare-and-swap. So a renewal either comes before the end
 //! or fails, and all threads agree on which it was.
 
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, VecDeque};
 use std::ops::Range;
@@ -127,7 +127,7 @@ pub(crate) enum AnswerLookup {
 
 impl AnswerWindow {
     pub(crate) fn look(&self, seq: u64) -> AnswerLookup {
-        if planted!("retry-applied-again") {
+        if mutant!("retry-applied-again") {
             return AnswerLookup::New;
         }
         match self.answers.binary_search_by_key(&seq, |a| a.seq) {
@@ -197,7 +197,7 @@ impl SessionSlot {
     #[inline]
     pub(crate) fn deadline(&self) -> u64 {
         match self.life() {
-            SessionLiveness::Renewed(at) if planted!("session-expires-early") => {
+            SessionLiveness::Renewed(at) if mutant!("session-expires-early") => {
                 at + u64::from(self.ttl()) * 9 / 10
             }
             SessionLiveness::Renewed(at) => at + u64::from(self.ttl()) + HIDDEN_MS,

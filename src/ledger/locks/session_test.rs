@@ -20,7 +20,7 @@ fn body(nonce: u128) -> SessionDetails {
 }
 
 #[test]
-fn i30_a_session_takes_one_page_whatever_its_number_says() {
+fn session_allocates_one_page_regardless_of_its_id() {
     let sessions = Sessions::new();
     let id = SessionId(1 << SLOT_BITS | SLOT_MASK);
     sessions.restore(id, 5, 1_000, body(1));

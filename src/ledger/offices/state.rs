@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::ids::NODE_ID_MAX;
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::{Key, Result, Token};
 
 use super::super::bounds::{bytes, entries};
@@ -98,7 +98,7 @@ impl Offices {
             return Ok(PromiseOutcome::Stale { epoch: last });
         }
         let remaining_ms = former.map_or(0, |p| p.left(now));
-        if remaining_ms > 0 && !planted!("promotion-too-early") {
+        if remaining_ms > 0 && !mutant!("promotion-too-early") {
             return Ok(PromiseOutcome::TooEarly { remaining_ms, epoch: last });
         }
         // The new holder has no promise before its first lease.
@@ -144,7 +144,7 @@ impl Component for Offices {
         cx: &mut ComponentContext<'_>,
     ) -> std::result::Result<PromiseOutcome, Refusal> {
         if let Err(current) = cx.lock_check
-            && !planted!("replaced-granter-obeyed")
+            && !mutant!("replaced-granter-obeyed")
         {
             return Ok(PromiseOutcome::NotGranter { current });
         }

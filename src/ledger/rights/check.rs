@@ -1,6 +1,6 @@
 //! Rights that operations and queries need.
 
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Result, Status};
 
@@ -29,7 +29,7 @@ impl RightsTable {
     /// # Errors
     /// [`Status::Forbidden`] with the client, the verb and the name.
     pub(crate) fn require(&self, client: Option<&str>, verb: Verb, name: &[u8]) -> Result<()> {
-        if self.allows(client, verb, name) || planted!("right-not-checked") {
+        if self.allows(client, verb, name) || mutant!("right-not-checked") {
             return Ok(());
         }
         let on = match name {

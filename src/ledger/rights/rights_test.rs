@@ -242,7 +242,7 @@ fn queries_show_what_may_be_read() {
 }
 
 #[test]
-fn c5_events_are_shown_by_the_names_that_may_be_read() {
+fn events_are_filtered_by_read_permission() {
     let table = table("web x* read\nops * operate");
     let mut ledger = Ledger::new(crate::ledger::Params::default());
     let spec = Spec::default();

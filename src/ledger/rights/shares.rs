@@ -2,7 +2,7 @@
 
 use std::ops::{AddAssign, SubAssign};
 
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::{Error, Result, Status};
 
 use super::super::command::{Op, Request};
@@ -86,7 +86,7 @@ impl RightsTable {
             ("max_locks", usage.locks + own.locks, demand.locks, max_locks),
         ] {
             let most = (max * share / 100).max(1);
-            if wanted != 0 && used + wanted > most && !planted!("share-without-bound") {
+            if wanted != 0 && used + wanted > most && !mutant!("share-without-bound") {
                 return Err(Error::new(
                     Status::Limit,
                     format!(

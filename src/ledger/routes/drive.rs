@@ -7,7 +7,7 @@ use super::op::{DriveOp, RouteAnswer, RouteObjection};
 use super::order::left_in_sync;
 use super::row::{AbortReason, GroupRow, MoveEnd, MoveKind, MoveRow, MoveStep, NodeRow, NodeState};
 use super::state::RouteChange;
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::{SessionId, Token};
 
 impl RouteChange<'_> {
@@ -88,7 +88,7 @@ impl RouteChange<'_> {
             }
             DriveOp::Admit { node, session, rev } => {
                 // The member may have been excluded since the proposal.
-                if group.rev != *rev && !planted!("late-admission-obeyed") {
+                if group.rev != *rev && !mutant!("late-admission-obeyed") {
                     return Err(RouteObjection::Stale);
                 }
                 self.admit(group, node, *session, lives)
@@ -131,7 +131,7 @@ impl RouteChange<'_> {
                 _ => Err(RouteObjection::Stale),
             };
         };
-        let same = row.attempt == attempt || planted!("old-attempt-cuts");
+        let same = row.attempt == attempt || mutant!("old-attempt-cuts");
         match row.step {
             MoveStep::Clean if same => return Ok(None),
             MoveStep::Fence if same => {}
@@ -141,7 +141,7 @@ impl RouteChange<'_> {
             return Err(RouteObjection::SeveralGroups);
         }
         let current = target.map_or(Token(0), |leader| leader.token);
-        if current != target_epoch && !planted!("cut-for-former-target") {
+        if current != target_epoch && !mutant!("cut-for-former-target") {
             return Err(RouteObjection::NotLeader { current });
         }
         Ok(Some(row))
@@ -191,7 +191,7 @@ impl RouteChange<'_> {
         if !member.in_sync {
             return Ok(self.done());
         }
-        if !enough && !planted!("too-few-in-sync") {
+        if !enough && !mutant!("too-few-in-sync") {
             return Err(RouteObjection::TooFewInSync);
         }
         member.in_sync = false;

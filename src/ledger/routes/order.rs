@@ -10,7 +10,7 @@ use super::row::{
 };
 use super::state::RouteChange;
 use super::{GROUPS_MAX, MOVES_MAX, NODES_MAX, SHARDS_MAX};
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::{NodeId, SessionId, Token};
 
 impl RouteChange<'_> {
@@ -35,7 +35,7 @@ impl RouteChange<'_> {
             for member in changed.members.iter_mut().filter(|m| m.node == node.name) {
                 // What a process confirmed before it ended may be gone.
                 let has_data = same_process || group.durable && data.includes(group.number);
-                member.in_sync &= has_data || planted!("unclean-member-in-sync");
+                member.in_sync &= has_data || mutant!("unclean-member-in-sync");
                 if group.rev <= seen {
                     member.session = node.session;
                 } else if !same_process {
@@ -166,7 +166,7 @@ impl RouteChange<'_> {
     fn owner_of(&self, runs: &[ShardRun]) -> Result<u32, RouteObjection> {
         let mut owner = None;
         for (_, group) in self.table().parts(runs) {
-            if *owner.get_or_insert(group) != group && !planted!("shards-of-several-groups") {
+            if *owner.get_or_insert(group) != group && !mutant!("shards-of-several-groups") {
                 return Err(RouteObjection::SeveralGroups);
             }
         }
@@ -251,7 +251,7 @@ impl RouteChange<'_> {
             MoveKind::Member { group, .. } => group == number,
         };
         let in_use = self.table().owned(number) != 0 || self.table().moves.values().any(named);
-        if in_use && !planted!("group-in-use-dissolved") {
+        if in_use && !mutant!("group-in-use-dissolved") {
             return Err(RouteObjection::InUse);
         }
         self.remove_group(number);
@@ -303,7 +303,7 @@ impl RouteChange<'_> {
             }
             return Ok(self.done());
         }
-        if let Some(open) = self.table().move_of(runs).filter(|_| !planted!("shard-moved-twice")) {
+        if let Some(open) = self.table().move_of(runs).filter(|_| !mutant!("shard-moved-twice")) {
             let same = matches!(&open.kind, MoveKind::Shards { runs: r, to: t, .. }
                 if r == runs && *t == to.number);
             let id = open.id;
@@ -390,7 +390,7 @@ impl RouteChange<'_> {
         let session = new.session;
         let answer = self.new_move(kind, MoveStep::Learn, number(), 0)?;
         // The session follows when the node knows of its membership.
-        let unseen = !planted!("member-before-its-time");
+        let unseen = !mutant!("member-before-its-time");
         let session = if unseen { SessionId(0) } else { session };
         let node = node.to_owned();
         row.members.push(GroupMember { node, session, in_sync: false });

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::base::codec;
 use crate::base::ids::NODE_ID_MAX;
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::{Error, Key, Result, SessionId};
 
 /// Most changes that are remembered for readers.
@@ -569,7 +569,7 @@ impl Component for Routes {
             RouteOp::Drive { office, step } => {
                 let Some((_, name)) = asker else { return Err(Refusal::NoSession) };
                 if let Err(current) = cx.lock_check
-                    && !planted!("former-leader-obeyed")
+                    && !mutant!("former-leader-obeyed")
                 {
                     return Ok(Err(RouteObjection::NotLeader { current }));
                 }
@@ -619,7 +619,7 @@ impl Component for Routes {
         let Some(group) = self.table.group(name) else { return Eligibility::Excluded };
         let mut members = group.members.iter();
         let own = |member: &GroupMember| {
-            (member.in_sync || planted!("learner-leads")) && member.session == session
+            (member.in_sync || mutant!("learner-leads")) && member.session == session
         };
         let Some(place) = members.position(own).filter(|_| session.0 != 0) else {
             return Eligibility::Excluded;

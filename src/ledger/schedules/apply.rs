@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::{Key, SessionId, Token};
 
 use super::super::bounds::KINDS_MAX;
@@ -282,7 +282,7 @@ impl OrchestratorState {
     /// Returns the run if `token` is that of its present attempt.
     fn current(&mut self, run: u64, token: Token) -> Result<&mut Run, OrchAnswer> {
         let stale =
-            |r: &Run| (r.token != token || r.token.0 == 0) && !planted!("run-without-token-check");
+            |r: &Run| (r.token != token || r.token.0 == 0) && !mutant!("run-without-token-check");
         match self.runs.get_mut(&run) {
             Some(r) if !stale(r) => Ok(r),
             found => {

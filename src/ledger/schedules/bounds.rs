@@ -1,7 +1,7 @@
 //! Bounds of the orchestrator's operations.
 
 use crate::base::Result;
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 
 use super::super::bounds::{CRON_MAX, KINDS_MAX, LABELS_MAX, RETRY_ON_MAX, TEXT_MAX, bytes, count};
 use super::op::{CHECKPOINT_MAX, OrchOp};
@@ -17,7 +17,7 @@ fn names<'a>(field: &str, texts: impl IntoIterator<Item = &'a String>) -> Result
 fn schedule(s: &Schedule) -> Result<()> {
     names("id", [&s.id])?;
     bytes("cron", &s.cron, CRON_MAX)?;
-    bytes("zone", &s.zone, if planted!("field-without-bound") { usize::MAX } else { NAME_MAX })?;
+    bytes("zone", &s.zone, if mutant!("field-without-bound") { usize::MAX } else { NAME_MAX })?;
     bytes("params", &s.params, PARAMS_MAX)?;
     count("tasks", s.tasks.len(), TASKS_MAX)?;
     for task in &s.tasks {

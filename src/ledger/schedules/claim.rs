@@ -1,7 +1,7 @@
 //! Starts of runs: claims of ticks that are due, manual triggers, and waiting runs. One log
 //! entry checks everything that can prevent a start, before any code of the host runs.
 
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::{SessionId, Token};
 
 use super::super::clock::HIDDEN_MS;
@@ -30,14 +30,13 @@ impl OrchestratorState {
         }
         let mark = entry.marks.get(&claim.target).copied().unwrap_or(entry.created_ms);
         let early = self.is_early(id, &claim.target, claim.tick_ms);
-        if !planted!("claim-without-check")
-            && (early || claim.tick_ms <= mark.max(entry.created_ms))
+        if !mutant!("claim-without-check") && (early || claim.tick_ms <= mark.max(entry.created_ms))
         {
             self.counts.already_claimed += 1;
             return self.existing_claim(id, &claim.target, claim.tick_ms);
         }
         let mark_ms = entry.marks.get(&claim.target).copied().unwrap_or(i64::MIN);
-        if !planted!("claim-without-check") && mark_ms != claim.from_ms {
+        if !mutant!("claim-without-check") && mark_ms != claim.from_ms {
             return OrchAnswer::OtherMark { mark_ms };
         }
         if let Some(refusal) = self.schedule_obstacle(entry, now_ms, (false, false), claim.view) {

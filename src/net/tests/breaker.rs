@@ -58,7 +58,7 @@ fn a_process_that_is_silent_gets_one_call_after_each_pause() {
         // No call is needed to find out that the process answers again.
         fabric.heal("a", "b");
         let start = now();
-        until(|| a.net.status().silent.is_empty()).await;
+        wait_until_virtual("the breaker closes", || a.net.status().silent.is_empty()).await;
         assert!(start.elapsed() <= SECOND + SECOND / 10, "{:?}", start.elapsed());
         peer.call(ConnectionClass::Client, echo, b"").await.unwrap();
     });
@@ -120,12 +120,18 @@ fn processes_that_answer_again_are_found_in_turn() {
                     })
                 })
                 .collect();
-            until(|| others.iter().all(|(_, other)| other.probe.running.load(SeqCst) == 1)).await;
+            wait_until_virtual("all handlers start", || {
+                others.iter().all(|(_, other)| other.probe.running.load(SeqCst) == 1)
+            })
+            .await;
             others.iter().for_each(|(name, _)| fabric.reset("a", name));
             for call in calls {
                 assert!(call.await.unwrap().is_err());
             }
-            until(|| others.iter().all(|(_, other)| other.probe.running.load(SeqCst) == 0)).await;
+            wait_until_virtual("all handlers stop", || {
+                others.iter().all(|(_, other)| other.probe.running.load(SeqCst) == 0)
+            })
+            .await;
         }
         assert_eq!(a.net.status().silent.len(), 100);
         let start = now();

@@ -44,13 +44,18 @@ fn a_cut_link_costs_the_deadline_and_heals() {
             assert_eq!(error.status(), Status::Unavailable);
             assert!(start.elapsed() <= SECOND + Duration::from_millis(1));
             // Once the silence is noticed, calls fail without waiting.
-            until(|| matches!(two.peer.state(ConnectionClass::Control), LinkState::Down { .. }))
-                .await;
+            wait_until_virtual("the link is down", || {
+                matches!(two.peer.state(ConnectionClass::Control), LinkState::Down { .. })
+            })
+            .await;
             let start = now();
             assert!(two.peer.call(ConnectionClass::Control, short(ECHO), b"3").await.is_err());
             assert_eq!(start.elapsed(), Duration::ZERO);
             two.fabric.heal("a", "b");
-            until(|| matches!(two.peer.state(ConnectionClass::Control), LinkState::Up(_))).await;
+            wait_until_virtual("the link is up", || {
+                matches!(two.peer.state(ConnectionClass::Control), LinkState::Up(_))
+            })
+            .await;
             assert_eq!(
                 two.peer.call(ConnectionClass::Control, short(ECHO), b"4").await.unwrap(),
                 b"4"[..]
@@ -67,7 +72,10 @@ fn a_restarted_peer_is_found_again() {
         peer.call(ConnectionClass::Control, short(ECHO), b"").await.unwrap();
         fabric.crash("b");
         b.net.close().await;
-        until(|| matches!(peer.state(ConnectionClass::Control), LinkState::Down { .. })).await;
+        wait_until_virtual("the link is down", || {
+            matches!(peer.state(ConnectionClass::Control), LinkState::Down { .. })
+        })
+        .await;
         assert_eq!(
             peer.call(ConnectionClass::Control, short(ECHO), b"").await.unwrap_err().status(),
             Status::Unavailable
@@ -81,7 +89,10 @@ fn a_restarted_peer_is_found_again() {
         let back = again.net.peer(Some(id("a")), vec!["a:1".to_owned()]);
         back.call(ConnectionClass::Control, short(ECHO), b"").await.unwrap();
         let start = now();
-        until(|| matches!(peer.state(ConnectionClass::Control), LinkState::Up(_))).await;
+        wait_until_virtual("the link is up", || {
+            matches!(peer.state(ConnectionClass::Control), LinkState::Up(_))
+        })
+        .await;
         assert!(start.elapsed() < Duration::from_millis(5), "{:?}", start.elapsed());
         peer.call(ConnectionClass::Control, short(ECHO), b"").await.unwrap();
     });
@@ -106,7 +117,7 @@ fn a_peer_that_nobody_asks_for_is_dialled_rarely_until_somebody_does() {
                 peer.call(ConnectionClass::Control, short(ECHO), b"").await.unwrap();
                 asked += start.elapsed();
             } else {
-                until(|| a.net.is_connected("b")).await;
+                wait_within(60 * SECOND, "the peer is redialled", || a.net.is_connected("b")).await;
                 unasked += start.elapsed();
             }
         }

@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::base::SeededRng;
+use crate::waiting::{LIMIT, wait_until_virtual, wait_within};
 
 pub const ECHO: Method = Method(1);
 pub const NEVER: Method = Method(2);
@@ -174,7 +175,7 @@ pub fn id(name: &str) -> NodeId {
 
 pub fn run<F: Future<Output = ()>>(test: F) {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-        tokio::time::timeout(Duration::from_secs(60), test).await.expect("the test hangs");
+        tokio::time::timeout(*LIMIT, test).await.expect("the test hangs");
     });
 }
 
@@ -188,13 +189,6 @@ pub fn simulate<F: Future<Output = ()>>(test: F) {
         .block_on(async {
             tokio::time::timeout(Duration::from_secs(100_000), test).await.expect("the test hangs");
         });
-}
-
-/// Waits until `done` returns true.
-pub async fn until(mut done: impl FnMut() -> bool) {
-    while !done() {
-        sleep(Duration::from_millis(1)).await;
-    }
 }
 
 pub fn ask(method: Method) -> CallOptions {

@@ -1,5 +1,6 @@
 //! Tests of requests, events and limits.
 
+use super::fabric::{ConnectedPair, two_hosts};
 use super::*;
 
 async fn pair() -> (NetProcess, NetProcess, Peer) {
@@ -87,22 +88,23 @@ fn a_long_answer_comes_in_parts_and_short_ones_pass_it() {
 
 #[test]
 fn a_dropped_call_ends_its_handler_and_so_does_a_deadline() {
-    run(async {
-        let (_a, b, peer) = pair().await;
+    simulate(async {
+        let ConnectedPair { fabric: _fabric, a: _a, b, peer } = two_hosts();
         let call = tokio::spawn({
             let peer = peer.clone();
             async move { peer.call(ConnectionClass::Client, ask(NEVER), b"").await }
         });
-        until(|| b.probe.running.load(SeqCst) == 1).await;
+        wait_until_virtual("the handler starts", || b.probe.running.load(SeqCst) == 1).await;
         call.abort();
-        until(|| b.probe.dropped.load(SeqCst) == 1).await;
+        wait_until_virtual("the handler is dropped", || b.probe.dropped.load(SeqCst) == 1).await;
         let error = peer
-            .call(ConnectionClass::Client, CallOptions::new(NEVER, Duration::from_millis(20)), b"")
+            .call(ConnectionClass::Client, CallOptions::new(NEVER, SECOND), b"")
             .await
             .unwrap_err();
         assert_eq!(error.status(), Status::Unavailable);
         assert!(error.message().contains("node b"), "{error}");
-        until(|| b.probe.dropped.load(SeqCst) == 2).await;
+        wait_until_virtual("the deadline drops the handler", || b.probe.dropped.load(SeqCst) == 2)
+            .await;
         let connection = peer.connection(ConnectionClass::Client, SECOND).await.unwrap();
         assert_eq!(connection.in_flight(), 0);
     });
@@ -115,14 +117,15 @@ fn events_reach_the_other_side_in_order() {
         for i in 0..50u8 {
             peer.call(ConnectionClass::Client, ask(TICK), &[i]).await.unwrap();
         }
-        until(|| a.probe.events.lock().unwrap().len() == 50).await;
+        wait_within(*LIMIT, "all events", || a.probe.events.lock().unwrap().len() == 50).await;
         assert!(a.probe.events.lock().unwrap().iter().map(|e| e[0]).eq(0..50));
         peer.connection(ConnectionClass::Client, SECOND)
             .await
             .unwrap()
             .send_event(TICK, b"up")
             .unwrap();
-        until(|| !b.probe.events.lock().unwrap().is_empty()).await;
+        wait_within(*LIMIT, "the client's event", || !b.probe.events.lock().unwrap().is_empty())
+            .await;
         let accepted = b.net.connections().remove(0);
         assert_eq!(accepted.call(ask(ECHO), b"").await.unwrap_err().status(), Status::Misuse);
     });
@@ -146,12 +149,12 @@ fn bounds_are_typed() {
                 )
             })
             .collect();
-        until(|| b.probe.running.load(SeqCst) == 4).await;
+        wait_within(*LIMIT, "four handlers start", || b.probe.running.load(SeqCst) == 4).await;
         let error = peer.call(ConnectionClass::Client, ask(ECHO), b"").await.unwrap_err();
         assert_eq!(error.status(), Status::Unavailable);
         assert!(error.message().contains("4 requests"), "{error}");
         waiting.iter().for_each(|call| call.abort());
-        until(|| b.probe.running.load(SeqCst) == 0).await;
+        wait_within(*LIMIT, "all handlers stop", || b.probe.running.load(SeqCst) == 0).await;
         peer.call(ConnectionClass::Client, ask(ECHO), b"").await.unwrap();
     });
 }
@@ -164,12 +167,15 @@ fn closing_ends_what_waits() {
             let peer = peer.clone();
             async move { peer.call(ConnectionClass::Client, ask(NEVER), b"").await }
         });
-        until(|| b.probe.running.load(SeqCst) == 1).await;
+        wait_within(*LIMIT, "the handler starts", || b.probe.running.load(SeqCst) == 1).await;
         a.net.close().await;
         assert_eq!(call.await.unwrap().unwrap_err().status(), Status::Closed);
         assert_eq!(a.net.status().connections, 0);
-        until(|| b.probe.running.load(SeqCst) == 0).await;
-        until(|| matches!(peer.state(ConnectionClass::Client), LinkState::Down { .. })).await;
+        wait_within(*LIMIT, "the handler stops", || b.probe.running.load(SeqCst) == 0).await;
+        wait_within(*LIMIT, "the link is down", || {
+            matches!(peer.state(ConnectionClass::Client), LinkState::Down { .. })
+        })
+        .await;
         assert_eq!(
             peer.call(ConnectionClass::Client, ask(ECHO), b"").await.unwrap_err().status(),
             Status::Closed
@@ -188,7 +194,8 @@ fn silent_connections_at_one_address_cost_nobody_a_place_at_another() {
         let clients = b.net.listen("127.0.0.1:0", AllowedParties::Clients).await.unwrap();
         let nodes = b.net.listen("127.0.0.1:0", AllowedParties::Nodes).await.unwrap();
         let silent = tokio::net::TcpStream::connect(clients).await.unwrap();
-        until(|| b.net.0.accepted.load(Relaxed) == 1).await;
+        wait_within(*LIMIT, "the connection is accepted", || b.net.0.accepted.load(Relaxed) == 1)
+            .await;
         let peer = a.net.peer(Some(id("b")), vec![nodes]);
         assert_eq!(peer.call(ConnectionClass::Control, ask(ECHO), b"x").await.unwrap(), b"x"[..]);
         let ended = tokio::time::timeout(SECOND / 10, silent.readable()).await;

@@ -1,9 +1,9 @@
 //! Hosts of the catalog on one node, and on three members of a cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::core::outcome;
 use super::*;
@@ -12,19 +12,7 @@ use crate::engine::LedgerReader;
 use crate::ledger::catalog::{CatalogOp, CatalogOutcome};
 use crate::ledger::{ComponentOp, Op, Outcome, Request};
 use crate::node::Env;
-
-pub(super) const LIMIT: Duration = Duration::from_secs(60);
-
-pub(super) fn until<R>(what: &str, mut look: impl FnMut() -> Option<R>) -> R {
-    let start = Instant::now();
-    loop {
-        if let Some(result) = look() {
-            return result;
-        }
-        assert!(start.elapsed() < LIMIT, "not in time: {what}");
-        std::thread::sleep(Duration::from_millis(2));
-    }
-}
+use crate::waiting::{LIMIT, scaled_ms, wait_until};
 
 /// Data that a host has made durable.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -107,7 +95,11 @@ impl SchemaStore {
 
 pub(super) fn node_with(settings: &[(&str, &str)]) -> Node {
     let mut config = Config::new();
-    config.set("node_id", "n").unwrap().set("session_ttl_ms", "60000").unwrap();
+    config
+        .set("node_id", "n")
+        .unwrap()
+        .set("session_ttl_ms", &scaled_ms(60_000).to_string())
+        .unwrap();
     for (name, value) in settings {
         config.set(name, value).unwrap();
     }
@@ -120,7 +112,7 @@ pub(super) fn options(position: Option<CatalogPosition>) -> CatalogOptions {
 
 /// Opens a host under a session of its own.
 fn host(node: &Node, name: &str) -> (Catalog, Arc<SchemaStore>) {
-    let (session, store) = (node.open_session(name, LIMIT).unwrap(), Arc::default());
+    let (session, store) = (node.open_session(name, *LIMIT).unwrap(), Arc::default());
     let store: Arc<SchemaStore> = store;
     (session.catalog(&options(None), store.clone()).unwrap(), store)
 }
@@ -147,13 +139,10 @@ pub(super) fn commit(
 /// Commits, again if the cluster gives no answer, which has no second effect.
 fn commit_surely(mut change: CatalogChange, step: CatalogStep) -> Result<CommittedChange> {
     change.add(step)?;
-    let start = Instant::now();
-    loop {
-        match change.commit(LIMIT) {
-            Err(e) if e.status() == Status::Unavailable && start.elapsed() < LIMIT => {}
-            done => return done,
-        }
-    }
+    wait_until("a response to the commit", || match change.commit(*LIMIT) {
+        Err(error) if error.status() == Status::Unavailable => None,
+        result => Some(result),
+    })
 }
 
 /// Commits by a process that is no host.
@@ -169,7 +158,7 @@ pub(super) fn stored(node: &Node) -> StoredSchema {
 
 fn follows(node: &Node, store: &SchemaStore) {
     let present = stored(node);
-    until("the host has everything", || (*lock(&store.data) == present).then_some(()));
+    wait_until("the host has everything", || *lock(&store.data) == present);
 }
 
 #[test]
@@ -185,13 +174,13 @@ fn batch_is_whole_at_any_crash_point() {
             &node,
             [create(&name, b"1"), create(&format!("d{number}"), b""), alter(&name, b"2")],
         );
-        until("the crash", || store.has_crashed.load(SeqCst).then_some(()));
-        catalog.close(LIMIT).unwrap();
+        wait_until("the crash", || store.has_crashed.load(SeqCst));
+        catalog.close(*LIMIT).unwrap();
         let data = lock(&store.data).clone();
         let is_whole = crash == CrashPoint::AfterCommit;
         assert_eq!(data.objects.len(), 2 * (number + usize::from(is_whole)), "all or nothing");
         store = Arc::new(SchemaStore { data: Mutex::new(data), ..SchemaStore::default() });
-        let session = node.open_session("h", LIMIT).unwrap();
+        let session = node.open_session("h", *LIMIT).unwrap();
         catalog = session.catalog(&options(store.position()), store.clone()).unwrap();
         follows(&node, &store);
         assert_eq!(lock(&store.batches).len(), usize::from(!is_whole), "no batch comes twice");
@@ -204,12 +193,12 @@ fn commit_asked_twice_happens_once() {
     let (catalog, store) = host(&node, "h");
     let mut change = catalog.change();
     change.add(create("a", b"")).unwrap();
-    let first = change.commit(LIMIT).unwrap();
+    let first = change.commit(*LIMIT).unwrap();
     assert_eq!((first.position.version, first.settled), (1, true));
     assert_eq!(store.position(), Some(first.position), "this host has applied it");
-    assert_eq!(change.commit(LIMIT).unwrap(), first);
+    assert_eq!(change.commit(*LIMIT).unwrap(), first);
     assert_eq!(change.add(create("b", b"")).unwrap_err().status(), Status::Misuse);
-    let refused = commit(catalog.change(), [create("b", b""), create("a", b"")], LIMIT);
+    let refused = commit(catalog.change(), [create("b", b""), create("a", b"")], *LIMIT);
     let refused = refused.unwrap_err();
     assert_eq!(refused.status(), Status::Exists);
     assert!(refused.message().starts_with("step 2: collection \"a\""), "{refused}");
@@ -222,7 +211,7 @@ fn position_replays_what_was_missed() {
     let (catalog, store) = host(&node, "h");
     change(&node, [create("a", b"")]);
     follows(&node, &store);
-    catalog.close(LIMIT).unwrap();
+    catalog.close(*LIMIT).unwrap();
     for payload in [b"1", b"2", b"3"] {
         change(&node, [alter("a", payload)]);
     }
@@ -275,7 +264,8 @@ fn killed_holder_delays_by_its_ttl() {
     let node = node_with(&[]);
     let (catalog, _store) = host(&node, "h");
     let engine = &node.0.context.engine;
-    let open = Op::OpenSession { nonce: 9, name: "dead".into(), ttl_ms: 3_000 };
+    let ttl_ms = scaled_ms(3_000).try_into().unwrap();
+    let open = Op::OpenSession { nonce: 9, name: "dead".into(), ttl_ms };
     let opened = engine.execute(&Request { session: SessionId(0), seq: 0, op: open }).unwrap();
     let Outcome::Session { id: session, .. } = opened else { panic!("{opened:?}") };
     let kinds = vec!["collection".to_owned()];
@@ -285,21 +275,21 @@ fn killed_holder_delays_by_its_ttl() {
     assert!(matches!(opened, CatalogOutcome::Opened { .. }), "{opened:?}");
     commit(catalog.change(), [create("a", b"")], Duration::ZERO).unwrap();
     // Its death lets the next change go on.
-    let done = commit(catalog.change(), [alter("a", b"1")], LIMIT).unwrap();
+    let done = commit(catalog.change(), [alter("a", b"1")], *LIMIT).unwrap();
     assert!(done.settled && done.waits_for.is_empty());
     assert!(node.catalog_hosts().unwrap().iter().all(|host| host.node != "dead"));
 }
 
 #[test]
 fn newcomer_leases_after_catching_up() {
-    let node = node_with(&[("request_timeout_ms", "1000")]);
+    let node = node_with(&[("request_timeout_ms", &scaled_ms(1_000).to_string())]);
     change(&node, [create("a", b"")]);
     let store = Arc::new(SchemaStore::default());
     store.disk_is_full.store(true, SeqCst);
     let catalog = node.catalog_open(&options(None), store.clone()).unwrap();
     assert_eq!(catalog.lease().unwrap_err().status(), Status::Unavailable);
     store.disk_is_full.store(false, SeqCst);
-    let mut lease = until("the host has caught up", || catalog.lease().ok());
+    let mut lease = wait_until("the host has caught up", || catalog.lease().ok());
     assert_eq!(lease.get("collection", "a").unwrap().object().version, 1);
     assert_eq!(lease.get("collection", "b").unwrap_err().status(), Status::NotFound);
     lease.finish().unwrap();
@@ -309,25 +299,25 @@ fn newcomer_leases_after_catching_up() {
 fn commit_names_whom_it_waits_for() {
     let node = node_with(&[]);
     let ((a, _), (b, _)) = (host(&node, "a"), host(&node, "b"));
-    commit(a.change(), [create("x", b"")], LIMIT).unwrap();
+    commit(a.change(), [create("x", b"")], *LIMIT).unwrap();
     let (mut lease, mut late) = (b.lease().unwrap(), b.lease().unwrap());
     lease.get("collection", "x").unwrap();
     let done = commit(a.change(), [alter("x", b"1")], Duration::from_millis(300)).unwrap();
     assert!(!done.settled && done.waits_for.contains(&"b".to_owned()), "{done:?}");
-    until("the others have applied it", || {
-        (node.catalog_changes(1).unwrap()[0].waits_for == ["b"]).then_some(())
+    wait_until("the others have applied it", || {
+        node.catalog_changes(1).unwrap()[0].waits_for == ["b"]
     });
     let refused = commit(a.change(), [alter("x", b"2")], Duration::ZERO).unwrap_err();
     assert_eq!(refused.status(), Status::Unsettled);
     assert!(refused.message().ends_with("it waits for b"), "{refused}");
-    until("the host has applied it", || lease.is_replaced().then_some(()));
+    wait_until("the host has applied it", || lease.is_replaced());
     assert_eq!(late.get("collection", "x").unwrap_err().status(), Status::Replaced);
-    until("the old lease is shown", || {
+    wait_until("the old lease is shown", || {
         let hosts = node.catalog_hosts().unwrap();
-        hosts.iter().any(|host| host.node == "b" && host.old_leases == 1).then_some(())
+        hosts.iter().any(|host| host.node == "b" && host.old_leases == 1)
     });
     assert_eq!(lease.get("collection", "x").unwrap().object().version, 1, "it keeps its version");
-    let next = std::thread::spawn(move || commit(a.change(), [alter("x", b"2")], LIMIT));
+    let next = std::thread::spawn(move || commit(a.change(), [alter("x", b"2")], *LIMIT));
     lease.finish().unwrap();
     assert!(next.join().unwrap().unwrap().settled);
 }
@@ -339,13 +329,13 @@ fn stalled_host_is_shown() {
     follows(&node, &store);
     store.disk_is_full.store(true, SeqCst);
     change(&node, [create("a", b"")]);
-    until("the error is shown", || {
+    wait_until("the error is shown", || {
         let hosts = node.catalog_hosts().unwrap();
-        hosts[0].stalled.contains("the disk is full").then_some(())
+        hosts[0].stalled.contains("the disk is full")
     });
     store.disk_is_full.store(false, SeqCst);
     follows(&node, &store);
-    until("it is gone", || node.catalog_hosts().unwrap()[0].stalled.is_empty().then_some(()));
+    wait_until("it is gone", || node.catalog_hosts().unwrap()[0].stalled.is_empty());
 }
 
 #[test]
@@ -374,10 +364,9 @@ type VersionsInUse = Mutex<BTreeMap<u64, u32>>;
 
 /// Leases an object and uses it, until it is told to stop, and at least once.
 fn read_until(catalog: &Catalog, in_use: &VersionsInUse, stop: &AtomicBool) {
-    let (start, mut transactions) = (Instant::now(), 0);
+    let mut transactions = 0;
     while !stop.load(SeqCst) || transactions == 0 {
-        assert!(start.elapsed() < 2 * LIMIT, "{transactions} transactions, and no end");
-        let Ok(mut lease) = catalog.lease() else { continue };
+        let mut lease = wait_until("a lease", || catalog.lease().ok());
         std::thread::yield_now();
         let Ok(object) = lease.get("collection", "x") else { continue };
         let version = object.object().version;
@@ -406,7 +395,7 @@ fn change_under_load(catalogs: &[Catalog], changes: u32) {
     commit_surely(catalogs[0].change(), create("x", b"")).unwrap();
     let (in_use, stop) = (VersionsInUse::default(), AtomicBool::new(false));
     let is_everywhere = |catalog: &Catalog| {
-        until("the object is everywhere", || {
+        wait_until("the object is everywhere", || {
             catalog.lease().ok()?.get("collection", "x").ok().map(|_| ())
         });
     };
@@ -447,23 +436,28 @@ impl CatalogCluster {
         let pid = std::process::id();
         let host = format!("127.{}.{}.{}", 120 + (pid >> 16) % 20, (pid >> 8) % 256, pid % 256);
         let names = ["a", "b", "c"];
-        let address = |name: &str| format!("{host}:{}", 7_300 + u32::from(name.as_bytes()[0]));
+        // `cargo test` runs several clusters in one process.
+        static NEXT_PORT: AtomicU16 = AtomicU16::new(7_300);
+        let port = NEXT_PORT.fetch_add(3, SeqCst);
+        let address =
+            |name: &str| format!("{host}:{}", port + u16::from(name.as_bytes()[0] - b'a'));
         let peers = names.map(|name| format!("{name}={}", address(name))).join(",");
         let places = names.map(|_| tempfile::tempdir().unwrap());
-        let patience = ("request_timeout_ms", "30000");
+        let timeout_ms = scaled_ms(30_000).min(600_000).to_string();
+        let timeout = ("request_timeout_ms", timeout_ms.as_str());
         let member = |(name, place): (&&str, &tempfile::TempDir)| {
             let (listen, directory) = (address(name), place.path().to_string_lossy());
             let own = [("node_id", *name), ("listen", &listen), ("data_dir", &directory)];
-            node_with(&[&own[..], &[("peers", &peers), patience]].concat())
+            node_with(&[&own[..], &[("peers", &peers), timeout]].concat())
         };
         let mut nodes: Vec<Node> = names.iter().zip(&places).map(member).collect();
         let connect = names.map(address).join(",");
-        nodes.push(node_with(&[("node_id", "d"), ("connect", &connect), patience]));
+        nodes.push(node_with(&[("node_id", "d"), ("connect", &connect), timeout]));
         let host = |node: &Node| {
-            node.wait_ready(LIMIT).unwrap();
+            node.wait_ready(*LIMIT).unwrap();
             let store = Arc::new(SchemaStore::default());
             let open = || node.catalog_open(&options(None), store.clone()).ok();
-            (until("the catalog is open", open), store)
+            (wait_until("the catalog is open", open), store)
         };
         let (catalogs, stores) = nodes.iter().map(host).unzip();
         CatalogCluster { nodes, catalogs, stores, _places: places }
@@ -475,5 +469,5 @@ fn members_and_clients_follow_each_change() {
     let cluster = CatalogCluster::start();
     change_under_load(&cluster.catalogs, 8);
     cluster.stores.iter().for_each(|store| follows(&cluster.nodes[0], store));
-    cluster.catalogs.iter().for_each(|catalog| catalog.close(LIMIT).unwrap());
+    cluster.catalogs.iter().for_each(|catalog| catalog.close(*LIMIT).unwrap());
 }

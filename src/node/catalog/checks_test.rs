@@ -5,9 +5,10 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use super::catalog_test::{
-    CatalogCluster, LIMIT, SchemaStore, commit, create, node_with, options, stored, until,
+    CatalogCluster, SchemaStore, commit, create, node_with, options, stored,
 };
 use super::*;
+use crate::waiting::{LIMIT, scaled_ms, wait_until};
 
 /// Host that objects to objects called `bad`, and does not return from the check of `slow`.
 #[derive(Default)]
@@ -32,7 +33,7 @@ impl SchemaHost for CheckingHost {
             "slow" => {
                 // Nobody sends anything.
                 let (_tell, told) = mpsc::channel::<()>();
-                let _ = told.recv_timeout(10 * LIMIT);
+                let _ = told.recv_timeout(*LIMIT * 10);
                 Ok(())
             }
             _ => Ok(()),
@@ -41,7 +42,7 @@ impl SchemaHost for CheckingHost {
 }
 
 fn refuse(change: CatalogChange) {
-    let refused = commit(change, [create("bad", b"")], LIMIT).unwrap_err();
+    let refused = commit(change, [create("bad", b"")], *LIMIT).unwrap_err();
     assert_eq!(refused.status(), Status::Conflict, "{refused}");
     assert_eq!(refused.message(), "größer als erlaubt: 5 > 4");
 }
@@ -50,15 +51,15 @@ fn refuse(change: CatalogChange) {
 fn one_host_checks_the_changes_of_all_members_and_clients() {
     let cluster = CatalogCluster::start();
     let (nodes, catalogs) = (&cluster.nodes, &cluster.catalogs);
-    commit(nodes[0].catalog_change().unwrap(), [create("bad", b"")], LIMIT).unwrap();
+    commit(nodes[0].catalog_change().unwrap(), [create("bad", b"")], *LIMIT).unwrap();
     let drop_it = CatalogStep::Drop {
         name: ObjectName::new("collection", "bad"),
         cascade: false,
         if_exists: false,
     };
-    commit(nodes[0].catalog_change().unwrap(), [drop_it], LIMIT).unwrap();
+    commit(nodes[0].catalog_change().unwrap(), [drop_it], *LIMIT).unwrap();
 
-    catalogs[1].close(LIMIT).unwrap();
+    catalogs[1].close(*LIMIT).unwrap();
     let host = Arc::new(CheckingHost::default());
     let checking = nodes[1].catalog_open(&options(None), host.clone()).unwrap();
     nodes.iter().for_each(|node| refuse(node.catalog_change().unwrap()));
@@ -69,37 +70,38 @@ fn one_host_checks_the_changes_of_all_members_and_clients() {
     for node in nodes {
         let mut change = node.catalog_change().unwrap();
         change.add(create(node.id().as_str(), b"")).unwrap();
-        let done = change.commit(LIMIT).unwrap();
+        let done = change.commit(*LIMIT).unwrap();
         let checks = host.checks.load(SeqCst);
-        assert_eq!(change.commit(LIMIT).unwrap(), done);
+        assert_eq!(change.commit(*LIMIT).unwrap(), done);
         assert_eq!(host.checks.load(SeqCst), checks);
     }
-    checking.close(LIMIT).unwrap();
-    commit(nodes[2].catalog_change().unwrap(), [create("bad", b"")], LIMIT).unwrap();
+    checking.close(*LIMIT).unwrap();
+    commit(nodes[2].catalog_change().unwrap(), [create("bad", b"")], *LIMIT).unwrap();
 }
 
 #[test]
 fn a_check_that_hangs_holds_up_nobody_else() {
-    let node = node_with(&[("request_timeout_ms", "300")]);
+    let node = node_with(&[("request_timeout_ms", &scaled_ms(300).to_string())]);
     let host = Arc::new(CheckingHost::default());
     let catalog = node.catalog_open(&options(None), host.clone()).unwrap();
-    let late = commit(node.catalog_change().unwrap(), [create("slow", b"")], LIMIT).unwrap_err();
+    let late = commit(node.catalog_change().unwrap(), [create("slow", b"")], *LIMIT).unwrap_err();
     assert_eq!(late.status(), Status::Unavailable, "{late}");
     // The other changes have threads that are free.
-    until("another change", || {
-        commit(node.catalog_change().unwrap(), [create("quick", b"")], LIMIT).ok()
+    wait_until("another change", || {
+        commit(node.catalog_change().unwrap(), [create("quick", b"")], *LIMIT).ok()
     });
-    until("an objection", || {
-        let refused = commit(node.catalog_change().unwrap(), [create("bad", b"")], LIMIT);
+    wait_until("an objection", || {
+        let refused = commit(node.catalog_change().unwrap(), [create("bad", b"")], *LIMIT);
         refused.err().filter(|error| error.status() == Status::Conflict)
     });
-    until("the end of the patience", || (!node.report().hanging_checks.is_empty()).then_some(()));
+    let is_reported = || node.report().hanging_checks == ["collection \"slow\""];
+    wait_until("only the slow check hangs", is_reported);
     // The same change is not checked a second time, which would keep another thread.
     let checks = host.checks.load(SeqCst);
-    let again = commit(node.catalog_change().unwrap(), [create("slow", b"")], LIMIT).unwrap_err();
+    let again = commit(node.catalog_change().unwrap(), [create("slow", b"")], *LIMIT).unwrap_err();
     assert!(again.message().contains("an earlier check of the same change hangs"), "{again}");
     assert_eq!(host.checks.load(SeqCst), checks);
-    assert_eq!(node.report().hanging_checks, ["collection \"slow\""]);
+    assert!(is_reported());
     catalog.close(Duration::from_millis(10)).unwrap();
     assert_eq!(stored(&node).objects.len(), 1);
 }

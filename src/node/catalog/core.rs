@@ -15,7 +15,7 @@ use super::host::{CatalogBatch, CatalogOptions, SchemaHost};
 use super::leases::{CatalogLease, LeasePublisher, LeaseTable};
 use super::reads::{RefusedCall, read_batches, read_catalog, refused};
 use crate::base::interrupt::{self, is_interrupted};
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Result, SessionId, Status};
 use crate::engine::Engine;
@@ -465,7 +465,7 @@ impl CatalogFollower {
     fn is_ready(&self) -> bool {
         let from = self.registered.map_or(u64::MAX, |(_, from)| from).max(self.table_version);
         self.position.is_some_and(|position| position.version >= from)
-            || planted!("newcomer-leases-early")
+            || mutant!("newcomer-leases-early")
     }
 
     /// Gives leases under the present session, once the host is ready.

@@ -10,7 +10,7 @@ use std::sync::{Arc, PoisonError, RwLock, Weak};
 
 use hashbrown::{DefaultHashBuilder, HashTable};
 
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::{Error, Moment, Result, SessionId, Status};
 use crate::ledger::catalog::{CatalogObject, CatalogTable, FamilyVersion, ObjectName};
 use crate::node::session::Session;
@@ -55,7 +55,7 @@ impl LeasedFamily {
     #[inline]
     fn enter(&self, wake: &WakeSignal) -> bool {
         let before = self.users.fetch_add(1, SeqCst);
-        if before & REPLACED == 0 || planted!("old-version-leased") {
+        if before & REPLACED == 0 || mutant!("old-version-leased") {
             return true;
         }
         self.leave(wake);
@@ -118,7 +118,7 @@ impl LeaseHost {
         if self.is_closed.load(SeqCst) {
             return Err(Error::new(Status::Closed, "the catalog has been closed"));
         }
-        if self.lives(session) || planted!("lease-outlives-session") {
+        if self.lives(session) || mutant!("lease-outlives-session") {
             return Ok(());
         }
         Err(Error::new(

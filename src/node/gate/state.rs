@@ -9,7 +9,7 @@ use super::campaign::{CampaignId, Office};
 use super::grace::GracePeriods;
 use super::registry::OfficeIndex;
 use super::watchdog::Watchdog;
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
 use crate::engine::Engine;
@@ -200,7 +200,7 @@ impl GateState {
     fn listen(&self) {
         let silence = self.context.clock.boottime_ns().saturating_sub(self.beat_ns.load(SeqCst));
         if self.beat_timeout_ns != 0
-            && !planted!("silent-host-renewed")
+            && !mutant!("silent-host-renewed")
             && silence > self.beat_timeout_ns
             && !self.silent.swap(true, SeqCst)
         {
@@ -493,7 +493,7 @@ impl GateState {
         let over: Vec<_> = {
             let mut leaving = lock(&self.leaving);
             // Asked with the list locked: the gate was closed before an office came into it.
-            let idle = leaving.is_empty() || self.cell.is_idle() || planted!("close-leaves-writes");
+            let idle = leaving.is_empty() || self.cell.is_idle() || mutant!("close-leaves-writes");
             leaving.extract_if(.., |(_, until_ns)| idle || now_ns >= *until_ns).collect()
         };
         if self.context.check().is_ok() {

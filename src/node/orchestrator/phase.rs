@@ -389,7 +389,7 @@ mod tests {
 
         /// Returns whether the lock has been given back, which may take a thread some time.
         fn is_released(&self) -> bool {
-            self.released.recv_timeout(Duration::from_secs(30)) == Ok(7)
+            self.released.recv_timeout(*crate::waiting::LIMIT) == Ok(7)
         }
     }
 

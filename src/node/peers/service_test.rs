@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 
@@ -18,24 +18,19 @@ use crate::membership::{
     DetectorOptions, Directory, KeyRing, ListedHost, PeerChange, PeerState, sample_messages,
 };
 use crate::net::{DatagramSealer, Datagrams, UdpDatagrams};
+use crate::waiting::{LIMIT, scaled_ms, wait_until};
 
 const KEY: [u8; 32] = [5; 32];
 
-/// Times that let a machine pause a process for a moment.
-const OPTIONS: DetectorOptions = DetectorOptions {
-    interval_ms: 700,
-    direct_ms: 300,
-    indirect_ms: 300,
-    helpers: 3,
-    suspicion: 1,
-    suspicion_min_ms: 600,
-};
-
-fn wait_for(what: &str, condition: impl Fn() -> bool) {
-    let start = Instant::now();
-    while !condition() {
-        assert!(start.elapsed() < Duration::from_secs(60), "{what}");
-        std::thread::sleep(Duration::from_millis(10));
+/// Returns timeouts that tolerate a brief stall.
+fn detector_options() -> DetectorOptions {
+    DetectorOptions {
+        interval_ms: scaled_ms(700),
+        direct_ms: scaled_ms(300),
+        indirect_ms: scaled_ms(300),
+        helpers: 3,
+        suspicion: 1,
+        suspicion_min_ms: scaled_ms(600),
     }
 }
 
@@ -98,7 +93,7 @@ impl TestPeer {
         let (address, count) = (datagrams.address(), asked.clone());
         let settings = PeerSettings {
             cluster: "c".into(),
-            detector: OPTIONS,
+            detector: detector_options(),
             clock: Arc::new(SystemClock),
             ask_for_directory: Box::new(move || _ = count.fetch_add(1, SeqCst)),
             on_silence: Box::new(|_| {}),
@@ -177,23 +172,23 @@ fn processes_notice_who_crashes_leaves_and_returns() {
         peers.push(peer);
     }
     list.publish(&peers);
-    wait_for("all answer", || peers.iter().all(|peer| peer.number("received") > 5));
+    wait_until("all answer", || peers.iter().all(|peer| peer.number("received") > 5));
     let sees = |peer: &TestPeer, name, state| peer.state_of(name) == Some(state);
-    wait_for("all are alive", || sees(&peers[0], "b", PeerState::Alive));
+    wait_until("all are alive", || sees(&peers[0], "b", PeerState::Alive));
 
     peers[1].kill();
-    wait_for("a crash", || [0, 2, 3].iter().all(|i| sees(&peers[*i], "b", PeerState::Dead)));
+    wait_until("a crash", || [0, 2, 3].iter().all(|i| sees(&peers[*i], "b", PeerState::Dead)));
 
     peers[2].service.close();
-    wait_for("a farewell", || [0, 3].iter().all(|i| sees(&peers[*i], "c", PeerState::Left)));
+    wait_until("a farewell", || [0, 3].iter().all(|i| sees(&peers[*i], "c", PeerState::Left)));
 
     // The port is free again.
     let address = peers[1].address.clone();
     peers[1] = TestPeer::start("b", &address, 9 << 24);
     list.list("b", &address, 9 << 24);
     list.publish(&peers);
-    wait_for("a return", || [0, 3].iter().all(|i| sees(&peers[*i], "b", PeerState::Alive)));
-    wait_for("the returned one answers", || peers[1].number("received") > 5);
+    wait_until("a return", || [0, 3].iter().all(|i| sees(&peers[*i], "b", PeerState::Alive)));
+    wait_until("the returned one answers", || peers[1].number("received") > 5);
     assert_eq!(peers[0].dropped("mac"), 0);
 }
 
@@ -202,13 +197,13 @@ fn processes_notice_who_crashes_leaves_and_returns() {
 fn what_no_peer_has_sent_is_counted_and_has_no_effect() {
     let b = TestPeer::start("b", "127.0.0.1:0", 7 << 24);
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    socket.set_read_timeout(Some(*LIMIT)).unwrap();
     let address = socket.local_addr().unwrap().to_string();
     let mut list = TestList::new();
     list.list("a", &address, 3 << 24);
     list.list("b", &b.address, 7 << 24);
     list.publish([&b]);
-    wait_for("the list", || b.service.status()["listing"] == "listed");
+    wait_until("the list", || b.service.status()["listing"] == "listed");
 
     let mut a = DatagramSealer::new("c", "a", 1);
     a.set_keys(&[(1, KEY)], 1);
@@ -225,7 +220,7 @@ fn what_no_peer_has_sent_is_counted_and_has_no_effect() {
     let expect = |reason: &str, datagram: &[u8]| {
         let count = b.dropped(reason);
         // A datagram may be lost even here.
-        wait_for(reason, || {
+        wait_until(reason, || {
             send(datagram);
             std::thread::sleep(Duration::from_millis(10));
             b.dropped(reason) > count
@@ -244,16 +239,16 @@ fn what_no_peer_has_sent_is_counted_and_has_no_effect() {
     other.set_keys(&[(2, KEY)], 2);
     let asked = b.asked.load(SeqCst);
     expect("key", &other.seal("b", &ping).unwrap());
-    wait_for("asking for the keys", || b.asked.load(SeqCst) > asked);
+    wait_until("asking for the keys", || b.asked.load(SeqCst) > asked);
 
     let late = a.seal("b", &ping).unwrap();
     list.list("a", &address, 4 << 24);
     list.publish([&b]);
-    wait_for("the new life", || b.service.peers()[0].incarnation >= 4 << 20);
+    wait_until("the new life", || b.service.peers()[0].incarnation >= 4 << 20);
     expect("former", &late);
     list.hosts.remove("a");
     list.publish([&b]);
-    wait_for("the end", || b.state_of("a") == Some(PeerState::Dead));
+    wait_until("the end", || b.state_of("a") == Some(PeerState::Dead));
     expect("unlisted", &a.seal("b", &ping).unwrap());
     assert_eq!(before.len(), b.service.peers().len());
 }
@@ -271,20 +266,20 @@ fn who_misses_a_change_of_keys_under_losses_asks_for_them_and_returns() {
         list.list(name, &peer.address, 1 << 24);
     }
     list.publish(&peers);
-    wait_for("all answer", || peers.iter().all(|peer| peer.number("received") > 5));
+    wait_until("all answer", || peers.iter().all(|peer| peer.number("received") > 5));
 
     // The list does not reach `c`: first a new key is used, then the old one is removed.
     list.keys = KeyRing { keys: vec![(1, KEY), (2, [6; 32])], in_use: 2 };
     list.publish(&peers[..2]);
-    wait_for("asking for the keys", || peers[2].asked.load(SeqCst) > 0);
+    wait_until("asking for the keys", || peers[2].asked.load(SeqCst) > 0);
     list.keys.keys.remove(0);
     list.publish(&peers[..2]);
     let sees = |name, state| peers[..2].iter().all(|peer| peer.state_of(name) == Some(state));
-    wait_for("its silence", || sees("c", PeerState::Dead));
+    wait_until("its silence", || sees("c", PeerState::Dead));
 
     list.publish(&peers);
-    wait_for("its return", || sees("c", PeerState::Alive));
-    wait_for("the others", || peers[0].state_of("b") == Some(PeerState::Alive));
+    wait_until("its return", || sees("c", PeerState::Alive));
+    wait_until("the others", || peers[0].state_of("b") == Some(PeerState::Alive));
 }
 
 #[test]
@@ -307,11 +302,11 @@ fn a_callback_that_blocks_stops_no_pings() {
         }));
     }));
     list.publish(&peers);
-    let first = told.recv_timeout(Duration::from_secs(60)).unwrap();
+    let first = told.recv_timeout(*LIMIT).unwrap();
     assert_eq!((&*first.name, first.old, first.now), ("b", None, PeerState::Alive));
     // The callback blocks from here on.
     let count = peers[1].number("received");
-    wait_for("pings", || peers[1].number("received") > count + 10);
+    wait_until("pings", || peers[1].number("received") > count + 10);
     drop(release);
     peers[0].service.close();
     delivery.close();

@@ -15,7 +15,7 @@ use super::in_doubt::in_doubt;
 use super::state::{InDoubtRequest, PendingAcquire};
 use crate::base::clock::NS_PER_MS;
 use crate::base::interrupt::{self, receive};
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, KeyRef, Moment, Result, SessionId, Status, Token};
 use crate::engine::Engine;
@@ -257,7 +257,7 @@ impl Session {
     fn is_fresh(&self, key: &Key, token: Token, options: &LockOptions, sent: Moment) -> bool {
         let from = self.counts_from(key, token, options.renew, sent);
         self.context.engine.counts_each_grant()
-            || planted!("stale-grant-handed-out")
+            || mutant!("stale-grant-handed-out")
             || self.state.grants.is_fresh(
                 token,
                 options.ttl.as_nanos() as u64,

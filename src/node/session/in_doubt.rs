@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 use super::state::{InDoubtRequest, SessionState};
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::{Error, Key, Result, Status, Token};
 use crate::client::forgotten;
 use crate::engine::Completion;
@@ -51,7 +51,7 @@ impl SessionState {
                 Err(e)
                     if in_doubt(e)
                         && state.id() == request.session
-                        && !planted!("release-forgotten") =>
+                        && !mutant!("release-forgotten") =>
                 {
                     state.doubts().push(InDoubtRequest::Release(request));
                 }
@@ -96,7 +96,7 @@ impl SessionState {
         }
         let op = Op::Release { key: key.clone(), token };
         let done = Box::new(move |answer: Result<Outcome>| match answer {
-            Err(e) if in_doubt(&e) && state.id() == session && !planted!("release-forgotten") => {
+            Err(e) if in_doubt(&e) && state.id() == session && !mutant!("release-forgotten") => {
                 state.doubts().push(InDoubtRequest::LostGrant(key, token));
             }
             Ok(Outcome::Released { left: 1.. }) => state.release_lost(key, token),
@@ -107,7 +107,7 @@ impl SessionState {
 
     /// Gives back the locks that a request may have been granted, by cancelling the request.
     pub(super) fn cancel_in_doubt(self: &Arc<SessionState>, keys: Vec<Key>, req: u64) {
-        if planted!("doubt-forgotten") {
+        if mutant!("doubt-forgotten") {
             return;
         }
         let (state, session) = (self.clone(), self.id());

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::grants::{GrantAlert, Grants, LeaseStart};
 use crate::base::clock::NS_PER_MS;
 use crate::base::interrupt;
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
 use crate::engine::{Completion, LedgerReader};
@@ -614,7 +614,7 @@ impl SessionState {
             match outcome {
                 Ok(Outcome::Renewed { clock_ms, .. }) => {
                     let sent =
-                        if planted!("deadline-from-receipt") { state.context.now() } else { sent };
+                        if mutant!("deadline-from-receipt") { state.context.now() } else { sent };
                     state.grants.renewed(sent, state.context.now());
                     state.resolve_doubts();
                     if state.cross().renewed(sent, state.context.now(), clock_ms) {

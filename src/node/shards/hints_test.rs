@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::UdpSocket;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::{CopyProgress, ShardCopy, ShardHost, ShardOptions, ShardRun, Shards};
 use crate::base::{Config, Result, SessionId, Status, Token};
@@ -13,8 +13,7 @@ use crate::membership::{PeerState, sample_claim};
 use crate::net::DatagramSealer;
 use crate::node::table_feed::query_table;
 use crate::node::{LockOptions, Node};
-
-const LIMIT: Duration = Duration::from_secs(60);
+use crate::waiting::{LIMIT, scaled_ms, wait_until};
 
 /// Settings with which a peer that is paused for a second is not suspected.
 const PATIENT: &[(&str, &str)] = &[
@@ -65,17 +64,6 @@ impl ShardHost for IdleHost {
     }
 }
 
-fn until<R>(what: &str, mut look: impl FnMut() -> Option<R>) -> R {
-    let start = Instant::now();
-    loop {
-        if let Some(result) = look() {
-            return result;
-        }
-        assert!(start.elapsed() < LIMIT, "not in time: {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
-
 /// The member `m`, its client `s`, which leads the only group, and the client `r`, which looks the
 /// leader up. All take part in gossip.
 struct SmallCluster {
@@ -103,18 +91,16 @@ impl SmallCluster {
             .map(|(name, own)| (name, open(name, own, gossip)))
             .into();
         // A busy machine may stall a server for longer than an ordinary lease.
-        let options = ShardOptions { office_ttl_ms: 30_000, ..ShardOptions::default() };
+        let options = ShardOptions { office_ttl_ms: scaled_ms(30_000), ..ShardOptions::default() };
         let server = nodes["s"].shards(Some(Arc::new(IdleHost)), &options).unwrap();
         let router = nodes["r"].shards(None, &options).unwrap();
-        until("the shards", || router.order(r#"{"define":16}"#).ok());
-        until("the group", || {
+        wait_until("the shards", || router.order(r#"{"define":16}"#).ok());
+        wait_until("the group", || {
             router.order(r#"{"group":"g","members":["s"],"shards":"0-15"}"#).ok()
         });
-        until("its leader", || router.location(0).ok());
+        wait_until("its leader", || router.location(0).ok());
         let cluster = SmallCluster { nodes, server, router, address, gossip, _place: place };
-        until("gossip", || {
-            cluster.nodes.values().all(|n| n.peers().unwrap().len() == 2).then_some(())
-        });
+        wait_until("gossip", || cluster.nodes.values().all(|n| n.peers().unwrap().len() == 2));
         cluster
     }
 
@@ -137,17 +123,20 @@ impl SmallCluster {
 
 fn open(name: &str, own: &[(&str, &str)], gossip: &[(&str, &str)]) -> Node {
     let mut config = Config::new();
+    let session_ttl_ms = scaled_ms(60_000).to_string();
+    let request_timeout_ms = scaled_ms(30_000).min(600_000).to_string();
     let general = [
         ("node_id", name),
         ("gossip_listen", "127.0.0.1:0"),
-        ("session_ttl_ms", "60000"),
+        ("session_ttl_ms", &session_ttl_ms),
+        ("request_timeout_ms", &request_timeout_ms),
         ("gate.leash_ms", "10000"),
     ];
     for (setting, value) in general.iter().chain(own).chain(gossip) {
         config.set(setting, value).unwrap();
     }
     let node = Node::open(&config).unwrap();
-    node.wait_ready(LIMIT).unwrap();
+    node.wait_ready(*LIMIT).unwrap();
     node
 }
 
@@ -171,8 +160,8 @@ impl Liar {
     fn new(cluster: &SmallCluster) -> Liar {
         let node = open("liar", &[("connect", &cluster.address)], cluster.gossip);
         let all = ["m", "s", "r"];
-        until("the liar is listed", || {
-            all.iter().all(|name| cluster.state_of(name, "liar").0 == "alive").then_some(())
+        wait_until("the liar is listed", || {
+            all.iter().all(|name| cluster.state_of(name, "liar").0 == "alive")
         });
         // From here on only the test speaks in its name.
         node.0.core.peers.get().unwrap().close();
@@ -208,13 +197,13 @@ fn a_leader_that_answers_keeps_its_hint_whoever_suspects_it() {
     let mut liar = Liar::new(&cluster);
     for _ in 0..3 {
         let (_, before) = cluster.state_of("r", "s");
-        until("the accused refutes it", || {
+        wait_until("the accused refutes it", || {
             assert_eq!(cluster.router.location(0).unwrap().node, "s");
             let (state, incarnation) = cluster.state_of("r", "s");
             if incarnation == before && state == "alive" {
                 liar.claim("r", ("s", before), PeerState::Suspect);
             }
-            (incarnation > before).then_some(())
+            incarnation > before
         });
     }
 }
@@ -222,17 +211,17 @@ fn a_leader_that_answers_keeps_its_hint_whoever_suspects_it() {
 #[test]
 fn a_leader_that_is_gone_for_its_peers_is_masked_until_it_is_elected_again() {
     let cluster = SmallCluster::new(7_202, QUICK);
-    let before = until("the leader", || cluster.router.location(0).ok());
+    let before = wait_until("the leader", || cluster.router.location(0).ok());
     cluster.nodes["s"].0.core.peers.get().unwrap().close();
-    until("the mask", || cluster.router.location(0).err());
+    wait_until("the mask", || cluster.router.location(0).err());
     assert_eq!(cluster.router.location(0).unwrap_err().status(), Status::Unavailable);
     assert!(cluster.router.ask("route", "", 0).unwrap().contains(r#""leader":null"#));
     let routes = cluster.server.routes().unwrap();
-    drop(until("its office, which is not concerned", || routes.enter(0).ok()));
+    drop(wait_until("its office, which is not concerned", || routes.enter(0).ok()));
 
     // Another group is led by the same node: it has answered the ledger since.
-    until("the order", || cluster.router.order(r#"{"group":"h","members":["s"]}"#).ok());
-    let after = until("the end of the mask", || cluster.router.location(0).ok());
+    wait_until("the order", || cluster.router.order(r#"{"group":"h","members":["s"]}"#).ok());
+    let after = wait_until("the end of the mask", || cluster.router.location(0).ok());
     assert_eq!(after, before);
 }
 
@@ -244,10 +233,10 @@ fn a_peer_that_lies_about_everybody_changes_nothing_in_the_ledger() {
     let lock = cluster.nodes["r"].session().try_acquire(b"k", &LockOptions::default());
     let lock = lock.unwrap().unwrap();
     let routes = cluster.server.routes().unwrap();
-    let permit = until("the gate", || routes.enter(0).ok());
+    let permit = wait_until("the gate", || routes.enter(0).ok());
     let (before, names) = (cluster.facts(), ["m", "s", "r"]);
     let mut believed = BTreeSet::new();
-    until("everybody believes that all others are dead", || {
+    wait_until("everybody believes that all others are dead", || {
         for (to, peer) in names.iter().flat_map(|to| names.map(|peer| (*to, peer))) {
             let (_, incarnation) = cluster.state_of(if to == peer { "m" } else { to }, peer);
             for state in [PeerState::Suspect, PeerState::Left, PeerState::Dead] {
@@ -257,12 +246,12 @@ fn a_peer_that_lies_about_everybody_changes_nothing_in_the_ledger() {
                 believed.insert((to, peer));
             }
         }
-        (believed.len() == 6).then_some(())
+        believed.len() == 6
     });
     assert_eq!(cluster.facts(), before);
     assert!(cluster.nodes["r"].session().believes(lock.token()));
     assert_eq!(permit.finish(), crate::gate::Verdict::Held);
-    until("the truth", || cluster.router.location(0).ok());
+    wait_until("the truth", || cluster.router.location(0).ok());
     drop(liar.node);
 }
 
@@ -273,10 +262,10 @@ fn rows_arrive_although_their_news_are_lost_and_a_drain_stays() {
     cluster.server.0.core.lose_news().unwrap();
     peers.lose_news().unwrap();
     let known = || cluster.server.0.core.look(|state| state.view().table.rev).unwrap();
-    until("the order", || cluster.router.order(r#"{"drain":"s"}"#).ok());
+    wait_until("the order", || cluster.router.order(r#"{"drain":"s"}"#).ok());
     let rev = cluster.router.0.core.look(|state| state.view().table.rev).unwrap();
-    until("the peers' revision", || (peers.rev() >= rev).then_some(()));
-    until("the rows", || (known() >= rev).then_some(()));
+    wait_until("the peers' revision", || peers.rev() >= rev);
+    wait_until("the rows", || known() >= rev);
     let states = rows(&cluster.nodes["m"]).into_iter().filter_map(|row| match row {
         RouteRow::Node(row) if row.name == "s" => Some(row.state),
         _ => None,

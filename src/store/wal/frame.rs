@@ -19,7 +19,7 @@
 //! last round has such a proof too. Nobody waits for the mark to become durable. It survives
 //! when only the process is killed.
 
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::{Error, Result, Status};
 
 pub(super) const SEGMENT_HEADER: usize = 4096;
@@ -189,7 +189,7 @@ pub(super) fn get_frame(
     let padding = bytes.get(end..at.checked_add(frame_size(body.len()))?)?;
     if (frame_checksum(salt, position as u64, header, body) != u32_at(header, 4)
         || padding.iter().any(|byte| *byte != 0))
-        && !planted!("log-without-checksum")
+        && !mutant!("log-without-checksum")
     {
         return None;
     }

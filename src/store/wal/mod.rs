@@ -19,7 +19,7 @@ use self::frame::{SEGMENT_HEADER, WalFrame, WalFrameKind, frame_size, get_frame,
 use self::segment::{Segment, SegmentFactory, SegmentSlot};
 use super::disk::Disk;
 use super::{LogStore, SyncTimes, lock};
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use crate::base::{Error, Result, Rng, Status};
 
 pub use self::recover::WalRecovery;
@@ -297,7 +297,7 @@ impl Wal {
         if !std::mem::take(&mut self.unmarked)
             || self.is_at_start()
             || !self.fits(WalFrameKind::Synced, frame_size(0))?
-            || planted!("synced-without-mark")
+            || mutant!("synced-without-mark")
         {
             return Ok(());
         }

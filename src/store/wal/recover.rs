@@ -1,6 +1,6 @@
 //! Opening of an existing log. An interrupted last write is dropped; any other damage is refused.
 
-use crate::base::planted::planted;
+use crate::base::mutant::mutant;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -151,7 +151,7 @@ fn scan(
         };
         if frame.round > found.round
             && frame.group as usize > end
-            && !planted!("damage-taken-for-torn")
+            && !mutant!("damage-taken-for-torn")
         {
             return Err(Error::new(
                 Status::DataCorrupt,

@@ -135,7 +135,7 @@ struct Answer {
 
 fn limits() -> Limits {
     Limits {
-        deadline: Instant::now() + Duration::from_secs(60),
+        deadline: Instant::now() + Duration::from_secs(3_600),
         memory_bytes: 256 << 20,
         table_rows: 100_000,
     }

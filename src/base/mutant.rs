@@ -1,0 +1,44 @@
+//! Switches for mutation testing (`make mutants`).
+//!
+//! `mutant!("name")` marks a deliberate bug that the tests must catch. It is the constant `false`
+//! unless the crate has the `mutants` feature; then it is true if `TENURE_MUTANT=name` is set.
+
+#[cfg(all(feature = "mutants", not(debug_assertions)))]
+compile_error!("the `mutants` feature adds deliberate bugs and cannot be used in a release build");
+
+#[cfg(not(feature = "mutants"))]
+macro_rules! mutant {
+    ($name:literal) => {
+        false
+    };
+}
+
+#[cfg(feature = "mutants")]
+macro_rules! mutant {
+    ($name:literal) => {{
+        // Cached per site, because some sites are on the hot path.
+        static ENABLED: once_cell::race::OnceBool = once_cell::race::OnceBool::new();
+        ENABLED.get_or_init(|| $crate::base::mutant::reach($name))
+    }};
+}
+
+pub(crate) use mutant;
+
+/// Returns whether the mutant is enabled, and appends its name to the file `TENURE_MUTANT_LOG`.
+///
+/// A test that never reaches a mutant cannot catch it, so the log tells the runner which tests to
+/// try.
+#[cfg(feature = "mutants")]
+pub(crate) fn reach(name: &str) -> bool {
+    use std::io::Write;
+
+    if let Some(path) = std::env::var_os("TENURE_MUTANT_LOG") {
+        // A lost line can only make the runner report the mutant as not caught.
+        let _ = std::fs::File::options()
+            .create(true)
+            .append(true)
+            .open(path)
+            .and_then(|mut log| log.write_all(format!("{name}\n").as_bytes()));
+    }
+    std::env::var_os("TENURE_MUTANT").is_some_and(|enabled| enabled == name)
+}

@@ -1,0 +1,4 @@
+//! Checked-in files that are generated from the Rust source.
+
+mod c_header;
+mod tables;

@@ -1,0 +1,294 @@
+//! What is generated from the core's two tables, and whether the checked-in copies say what the
+//! tables say: the classes in `python/tenure/errors.py`, `docs/errors.md`, `docs/configuration.md`,
+//! `python/tenure/_options.py`. `make fix` regenerates them.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::fs;
+use std::path::PathBuf;
+
+use tenure::base::config::{SETTINGS, SettingType};
+use tenure::base::status::{FATAL, MAYBE_APPLIED, RETRIABLE, Status};
+
+const BEGIN: &str = "# Generated from src/base/status.rs: begin";
+const END: &str = "# Generated from src/base/status.rs: end";
+
+fn path(name: &str) -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(name)
+}
+
+/// Compares a checked-in file with what it should be, or rewrites it.
+fn hold(name: &str, wanted: &str) {
+    let path = path(name);
+    if std::env::var_os("UPDATE_GENERATED").is_some() {
+        fs::write(&path, wanted).unwrap();
+        return;
+    }
+    let found = fs::read_to_string(&path).unwrap_or_default();
+    assert!(
+        found == wanted,
+        "{name} differs from its table: run `make fix` and review the difference"
+    );
+}
+
+/// The doc comment of a variant of `Status`, as written in the source.
+fn doc(status: Status) -> String {
+    let source = include_str!("../../../src/base/status.rs");
+    let line = format!("    {status:?} = {},", status as i32);
+    let before: Vec<_> = source.lines().take_while(|l| *l != line).collect();
+    assert!(before.len() < source.lines().count(), "{status:?} was not found in the source");
+    let mut lines: Vec<_> =
+        before.iter().rev().map_while(|l| l.trim().strip_prefix("/// ")).collect();
+    lines.reverse();
+    assert!(!lines.is_empty(), "{status:?} has no doc comment");
+    lines.join(" ")
+}
+
+/// Breaks a text into lines of at most `width` characters.
+fn wrap(text: &str, width: usize) -> Vec<String> {
+    let mut lines = vec![String::new()];
+    for word in text.split(' ') {
+        let last = lines.last_mut().unwrap();
+        if !last.is_empty() && last.len() + 1 + word.len() > width {
+            lines.push(word.to_owned());
+        } else {
+            if !last.is_empty() {
+                last.push(' ');
+            }
+            last.push_str(word);
+        }
+    }
+    lines
+}
+
+fn band(status: Status) -> &'static str {
+    match status as i32 {
+        0 => "Success",
+        1..=99 => "Expected outcomes",
+        100..=199 => "The caller's mistake",
+        200..=299 => "The environment",
+        900..=999 => "A defect in the library",
+        other => panic!("{other} is in no band"),
+    }
+}
+
+fn python_classes() -> String {
+    let py_bool = |yes| if yes { "True" } else { "False" };
+    let mut out = String::new();
+    let mut by_code = String::new();
+    let mut names = String::new();
+    for s in Status::ALL.iter().filter(|s| **s != Status::Ok) {
+        let spec = s.spec();
+        let bases = if spec.builtin.is_empty() {
+            "Error".to_owned()
+        } else {
+            format!("Error, {}", spec.builtin)
+        };
+        let one_line = doc(*s).replace('`', "``");
+        let doc_lines = if one_line.len() + 10 <= 100 {
+            format!("    \"\"\"{one_line}\"\"\"\n")
+        } else {
+            let text = wrap(&one_line, 90);
+            format!("    \"\"\"{}\n    \"\"\"\n", text.join("\n    "))
+        };
+        write!(
+            out,
+            "class {}({bases}):\n{doc_lines}\n    code = {}\n    status = \"{}\"\n    retriable = {}\n    maybe_applied = {}\n    fatal = {}\n\n\n",
+            spec.class,
+            *s as i32,
+            spec.name,
+            py_bool(s.is(RETRIABLE)),
+            py_bool(s.is(MAYBE_APPLIED)),
+            py_bool(s.is(FATAL)),
+        )
+        .unwrap();
+        writeln!(by_code, "    {}: {},", *s as i32, spec.class).unwrap();
+    }
+    let mut classes: Vec<_> = Status::ALL
+        .iter()
+        .map(|s| s.spec().class)
+        .filter(|c| !c.is_empty())
+        .chain(["Error"])
+        .collect();
+    classes.sort_unstable();
+    for class in classes {
+        writeln!(names, "    \"{class}\",").unwrap();
+    }
+    format!("{out}BY_CODE: dict[int, type[Error]] = {{\n{by_code}}}\n\n__all__ = [\n{names}]\n")
+}
+
+#[test]
+fn the_python_classes_are_those_of_the_table() {
+    let name = "python/tenure/errors.py";
+    let text = fs::read_to_string(path(name)).unwrap();
+    let (head, rest) =
+        text.split_once(BEGIN).unwrap_or_else(|| panic!("{name} has lost its line {BEGIN:?}"));
+    let (_, tail) =
+        rest.split_once(END).unwrap_or_else(|| panic!("{name} has lost its line {END:?}"));
+    hold(name, &format!("{head}{BEGIN}\n\n\n{}\n{END}{tail}", python_classes()));
+}
+
+#[test]
+fn docs_errors_lists_the_table() {
+    let mut out = String::from(
+        "# Errors\n\n\
+         Generated from `src/base/status.rs`; `make fix` rewrites it.\n\n\
+         Every failure has a number, a name, a message that says what was wrong with which argument, file,\n\
+         key or limit, and where they apply the operating system's `errno` and the fencing token or epoch\n\
+         concerned. Numbers are append-only: a retired one is never given to another meaning. A program\n\
+         that meets a number it does not know acts on its band and its flags.\n\n\
+         - **retriable**: the same call, with the same arguments, may succeed later.\n\
+         - **maybe applied**: the operation may have taken effect although it did not report success.\n\
+         - **fatal**: the object cannot be used any more.\n\n\
+         In C the constant is `TENURE_<NAME>` and `tenure_status_is(status, flag)` answers for the flags.\n\
+         In C++ a `tenure::Result` has `error()`, with `code()`, `name()`, `message()`, `retriable()`,\n\
+         `maybe_applied()` and `fatal()`; `std::cerr << result.error()` prints it. `value()` throws it as a\n\
+         `tenure::Exception`, or aborts where exceptions are off. In Python every class derives from\n\
+         `tenure.Error`, with `code`, `status`, `retriable`, `maybe_applied`, `fatal`, `os_errno` and\n\
+         `token`.\n",
+    );
+    let mut heading = "";
+    for s in Status::ALL {
+        let spec = s.spec();
+        if band(*s) != heading {
+            heading = band(*s);
+            write!(out, "\n## {heading}\n\n| number | name | Python | flags | meaning |\n|---|---|---|---|---|\n").unwrap();
+        }
+        let flags: Vec<_> =
+            [(RETRIABLE, "retriable"), (MAYBE_APPLIED, "maybe applied"), (FATAL, "fatal")]
+                .into_iter()
+                .filter(|(flag, _)| s.is(*flag))
+                .map(|(_, name)| name)
+                .collect();
+        let class = match (spec.class, spec.builtin) {
+            ("", _) => String::new(),
+            (class, "") => format!("`{class}`"),
+            (class, builtin) => format!("`{class}` (a `{builtin}`)"),
+        };
+        writeln!(
+            out,
+            "| {} | `{}` | {class} | {} | {} |",
+            *s as i32,
+            spec.name,
+            flags.join(", "),
+            doc(*s)
+        )
+        .unwrap();
+    }
+    hold("docs/errors.md", &out);
+}
+
+#[test]
+fn docs_configuration_lists_the_table() {
+    let mut out = String::from(
+        "# Settings\n\n\
+         Generated from `src/base/config.rs`; `make fix` rewrites it.\n\n\
+         Settings have names and text values, the same in C (`tenure_config_set`), C++, Rust\n\
+         (`Config::set`) and a file of `name = value` lines (`#` starts a comment line). A value out of\n\
+         range or of the wrong form is refused by name and leaves the old value in place.\n\n\
+         In Python they are keyword arguments: `gate.mode` is `gate_mode`, and one that ends in `_ms` may\n\
+         be given without the ending as float seconds or a `timedelta` (`session_ttl=2.5` is\n\
+         `session_ttl_ms=2500`). `gate.*` settings may be given to a node, as the default of its gates, and\n\
+         to one gate (there without the prefix: `node.gate(\"writes\", leash=0.5)`).\n\n\
+         | name | accepts | default | what it does |\n|---|---|---|---|\n",
+    );
+    for s in SETTINGS {
+        let accepts = match s.form {
+            SettingType::Text(what) => what.to_owned(),
+            SettingType::NodeId => "a node id, 1 to 64 characters".to_owned(),
+            SettingType::Number(low, high) => format!("{low} to {high}"),
+            SettingType::Choice(words) => {
+                words.iter().map(|w| format!("`{w}`")).collect::<Vec<_>>().join(", ")
+            }
+        };
+        let default =
+            if s.default.is_empty() { "empty".to_owned() } else { format!("`{}`", s.default) };
+        writeln!(out, "| `{}` | {accepts} | {default} | {} |", s.name, s.text).unwrap();
+    }
+    hold("docs/configuration.md", &out);
+}
+
+/// Python type of a setting.
+fn python_type(form: SettingType) -> String {
+    match form {
+        SettingType::Choice(["false", "true"]) => "bool".to_owned(),
+        SettingType::Choice(words) => format!(
+            "Literal[{}]",
+            words.iter().map(|w| format!("\"{w}\"")).collect::<Vec<_>>().join(", ")
+        ),
+        SettingType::Number(..) => "int".to_owned(),
+        SettingType::Text("path") => "Path".to_owned(),
+        SettingType::Text(what) if what.ends_with(",...") => "Addresses".to_owned(),
+        SettingType::Text(_) | SettingType::NodeId => "str".to_owned(),
+    }
+}
+
+/// The keyword arguments whose names are the settings' with `from` replaced by `to`.
+fn python_options(class: &str, text: &str, from: &str, to: &str) -> String {
+    let mut out = format!("class {class}(TypedDict, total=False):\n    \"\"\"{text}\"\"\"\n\n");
+    for s in SETTINGS.iter().filter(|s| s.name.starts_with(from)) {
+        let name = format!("{to}{}", s.name.trim_start_matches(from)).replace('.', "_");
+        // `Node.gate` has it as an argument of its own.
+        if name == "mode" {
+            continue;
+        }
+        let text = wrap(s.text, 90).join("\n    ");
+        let end = if text.contains('\n') { "\n    " } else { "" };
+        match name.strip_suffix("_ms") {
+            Some(seconds) => write!(out, "    {seconds}: Duration | None\n    \"\"\"{text}{end}\"\"\"\n    {name}: int | None\n").unwrap(),
+            None => write!(out, "    {name}: {} | None\n    \"\"\"{text}{end}\"\"\"\n", python_type(s.form)).unwrap(),
+        }
+    }
+    out
+}
+
+#[test]
+fn the_python_options_are_those_of_the_table() {
+    let head = "\"\"\"Settings as keyword arguments, from ``src/base/config.rs``; ``make fix`` rewrites it.\"\"\"\n\n\
+                from __future__ import annotations\n\n\
+                import os\n\
+                from collections.abc import Iterable, Mapping\n\
+                from typing import Literal, TypedDict, Union\n\n\
+                from tenure._types import Duration\n\n\
+                Path = Union[str, \"os.PathLike[str]\"]\n\
+                Addresses = Union[str, Iterable[str], Mapping[str, str]]\n\
+                \"\"\"``\"host:port,...\"``, several of them, or, for ``peers``, those of named members.\"\"\"\n";
+    let node = python_options(
+        "NodeOptions",
+        "Settings of a node: ``tenure.Node(data_dir=\"/var/lib/db\")``.",
+        "",
+        "",
+    );
+    let gate = python_options(
+        "GateOptions",
+        "Settings of a gate: ``node.gate(\"writes\", leash=0.5)``.",
+        "gate.",
+        "",
+    );
+    hold("python/tenure/_options.py", &format!("{head}\n\n{node}\n\n{gate}"));
+}
+
+#[test]
+fn each_status_has_one_row_one_class_and_one_number() {
+    let numbers: BTreeSet<_> = Status::ALL.iter().map(|s| *s as i32).collect();
+    let names: BTreeSet<_> = Status::ALL.iter().map(|s| s.spec().name).collect();
+    let classes: BTreeSet<_> = Status::ALL.iter().map(|s| s.spec().class).collect();
+    assert_eq!(
+        (numbers.len(), names.len(), classes.len()),
+        (Status::ALL.len(), Status::ALL.len(), Status::ALL.len())
+    );
+    let variants = include_str!("../../../src/base/status.rs").lines().filter(|l| {
+        let Some((name, number)) = l.trim().trim_end_matches(',').split_once(" = ") else {
+            return false;
+        };
+        name.chars().all(char::is_alphanumeric) && number.parse::<i32>().is_ok()
+    });
+    assert_eq!(variants.count(), Status::ALL.len(), "Status::ALL leaves a variant out");
+    for s in Status::ALL {
+        let spec = s.spec();
+        assert_eq!(Status::from_code(*s as i32), Some(*s));
+        assert_eq!(spec.class.is_empty(), *s == Status::Ok, "{s:?}");
+        assert!(!spec.text.is_empty() && !spec.text.ends_with('.'), "{s:?}: {:?}", spec.text);
+        assert!(!band(*s).is_empty());
+    }
+}

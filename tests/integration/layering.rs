@@ -1,0 +1,230 @@
+//! The layout is the architecture: which layer may use which, and which habits no file may have.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// Each layer and what it may use (`docs/architecture.md` draws it).
+const LAYERS: &[(&str, &[&str])] = &[
+    ("base", &[]),
+    ("gate", &["base"]),
+    ("ledger", &["base"]),
+    ("store", &["base"]),
+    ("fence", &["base", "store"]),
+    ("membership", &["base"]),
+    ("net", &["base"]),
+    ("consensus", &["base", "ledger", "store", "net"]),
+    ("plug", &["base"]),
+    ("client", &["base", "ledger", "net"]),
+    ("engine", &["base", "ledger", "store", "net", "consensus", "client", "plug"]),
+    ("orchestrator", &["base", "ledger"]),
+    ("shards", &["base", "ledger"]),
+    (
+        "node",
+        &[
+            "base",
+            "gate",
+            "engine",
+            "ledger",
+            "orchestrator",
+            "shards",
+            "membership",
+            "store",
+            "net",
+            "consensus",
+            "client",
+            "plug",
+            "shards",
+        ],
+    ),
+    ("ops", &["base", "gate", "node"]),
+    ("admin", &["base", "ledger", "engine", "orchestrator", "shards", "node", "ops"]),
+    ("ffi", &["base", "gate", "fence", "node", "plug", "ops", "admin"]),
+];
+
+fn files(dir: &Path, ending: &str, out: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            files(&path, ending, out);
+        } else if path.extension().is_some_and(|e| e == ending) {
+            out.push(path);
+        }
+    }
+}
+
+fn rust_files(folder: &str) -> Vec<(PathBuf, String)> {
+    let mut paths = Vec::new();
+    files(&Path::new(env!("CARGO_MANIFEST_DIR")).join(folder), "rs", &mut paths);
+    paths.sort();
+    paths.into_iter().map(|p| (p.clone(), fs::read_to_string(p).unwrap())).collect()
+}
+
+/// Returns the library's files. The simulator is test code and may use every layer.
+fn source() -> Vec<(PathBuf, String)> {
+    let mut all = rust_files("src");
+    all.retain(|(path, _)| layer(path).as_deref() != Some("sim"));
+    all
+}
+
+fn layer(path: &Path) -> Option<String> {
+    let inside = path.strip_prefix(Path::new(env!("CARGO_MANIFEST_DIR")).join("src")).unwrap();
+    (inside.components().count() > 1)
+        .then(|| inside.components().next().unwrap().as_os_str().to_str().unwrap().to_owned())
+}
+
+/// The layers named after `crate::` in the code, comments left out.
+fn used(text: &str) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for line in text.lines().filter(|l| !l.trim_start().starts_with("//")) {
+        for part in line.split("crate::").skip(1) {
+            let name: String =
+                part.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
+            if !name.is_empty() {
+                names.insert(name);
+            } else if part.starts_with('{') {
+                panic!("`use crate::{{..}}` hides which layers are used: {line}");
+            }
+        }
+    }
+    names
+}
+
+#[test]
+fn arrows_point_down_only() {
+    let mut seen = BTreeSet::new();
+    for (path, text) in source() {
+        let Some(here) = layer(&path) else { continue };
+        let (_, may) = LAYERS
+            .iter()
+            .find(|(name, _)| *name == here)
+            .unwrap_or_else(|| panic!("{here} is no layer of the table"));
+        for there in used(&text) {
+            assert_ne!(there, "sim", "{} depends on the simulator", path.display());
+            if there != here && LAYERS.iter().any(|(name, _)| *name == there) {
+                assert!(
+                    may.contains(&there.as_str()),
+                    "{}: {here} may not use {there}",
+                    path.display()
+                );
+                seen.insert((here.clone(), there));
+            }
+        }
+    }
+    assert!(seen.len() >= 5, "the reading of the source found too little to be believed: {seen:?}");
+}
+
+/// A habit that one place is allowed and no other: (what, where it may stand).
+const ONLY_IN: &[(&str, &[&str])] = &[
+    ("bincode::", &["src/base/codec.rs", "src/base/key.rs"]),
+    ("extern \"C\" fn", &["src/ffi/", "src/base/process.rs", "src/gate/"]),
+    (
+        "Instant::now",
+        &[
+            "src/base/interrupt.rs",
+            "src/net/mod.rs",
+            "src/consensus/runtime.rs",
+            "src/engine/raft.rs",
+            "src/client/dispatch.rs",
+        ],
+    ),
+    ("SystemTime", &[]),
+    ("clock_gettime", &["src/base/clock.rs", "src/gate/"]),
+    ("redb::", &["src/store/"]),
+    ("openraft", &["src/consensus/"]),
+    ("hyper::", &["src/ops/"]),
+    // I-29. Gossip is a hint, and decides nothing: only look-ups of leaders and people see it.
+    ("membership::", &["src/membership/", "src/node/mod.rs", "src/node/peers/", "src/fuzz.rs"]),
+    ("Datagrams", &["src/net/", "src/node/peers/"]),
+    ("NodePeers", &["src/node/core.rs", "src/node/mod.rs", "src/node/peers/", "src/node/shards/"]),
+    (".masks(", &["src/node/shards/answers.rs", "src/node/shards/mod.rs"]),
+    ("thread::Builder", &["src/base/process.rs"]),
+    ("thread::spawn", &[]),
+    ("println!", &[]),
+];
+
+#[test]
+fn habits_stay_where_they_belong() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    for (path, text) in source() {
+        let name = path.strip_prefix(root).unwrap().to_str().unwrap().to_owned();
+        // Unit tests stand at the end of a file; they may do as they like.
+        let product = text.split("#[cfg(test)]").next().unwrap();
+        let is_test = name.ends_with("_test.rs")
+            || name.ends_with("tests.rs")
+            || name.contains("/tests/")
+            || name == "src/waiting.rs";
+        for (what, places) in ONLY_IN {
+            let code = product
+                .lines()
+                .filter(|l| !l.trim_start().starts_with("//"))
+                .any(|l| l.contains(what));
+            let allowed = is_test || places.iter().any(|p| name.starts_with(p));
+            assert!(!code || allowed, "{name} uses {what}, which belongs to {places:?}");
+        }
+    }
+}
+
+#[test]
+fn every_file_says_what_it_is_for() {
+    let all = source().into_iter().chain(rust_files("src/sim"));
+    for (path, text) in all.filter(|(p, _)| !p.to_str().unwrap().ends_with("_test.rs")) {
+        assert!(text.starts_with("//!"), "{} does not start with what it is for", path.display());
+    }
+}
+
+/// Names that two types share, each the plain word in its layer's interface.
+const SHARED_NAMES: &[&str] = &["Event"];
+
+#[test]
+fn a_type_name_is_used_once_in_the_crate() {
+    let mut defined: BTreeMap<String, Vec<PathBuf>> = BTreeMap::new();
+    for (path, text) in source() {
+        for line in text.lines() {
+            let (indented, line) = (line.starts_with(' '), line.trim_start());
+            let line = match line.strip_prefix("pub") {
+                Some(rest) if rest.starts_with('(') => rest.split_once(") ").map_or("", |(_, l)| l),
+                Some(rest) => rest.trim_start(),
+                None => line,
+            };
+            let Some((kind, rest)) = line.split_once(' ') else { continue };
+            // An indented `type` belongs to a trait or an `impl`.
+            if !matches!(kind, "struct" | "enum" | "trait" | "union" | "type")
+                || (kind == "type" && indented)
+            {
+                continue;
+            }
+            let name: String =
+                rest.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
+            let files = defined.entry(name).or_default();
+            if !files.contains(&path) {
+                files.push(path.clone());
+            }
+        }
+    }
+    assert!(defined.len() > 500, "the reading of the source found only {}", defined.len());
+    defined.retain(|name, files| files.len() > 1 && !SHARED_NAMES.contains(&name.as_str()));
+    assert!(defined.is_empty(), "one name, one meaning: {defined:#?}");
+}
+
+#[test]
+fn a_doc_comment_begins_with_a_noun_or_a_verb() {
+    const QUESTIONS: &[&str] =
+        &["What", "Who", "Whose", "Whether", "How", "Where", "When", "Why", "Which", "That"];
+    for (path, text) in source() {
+        let mut inside = false;
+        for (number, line) in text.lines().enumerate() {
+            let comment = line.trim_start().strip_prefix("///").map(str::trim_start);
+            if let (Some(comment), false) = (comment, inside) {
+                let first = comment.split(|c: char| !c.is_alphanumeric()).next().unwrap_or("");
+                assert!(
+                    !QUESTIONS.contains(&first),
+                    "{}:{}: name the thing first: {comment}",
+                    path.display(),
+                    number + 1
+                );
+            }
+            inside = comment.is_some();
+        }
+    }
+}

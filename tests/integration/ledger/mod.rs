@@ -1,0 +1,8 @@
+//! The replicated state machine, driven directly with log entries.
+
+mod encoding;
+mod harness;
+mod invariants;
+mod issued_leases;
+mod model;
+mod model_check;

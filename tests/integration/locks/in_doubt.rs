@@ -1,0 +1,223 @@
+//! A lock that was granted and whose answer was lost, or whose release was, is held by nobody for
+//! long.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
+
+use tenure::base::{Config, Result, Status};
+use tenure::node::orchestrator::{Handler, OrchestratorOptions, RunNow, Stop, TaskContext};
+use tenure::node::{Grant, LockOptions, Node};
+
+use crate::real_time::unique_address;
+use crate::waiting::{LIMIT, scaled, scaled_ms, wait_until};
+
+/// Data directories and settings of two members. Stopping either one loses the quorum.
+struct TwoMembers {
+    directory: tempfile::TempDir,
+    addresses: [String; 2],
+    session_ttl_ms: u64,
+    request_timeout_ms: u64,
+}
+
+impl TwoMembers {
+    fn new() -> TwoMembers {
+        TwoMembers {
+            directory: tempfile::tempdir().unwrap(),
+            addresses: [unique_address(), unique_address()],
+            session_ttl_ms: scaled_ms(9_000),
+            request_timeout_ms: scaled_ms(1_000),
+        }
+    }
+
+    fn open(&self, i: usize) -> Node {
+        let data_dir = self.directory.path().join(format!("n{i}"));
+        let mut config = Config::new();
+        for (name, value) in [
+            ("node_id", format!("n{i}")),
+            ("listen", self.addresses[i].clone()),
+            ("peers", format!("n0={},n1={}", self.addresses[0], self.addresses[1])),
+            ("data_dir", data_dir.to_string_lossy().into_owned()),
+            ("data_dir_create", "true".to_owned()),
+            ("request_timeout_ms", self.request_timeout_ms.to_string()),
+            ("session_ttl_ms", self.session_ttl_ms.to_string()),
+        ] {
+            config.set(name, &value).unwrap();
+        }
+        Node::open(&config).unwrap()
+    }
+
+    /// Starts both members. Returns them, and the indexes of the leader and of the follower.
+    fn start(&self) -> ([Option<Node>; 2], usize, usize) {
+        let nodes = [0, 1].map(|i| self.open(i));
+        nodes.iter().for_each(|node| node.wait_ready(*LIMIT).unwrap());
+        let leader = wait_until("a leader", || {
+            nodes.iter().position(|node| node.status().cluster.unwrap().role == "leader")
+        });
+        (nodes.map(Some), leader, 1 - leader)
+    }
+}
+
+/// Retries while the cluster is unavailable: a stall can exceed the short request timeout.
+fn answer<T>(mut request: impl FnMut() -> Result<T>) -> Result<T> {
+    wait_until("a response", || match request() {
+        Err(error) if error.status() == Status::Unavailable => None,
+        result => Some(result),
+    })
+}
+
+/// Gives locks back while there is no majority, and looks whether they are given back, once each,
+/// when there is one.
+fn given_back_without_a_majority(give_back: impl Fn(Grant)) {
+    // Outlives the time without a majority.
+    let ttl = *LIMIT;
+    let members = TwoMembers { session_ttl_ms: ttl.as_millis() as u64, ..TwoMembers::new() };
+    let (mut nodes, leader, other) = members.start();
+    let session = nodes[other].as_ref().unwrap().session();
+    let options = LockOptions { reentrant: true, ttl, ..LockOptions::default() };
+    // The session is renewed as often as its shortest lock needs.
+    let short = LockOptions { ttl: scaled(Duration::from_secs(3)), ..LockOptions::default() };
+    let _often = answer(|| session.acquire(b"often", &short, Some(*LIMIT))).unwrap();
+    let [once, twice, again] = ["once", "twice", "twice"]
+        .map(|key| answer(|| session.acquire(key.as_bytes(), &options, Some(*LIMIT))).unwrap());
+    drop(nodes[leader].take());
+    give_back(once);
+    give_back(twice);
+    // Asked after the releases: once this has been given up, so have they.
+    assert_eq!(
+        session.try_acquire_token(b"other", &options).unwrap_err().status(),
+        Status::Unavailable
+    );
+    nodes[leader] = Some(members.open(leader));
+    nodes[leader].as_ref().unwrap().wait_ready(*LIMIT).unwrap();
+    let theirs = nodes[leader].as_ref().unwrap().session();
+    wait_until("it is free for others", || theirs.try_acquire_token(b"once", &options).is_ok());
+    // And once each: what was taken twice is held still, and free when it is given back once more.
+    let refused = answer(|| theirs.try_acquire_token(b"twice", &options)).unwrap_err();
+    assert!(refused.status() == Status::Held && again.is_held(), "{refused}");
+    // Without an answer it is made again.
+    assert!(again.release().map_or_else(|e| e.status() == Status::Unavailable, |()| true));
+    wait_until("the other is free too", || theirs.try_acquire_token(b"twice", &options).is_ok());
+}
+
+#[test]
+fn a_release_that_nobody_waits_for_is_made_again() {
+    given_back_without_a_majority(drop);
+}
+
+#[test]
+fn a_release_that_was_not_answered_is_made_again() {
+    given_back_without_a_majority(|grant| {
+        assert_eq!(grant.release().unwrap_err().status(), Status::Unavailable)
+    });
+}
+
+#[test]
+fn all_locks_given_back_without_a_majority_are_free_when_there_is_one() {
+    let members = TwoMembers::new();
+    let (mut nodes, leader, other) = members.start();
+    let session = nodes[other].as_ref().unwrap().session();
+    let options = LockOptions { reentrant: true, ..LockOptions::default() };
+    for key in ["once", "twice", "twice"] {
+        answer(|| session.acquire_token(key.as_bytes(), &options, Some(*LIMIT))).unwrap();
+    }
+    drop(nodes[leader].take());
+    assert_eq!(session.release_all().unwrap_err().status(), Status::Unavailable);
+    nodes[leader] = Some(members.open(leader));
+    nodes[leader].as_ref().unwrap().wait_ready(*LIMIT).unwrap();
+    let theirs = nodes[leader].as_ref().unwrap().session();
+    for key in ["once", "twice"] {
+        wait_until("it is free for others", || {
+            theirs.try_acquire_token(key.as_bytes(), &options).is_ok()
+        });
+    }
+}
+
+#[test]
+fn a_lock_that_is_lost_without_a_majority_is_free_when_there_is_one() {
+    let members = TwoMembers::new();
+    let (mut nodes, leader, other) = members.start();
+    for (mine, gone) in [(leader, other), (other, leader)] {
+        let session = nodes[mine].as_ref().unwrap().session();
+        let options = LockOptions::default();
+        let token = answer(|| session.acquire_token(b"lost", &options, Some(*LIMIT))).unwrap();
+        drop(nodes[gone].take());
+        wait_until("its lease is over in its own view", || !session.is_held(b"lost", token));
+        // Asked after the release: once this has been given up, so has that.
+        assert_eq!(
+            session.try_acquire_token(b"other", &LockOptions::default()).unwrap_err().status(),
+            Status::Unavailable
+        );
+        // For the ledger hardly any time has passed: the session lives on, and renews what it has.
+        nodes[gone] = Some(members.open(gone));
+        nodes[gone].as_ref().unwrap().wait_ready(*LIMIT).unwrap();
+        let theirs = nodes[gone].as_ref().unwrap().session();
+        wait_until("it is free for others", || {
+            theirs
+                .try_acquire_token(b"lost", &LockOptions::default())
+                .is_ok_and(|token| theirs.release(b"lost", token).is_ok())
+        });
+    }
+}
+
+#[test]
+fn a_lock_granted_without_an_answer_is_given_back() {
+    let members = TwoMembers::new();
+    // The leader alone: what it is asked stands in its log, and nobody has acknowledged it.
+    let (mut nodes, leader, other) = members.start();
+    let options = LockOptions::default();
+    drop(nodes[other].take());
+    let session = nodes[leader].as_ref().unwrap().session();
+    for (key, timeout) in
+        [(&b"tried"[..], Duration::ZERO), (b"waited for", Duration::from_secs(100))]
+    {
+        let answer = if timeout.is_zero() {
+            session.try_acquire_token(key, &options)
+        } else {
+            session.acquire_token(key, &options, Some(timeout))
+        };
+        assert_eq!(answer.unwrap_err().status(), Status::Unavailable);
+    }
+    // There is a majority again. Whatever was granted meanwhile, its session lives on.
+    nodes[other] = Some(members.open(other));
+    nodes[other].as_ref().unwrap().wait_ready(*LIMIT).unwrap();
+    let theirs = nodes[other].as_ref().unwrap().session();
+    for key in [&b"tried"[..], b"waited for"] {
+        wait_until("it is free for others", || theirs.try_acquire_token(key, &options).is_ok());
+    }
+}
+
+#[test]
+fn handlers_are_told_to_stop_before_the_cluster_answers() {
+    let members = TwoMembers { request_timeout_ms: 600_000, ..TwoMembers::new() };
+    let both = [0, 1].map(|i| members.open(i));
+    both.iter().for_each(|node| node.wait_ready(*LIMIT).unwrap());
+    let [gone, node] = both;
+    let orchestrator = node.orchestrator(OrchestratorOptions::default()).unwrap();
+    let (begun, told) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let (begins, ends) = (begun.clone(), told.clone());
+    let handler = move |task: &TaskContext| {
+        begins.store(true, SeqCst);
+        ends.store(task.wait_stop(*LIMIT * 2) && task.stop() == Stop::Closing, SeqCst);
+        Ok(())
+    };
+    orchestrator.register("work", Handler::Blocking(Arc::new(handler))).unwrap();
+    orchestrator
+        .put_json(
+            r#"{"id": "s", "scope": "singleton", "lease_ms": 600000, "tasks": [{"kind": "work"}]}"#,
+            None,
+        )
+        .unwrap();
+    orchestrator.run_now("s", &RunNow::default()).unwrap();
+    wait_until("the run has begun", || begun.load(SeqCst));
+    drop(gone);
+    std::thread::scope(|scope| {
+        let closing = scope.spawn(|| orchestrator.close(*LIMIT * 10));
+        // On its own thread, so that a timeout does not leave `closing` blocked.
+        let stopped = scope.spawn(|| wait_until("the handler stops", || told.load(SeqCst))).join();
+        // With a majority it ends in any case.
+        let _back = members.open(0);
+        closing.join().unwrap().unwrap();
+        assert!(stopped.is_ok(), "the handler was told only when the cluster had answered");
+    });
+}

@@ -1,0 +1,238 @@
+//! Status, metrics and attention through the public Rust API: one node, and three members.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::Write;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tenure::base::Config;
+use tenure::gate::Heartbeat;
+use tenure::node::{LockOptions, Node};
+use tenure::ops::attention::RULES;
+use tenure::ops::metrics::metrics;
+use tenure::ops::status::{locks, status};
+
+use crate::real_time::{stall_tolerant, unique_address};
+use crate::virtual_node::Virtual;
+use crate::waiting::{LIMIT, wait_until};
+
+const MS: u64 = 1_000_000;
+
+/// Runs promtool in the folder `deploy` and returns its output. `None` if it is not installed.
+fn promtool(arguments: &[&str], input: &str) -> Option<String> {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy");
+    let mut command = Command::new("promtool");
+    command.args(arguments).current_dir(folder).stdin(Stdio::piped());
+    let Ok(mut tool) = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn() else {
+        eprintln!("skipped: promtool is not installed (Debian's package prometheus)");
+        return None;
+    };
+    tool.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
+    let output = tool.wait_with_output().unwrap();
+    let text = [output.stdout, output.stderr].concat();
+    let text = String::from_utf8_lossy(&text).into_owned();
+    assert!(output.status.success(), "promtool {arguments:?}: {text}");
+    Some(text)
+}
+
+/// Ids of the items that somebody has to see to. Weaker modes depend on the machine.
+fn ids(status: &Value) -> Vec<&str> {
+    let items = status["attention"].as_array().unwrap().iter();
+    items.filter(|i| i["level"] != "off").map(|i| i["id"].as_str().unwrap()).collect()
+}
+
+fn beat(gate: &tenure::node::Gate, epoch: u64) {
+    let nonce = Some(gate.next_nonce().unwrap());
+    gate.heartbeat(&Heartbeat { epoch, ttl_ns: 9_000 * MS, nonce }).unwrap();
+}
+
+#[test]
+fn a_node_in_memory_tells_what_it_holds() {
+    let v = Virtual::new();
+    let first = status(&v.node, true);
+    assert_eq!((&first["schema"], &first["answered"]), (&json!(1), &json!(true)));
+    assert_eq!(first["health"]["headline"], "Ready. Nothing is held yet.");
+    assert_eq!(first["members"][0]["state"], "answers");
+    assert_eq!(first["shards"], Value::Null);
+
+    let ttl = Duration::from_secs(60);
+    let (session, other) = (v.node.session(), v.node.open_session("peer", ttl).unwrap());
+    let options = LockOptions { ttl, metadata: b"why".to_vec(), ..LockOptions::default() };
+    let token = session.try_acquire_token(b"busy", &options).unwrap();
+    session.try_acquire_token(b"alone", &options).unwrap();
+    let wait = Box::new(|_| {});
+    other.submit_acquire(b"busy", &options, None, wait).unwrap();
+    let gate = v.node.gate("orders", &Config::new()).unwrap();
+    beat(&gate, 7);
+
+    // Nothing is made anew within a quarter of a second.
+    assert_eq!(status(&v.node, true), first);
+    v.clock.advance(300 * MS);
+    let later = status(&v.node, true);
+    assert_eq!(later["health"]["headline"], "All is well.");
+    assert_eq!(later["counts"]["locks"], 2);
+    assert_eq!(later["counts"]["waiting"], 1);
+    let lock = &later["locks"][0];
+    assert_eq!((&lock["key"], &lock["holder"]), (&json!("busy"), &json!("n1")));
+    assert_eq!((&lock["token"], &lock["metadata"]), (&json!(token.0), &json!("why")));
+    assert_eq!(lock["ttl_ms"], 60_000);
+    assert_eq!(lock["waiters"][0][0], "peer");
+    let gate = &later["gates"][0];
+    assert_eq!(
+        (&gate["name"], &gate["phase"], &gate["epoch"]),
+        (&json!("orders"), &json!("open"), &json!(7))
+    );
+    assert_eq!(later["events"][0][2], "The gate orders opened, epoch 7.");
+
+    let found = locks(&v.node, "al", 10);
+    assert_eq!(found["locks"].as_array().unwrap().len(), 1);
+    assert_eq!(found["locks"][0]["key"], "alone");
+}
+
+#[test]
+fn a_refusing_gate_needs_somebody_until_it_opens() {
+    let v = Virtual::new();
+    let gate = v.node.gate("orders", &Config::new()).unwrap();
+    assert!(gate.enter().is_err());
+    let refused = status(&v.node, false);
+    assert_eq!(ids(&refused), ["writes_refused"]);
+    assert_eq!(refused["health"]["headline"], "Writes are refused. One thing needs you.");
+    let since = &refused["attention"][0]["since"];
+    assert_eq!(since, &refused["now_ms"]);
+    v.clock.advance(300 * MS);
+    assert_eq!(&status(&v.node, false)["attention"][0]["since"], since, "it began then");
+    beat(&gate, 1);
+    v.clock.advance(300 * MS);
+    assert_eq!(ids(&status(&v.node, false)), [] as [&str; 0]);
+}
+
+#[test]
+fn metrics_have_descriptions_and_escaped_labels() {
+    let v = Virtual::new();
+    let gate = v.node.gate(r#"a"b\c"#, &Config::new()).unwrap();
+    assert!(gate.enter().is_err());
+    beat(&gate, 1);
+    v.node.session().try_acquire_token(b"secret-name", &LockOptions::default()).unwrap();
+    let text = metrics(&v.node, false);
+    for line in [
+        r#"tenure_gate_open{gate="a\"b\\c"} 1.0"#,
+        r#"tenure_gate_refused_total{gate="a\"b\\c",reason="never_granted"} 1"#,
+        "tenure_locks_held 1.0",
+        "tenure_attention{id=\"no_majority\"} 0.0",
+    ] {
+        assert!(text.lines().any(|l| l == line), "{line} is missing in\n{text}");
+    }
+    assert!(!text.contains("secret-name"), "names of locks are no labels");
+    let described: BTreeSet<&str> =
+        text.lines().filter_map(|l| l.strip_prefix("# TYPE ")?.split(' ').next()).collect();
+    for line in text.lines().filter(|line| !line.starts_with('#')) {
+        let name = line.split(['{', ' ']).next().unwrap();
+        let family = ["_bucket", "_sum", "_count"].iter().find_map(|s| name.strip_suffix(s));
+        assert!(described.contains(family.unwrap_or(name)), "{name} has no type");
+    }
+    for line in text.lines().filter(|line| line.ends_with(" counter")) {
+        assert!(line.ends_with("_total counter"), "{line}");
+    }
+    if let Some(complaints) = promtool(&["check", "metrics"], &text) {
+        assert_eq!(complaints, "");
+    }
+    assert!(metrics(&v.node, true).ends_with("# EOF\n"));
+}
+
+#[test]
+fn alerts_and_runbook_have_each_row_of_the_table() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let rows: Vec<&str> = RULES.iter().map(|rule| rule.id).collect();
+    let guide = fs::read_to_string(root.join("docs/operations.md")).unwrap();
+    let sections: Vec<&str> = guide.lines().filter_map(|l| l.strip_prefix("### ")).collect();
+    assert_eq!(sections, rows, "docs/operations.md");
+    let alerts = fs::read_to_string(root.join("deploy/alerts.yml")).unwrap();
+    let alerted = alerts.lines().filter_map(|l| l.split_once("{id=\"")?.1.split('"').next());
+    assert_eq!(alerted.collect::<Vec<_>>(), rows, "deploy/alerts.yml");
+    let linked = alerts.lines().filter_map(|l| l.split_once("operations.md#")?.1.strip_suffix('"'));
+    assert_eq!(linked.collect::<Vec<_>>(), rows, "deploy/alerts.yml");
+    promtool(&["check", "rules", "alerts.yml"], "");
+    promtool(&["test", "rules", "alerts_test.yml"], "");
+    let board = fs::read_to_string(root.join("deploy/grafana.json")).unwrap();
+    let board: Value = serde_json::from_str(&board).unwrap();
+    assert!(board["panels"].as_array().unwrap().len() > 5);
+}
+
+fn member(place: &Path, addresses: &[String], i: usize) -> Node {
+    let peers: Vec<String> = (0..3).map(|i| format!("n{i}={}", addresses[i])).collect();
+    let mut config = stall_tolerant();
+    for (name, value) in [
+        ("node_id", format!("n{i}")),
+        ("listen", addresses[i].clone()),
+        ("peers", peers.join(",")),
+        ("data_dir", place.join(format!("n{i}")).to_string_lossy().into_owned()),
+        ("data_dir_create", "true".to_owned()),
+    ] {
+        config.set(name, &value).unwrap();
+    }
+    Node::open(&config).unwrap()
+}
+
+/// Polls the cluster status until `condition` holds. A stalled member may briefly look unreachable.
+fn wait_for_status(node: &Node, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
+    wait_until(what, || Some(status(node, true)).filter(&condition))
+}
+
+fn states(status: &Value) -> Vec<&str> {
+    status["members"].as_array().unwrap().iter().map(|m| m["state"].as_str().unwrap()).collect()
+}
+
+#[test]
+fn members_and_clients_report_unreachable_members() {
+    let place = tempfile::tempdir().unwrap();
+    let addresses = [(); 3].map(|()| unique_address());
+    let mut members: Vec<Node> = (0..3).map(|i| member(place.path(), &addresses, i)).collect();
+    members.iter().for_each(|node| node.wait_ready(*LIMIT).unwrap());
+    let gate = members[1].gate("orders", &Config::new()).unwrap();
+    gate.hold(b"orders", *LIMIT).unwrap();
+    let mut config = stall_tolerant();
+    config.set("connect", &format!("{},{}", addresses[0], addresses[2])).unwrap();
+    let client = Node::open(&config).unwrap();
+    client.wait_ready(*LIMIT).unwrap();
+    for node in [&members[0], &client] {
+        let all = wait_for_status(node, "all answer, and the gate is open", |status| {
+            let has_leader =
+                status["members"].as_array().unwrap().iter().any(|m| m["role"] == "leader");
+            states(status) == ["answers"; 3] && has_leader && status["gates"][0]["phase"] == "open"
+        });
+        assert_eq!(
+            (&all["gates"][0]["node"], &all["gates"][0]["name"]),
+            (&json!("n1"), &json!("orders"))
+        );
+        assert!(all["members"].as_array().unwrap().iter().all(|m| m["version"].is_string()));
+        assert_eq!(all["cluster_id"], "tenure");
+    }
+
+    let gone = members.remove(1);
+    drop(gate);
+    gone.close(*LIMIT).unwrap();
+    for node in [&members[0], &client] {
+        let less = wait_for_status(node, "one is silent, and another leads", |status| {
+            states(status) == ["answers", "silent", "answers"]
+                && status["leader"].is_string()
+                && ids(status).starts_with(&["member_silent", "none_may_fail"])
+        });
+        assert_eq!(less["attention"][0]["title"], "n1 does not answer");
+    }
+
+    members.remove(1).close(*LIMIT).unwrap();
+    for node in [&members[0], &client] {
+        let alone = wait_for_status(node, "nobody leads", |status| {
+            states(status) == ["answers", "silent", "silent"]
+                && status["leader"].is_null()
+                && ids(status).starts_with(&["no_majority", "member_silent"])
+        });
+        assert_eq!(alone["counts"]["locks"], Value::Null);
+        assert_eq!(alone["health"]["level"], "bad");
+    }
+    // The others are gone, so that nobody records the end of its session.
+    let _ = members.remove(0).close(Duration::from_millis(100));
+}

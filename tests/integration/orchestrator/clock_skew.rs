@@ -1,0 +1,368 @@
+//! Schedules go on, whatever the nodes' wall clocks show: one odd clock moves nothing, and a clock
+//! that was wrong and is corrected leaves nothing behind.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tenure::base::{Clock, SessionId};
+use tenure::ledger::schedules::{
+    Claim, OrchAnswer, OrchOp, OrchQuery, Schedule, SkipReason, WindowStatus,
+};
+use tenure::ledger::{Ledger, LogEntry, LogId, Op, Outcome, Params, Request, Restore, Stamp};
+use tenure::node::orchestrator::{OrchestratorOptions, RunNow};
+
+use super::workers::{MINUTE, SECOND, START, Workers, calm};
+
+const HOUR_MS: i64 = 3_600_000;
+const YEARS_MS: i64 = 20 * 365 * 24 * HOUR_MS;
+
+fn off_by(wall_offset_ms: i64) -> OrchestratorOptions {
+    OrchestratorOptions { wall_offset_ms, ..calm() }
+}
+
+fn put(workers: &Workers, fields: Value) {
+    let mut schedule = json!({"id": "s", "scope": "singleton", "tasks": [{"kind": "work"}]});
+    schedule.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+    workers.all[0].put_json(&schedule.to_string(), None).unwrap();
+}
+
+/// Number of ticks that were started, none of them twice.
+fn started(workers: &Workers) -> usize {
+    let ticks: Vec<i64> = workers
+        .history("s")
+        .iter()
+        .filter(|l| l["run"] != 0)
+        .map(|l| l["tick_ms"].as_i64().unwrap())
+        .collect();
+    assert_eq!(
+        ticks.iter().collect::<BTreeSet<_>>().len(),
+        ticks.len(),
+        "a tick was started twice: {ticks:?}"
+    );
+    ticks.len()
+}
+
+// G1, D7.
+#[test]
+fn one_odd_clock_of_three_moves_nothing_and_is_named() {
+    for offset in [HOUR_MS, -HOUR_MS, 24 * HOUR_MS] {
+        // The first to come is the one that gives out work.
+        let workers = Workers::new(vec![off_by(offset), calm(), calm()]);
+        workers.run(SECOND);
+        put(&workers, json!({"every_ms": 1_000}));
+        workers.all[0]
+            .run_now("s", &RunNow { key: "asked".to_owned(), ..RunNow::default() })
+            .unwrap();
+        workers.run(60 * SECOND);
+        assert!(started(&workers) >= 58, "{offset}: {:?}", workers.history("s"));
+        let now_ms = (START + 61 * SECOND) as i64;
+        for line in workers.history("s") {
+            let tick_ms = line["tick_ms"].as_i64().unwrap();
+            assert!((now_ms - 70_000..=now_ms).contains(&tick_ms), "{offset}: {line}");
+        }
+        let reasons = workers.all[1].health().unwrap()["reasons"].to_string();
+        let word = if offset > 0 { "ahead" } else { "behind" };
+        assert!(reasons.contains("the clock of w0 is") && reasons.contains(word), "{reasons}");
+    }
+}
+
+// G1: a lone node whose clock is an hour ahead for a while.
+#[test]
+fn a_clock_that_was_ahead_and_is_corrected_leaves_nothing_behind() {
+    let workers = Workers::new(vec![calm()]);
+    put(&workers, json!({"every_ms": 1_000}));
+    let before = workers.run(10 * SECOND).len();
+    let right = |workers: &Workers| (workers.clock.monotonic_ns(), workers.clock.realtime_ns());
+    let (since, wall) = right(&workers);
+    workers.clock.set_realtime(wall + HOUR_MS as u64 * 1_000_000);
+    let ahead = workers.run(5 * SECOND).len();
+    assert!((4..=7).contains(&ahead), "{ahead}");
+    workers.clock.set_realtime(wall + workers.clock.monotonic_ns() - since);
+    let after = workers.run(20 * SECOND).len();
+    assert!(after >= 19, "{after} of 20: {:?}", workers.history("s"));
+    assert_eq!(started(&workers), before + ahead + after);
+    assert_eq!(workers.all[0].health().unwrap()["status"], "healthy");
+}
+
+// G1: what was started ahead of its time is not started again when its time comes.
+#[test]
+fn ticks_that_were_started_early_are_not_started_twice() {
+    let workers = Workers::new(vec![calm()]);
+    put(&workers, json!({"every_ms": 10_000}));
+    workers.run(20 * SECOND);
+    let (since, wall) = (workers.clock.monotonic_ns(), workers.clock.realtime_ns());
+    workers.clock.set_realtime(wall + 100 * SECOND * 1_000_000);
+    let early = workers.run(30 * SECOND).len();
+    workers.clock.set_realtime(wall + workers.clock.monotonic_ns() - since);
+    let later = workers.run(200 * SECOND).len();
+    // From second 50 to second 250 there are 20 ticks; those around second 120 to 150 were started
+    // early.
+    assert!(
+        (3..=4).contains(&early) && early + later >= 20,
+        "{early}, {later}: {:?}",
+        workers.history("s")
+    );
+    started(&workers);
+}
+
+// G1: whoever is gone has no say, and is not complained of.
+#[test]
+fn the_clock_of_a_node_that_has_left_counts_no_more() {
+    for offset in [HOUR_MS, -HOUR_MS] {
+        let workers = Workers::new(vec![off_by(offset), calm()]);
+        workers.run(SECOND);
+        put(&workers, json!({"every_ms": 1_000}));
+        workers.run(5 * SECOND);
+        let ask = |query: OrchQuery| workers.all[1].ask(&query).unwrap();
+        assert_eq!(
+            ask(OrchQuery::Status)["clocks"],
+            json!({"w0": 0, "w1": -offset}),
+            "the first to come was believed"
+        );
+        workers.all[0].close(Duration::ZERO).unwrap();
+        assert_eq!(ask(OrchQuery::Status)["clocks"], json!({"w1": -offset}));
+        workers.run_without(0, 12 * SECOND);
+        assert_eq!(ask(OrchQuery::Status)["clocks"], json!({"w1": 0}));
+        assert_eq!(workers.all[1].health().unwrap()["reasons"], json!([]));
+        workers.run_without(0, 10 * SECOND);
+        let (lines, now_ms) = (
+            ask(OrchQuery::History { schedule: "s".to_owned(), limit: 100 }),
+            (START + 28 * SECOND) as i64,
+        );
+        let ticks: Vec<i64> = lines
+            .as_array()
+            .unwrap()
+            .iter()
+            .rev()
+            .take(8)
+            .map(|l| l["tick_ms"].as_i64().unwrap())
+            .collect();
+        assert!(
+            ticks.iter().all(|tick_ms| (now_ms - 10_000..=now_ms).contains(tick_ms)),
+            "{offset}: {ticks:?}"
+        );
+    }
+}
+
+// G1: while nobody was there the ledger's time stood still.
+#[test]
+fn a_schedule_that_is_written_after_a_long_sleep_has_no_past() {
+    let workers = Workers::new(vec![calm()]);
+    workers.run(SECOND);
+    workers.clock.suspend(30 * MINUTE * 1_000_000);
+    put(&workers, json!({"every_ms": 20 * MINUTE}));
+    assert_eq!(workers.run(5 * MINUTE), [], "a tick from before it was written was started");
+    assert_eq!(workers.run(10 * MINUTE).len(), 1);
+}
+
+/// A ledger as an earlier version left it: no node has said what its clock shows.
+struct Old {
+    ledger: Ledger,
+    index: u64,
+    now: u64,
+    worker: SessionId,
+}
+
+impl Old {
+    fn new() -> Old {
+        let mut old =
+            Old { ledger: Ledger::new(Params::default()), index: 0, now: 0, worker: SessionId(0) };
+        let open = Op::OpenSession { nonce: 1, name: "a".to_owned(), ttl_ms: 3_600_000 };
+        let Outcome::Session { id, .. } = old.request(open) else { panic!("no session") };
+        old.worker = id;
+        let join = OrchOp::Join {
+            kinds: vec!["work".to_owned()],
+            labels: BTreeMap::new(),
+            version: 0,
+            capacity: 0,
+            now_ms: START as i64,
+        };
+        assert_eq!(old.orch(join), OrchAnswer::Done);
+        let schedule = json!({"id": "s", "scope": "singleton", "every_ms": 1_000, "tasks": [{"kind": "work"}]});
+        let schedule: Schedule = serde_json::from_value(schedule).unwrap();
+        old.orch(OrchOp::Put {
+            schedule: Box::new(schedule),
+            expected: None,
+            now_ms: START as i64,
+        });
+        old
+    }
+
+    fn request(&mut self, op: Op) -> Outcome {
+        self.index += 1;
+        self.now += 10;
+        let stamp = Stamp { term: 1, instance: 1, ticks_ms: self.now };
+        let entry = LogEntry { stamp, ops: vec![Request { session: self.worker, seq: 0, op }] };
+        let mut outcomes = Vec::new();
+        self.ledger.apply(
+            LogId { term: 1, index: self.index },
+            &entry,
+            &mut outcomes,
+            &mut Vec::new(),
+        );
+        outcomes[0]
+    }
+
+    fn orch(&mut self, op: OrchOp) -> OrchAnswer {
+        match self.request(Op::Orch(op)) {
+            Outcome::Orch(answer) => answer,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn claim(&mut self, from_ms: i64, tick_ms: i64, now_ms: i64) -> OrchAnswer {
+        let (target, worker, view) =
+            (String::new(), self.worker, WindowStatus::Open { until_ms: i64::MAX });
+        self.orch(OrchOp::Claim(Box::new(Claim {
+            schedule: "s".to_owned(),
+            target,
+            revision: 1,
+            from_ms,
+            tick_ms,
+            now_ms,
+            view,
+            worker,
+        })))
+    }
+
+    fn marks(&self) -> Value {
+        self.ledger.orch(|state| state.ask(&OrchQuery::Schedule("s".to_owned()), self.now))["watermarks"].clone()
+    }
+
+    fn status(&self) -> Value {
+        self.ledger.orch(|state| state.ask(&OrchQuery::Status, self.now))
+    }
+}
+
+// G1, D7: a directory whose time an earlier version has driven far into the future.
+#[test]
+fn what_an_earlier_version_drove_into_the_future_comes_back() {
+    let (mut old, start) = (Old::new(), START as i64);
+    assert!(matches!(
+        old.claim(i64::MIN, start + 1_000, start + 1_000),
+        OrchAnswer::Claimed { .. }
+    ));
+    let far = start + YEARS_MS;
+    let trigger = OrchOp::Trigger {
+        schedule: "s".to_owned(),
+        target: String::new(),
+        key: String::new(),
+        tick_ms: None,
+        force: false,
+        params: None,
+        now_ms: far,
+    };
+    assert!(matches!(old.orch(trigger), OrchAnswer::Triggered { .. }));
+    let skip = OrchOp::Skip {
+        schedule: "s".to_owned(),
+        target: String::new(),
+        revision: 1,
+        from_ms: start + 1_000,
+        upto_ms: far,
+        count: 10_000,
+        reason: SkipReason::Misfire,
+        now_ms: far,
+    };
+    assert_eq!(old.orch(skip), OrchAnswer::Done);
+    assert_eq!(
+        (old.marks(), old.status()["counts"]["missed"].clone()),
+        (json!({"": far}), json!(10_000))
+    );
+    // This version: a node says what its clock shows.
+    assert_eq!(old.orch(OrchOp::Time { now_ms: start + 3_000 }), OrchAnswer::Done);
+    assert_eq!(
+        (old.marks(), old.status()["counts"]["missed"].clone()),
+        (json!({"": start + 1_000}), json!(0))
+    );
+    // The same in a copy made of a snapshot.
+    let mut restore = Restore::new();
+    old.ledger.snapshot(&mut |piece| restore.push(piece)).unwrap();
+    assert_eq!(restore.finish().unwrap().state_hash().unwrap(), old.ledger.state_hash().unwrap());
+    // Nobody moves it far any more.
+    assert_eq!(
+        old.claim(start + 1_000, far, far),
+        OrchAnswer::Invalid(tenure::ledger::schedules::OrchFault::Future)
+    );
+}
+
+// G1: what cannot be told from records waits for an operator, and is named.
+#[test]
+fn an_operator_resets_what_the_records_cannot_tell() {
+    let (mut old, start) = (Old::new(), START as i64);
+    let far = start + YEARS_MS;
+    let mut mark = i64::MIN;
+    for n in 0..150 {
+        let tick_ms = far + n * 1_000;
+        let OrchAnswer::Claimed { run, token, .. } = old.claim(mark, tick_ms, tick_ms) else {
+            panic!("not claimed")
+        };
+        let end = tenure::ledger::schedules::AttemptEnd::Succeeded;
+        old.orch(OrchOp::Finish { run, token, end, message: String::new(), now_ms: tick_ms });
+        mark = tick_ms;
+    }
+    old.orch(OrchOp::Time { now_ms: start + 5_000 });
+    assert_eq!(
+        (old.marks(), old.status()["judged_ahead"].clone()),
+        (json!({"": mark}), json!({"s": mark}))
+    );
+    assert_eq!(old.orch(OrchOp::Reset { schedule: Some("s".to_owned()) }), OrchAnswer::Done);
+    assert_eq!(old.status()["judged_ahead"], json!({}));
+    let from = old.marks()[""].as_i64().unwrap();
+    assert!(
+        matches!(old.claim(from, start + 6_000, start + 6_000), OrchAnswer::Claimed { .. }),
+        "{from}"
+    );
+    assert_eq!(old.orch(OrchOp::Reset { schedule: Some("none".to_owned()) }), OrchAnswer::NotFound);
+}
+
+// An earlier version kept workers whose sessions were closed. When they go must not depend on what
+// a replica has been through.
+#[test]
+fn replicas_agree_on_workers_that_an_earlier_version_has_left() {
+    let mut old = Old::new();
+    let node = old.worker;
+    let open = Op::OpenSession { nonce: 2, name: "b".to_owned(), ttl_ms: 1_000 };
+    let Outcome::Session { id, .. } = old.request(open) else { panic!("no session") };
+    old.worker = id;
+    let join = OrchOp::Join {
+        kinds: vec!["work".to_owned()],
+        labels: BTreeMap::new(),
+        version: 0,
+        capacity: 0,
+        now_ms: START as i64,
+    };
+    assert_eq!(old.orch(join), OrchAnswer::Done);
+    assert_eq!(old.request(Op::CloseSession), Outcome::Closed);
+    let workers = |old: &Old| old.ledger.orch(|state| state.workers().count());
+    assert_eq!(workers(&old), 2, "as it was");
+    let mut restore = Restore::new();
+    old.ledger.snapshot(&mut |piece| restore.push(piece)).unwrap();
+    let mut restored = Old { ledger: restore.finish().unwrap(), worker: node, ..old };
+    old.worker = node;
+    for replica in [&mut old, &mut restored] {
+        replica.orch(OrchOp::Time { now_ms: START as i64 });
+        // Past the end that the closed session would have had.
+        replica.now += 1_500;
+        replica.orch(OrchOp::Reset { schedule: None });
+    }
+    assert_eq!((workers(&old), workers(&restored)), (1, 1));
+    assert_eq!(old.ledger.state_hash().unwrap(), restored.ledger.state_hash().unwrap());
+}
+
+// G1: the time has gone back, and another node than the one that says so has come ahead of it.
+#[test]
+fn a_worker_that_came_by_a_wrong_clock_is_no_newcomer_until_then() {
+    let (mut old, start) = (Old::new(), START as i64);
+    let first = old.worker;
+    old.orch(OrchOp::Time { now_ms: start + HOUR_MS });
+    let open = Op::OpenSession { nonce: 2, name: "b".to_owned(), ttl_ms: 3_600_000 };
+    let Outcome::Session { id, .. } = old.request(open) else { panic!("no session") };
+    old.worker = id;
+    let (kinds, now_ms) = (vec!["work".to_owned()], start + HOUR_MS);
+    old.orch(OrchOp::Join { kinds, labels: BTreeMap::new(), version: 0, capacity: 0, now_ms });
+    old.worker = first;
+    old.orch(OrchOp::Time { now_ms: start + 5_000 });
+    let since: Vec<i64> = old.ledger.orch(|state| state.workers().map(|w| w.since_ms).collect());
+    assert_eq!(since, [start, start + 5_000]);
+}

@@ -1,0 +1,540 @@
+//! The promises of the orchestrator (G1 to G5 of docs/orchestrator.md) under crashes, freezes,
+//! partitions, wall clocks that are an hour off and jump, leader changes, and proposers that all
+//! propose at once from copies of any age.
+//!
+//! `TENURE_SEEDS=10000` looks at more seeds, `TENURE_SEED=7` at one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tenure::base::rng::SeededRng;
+use tenure::base::{Rng, SessionId, Token};
+use tenure::ledger::schedules::{
+    AttemptEnd, MisfirePolicy, OrchAnswer, OrchOp, OverlapPolicy, RunScope, RunState, Schedule,
+    Task,
+};
+use tenure::ledger::{Ledger, LogEntry, LogId, Op, Outcome, Params, Request, Restore, Stamp};
+use tenure::orchestrator::calendar::Calendar;
+use tenure::orchestrator::planner::{LedgerChanges, Planner};
+
+/// 2026-01-01T00:00:00Z.
+const START_MS: i64 = 1_767_225_600_000;
+const HOUR_MS: i64 = 3_600_000;
+
+/// What a worker does with an attempt that it has begun.
+struct Job {
+    run: u64,
+    token: Token,
+    ends_at: u64,
+    renew_at: u64,
+    write_at: u64,
+    key: (String, i64),
+}
+
+struct Node {
+    session: SessionId,
+    renew_at: u64,
+    up: bool,
+    frozen_until: u64,
+    /// Nothing that it asks reaches the ledger until then; its handlers go on.
+    cut_until: u64,
+    offset_ms: i64,
+    /// Last report of its wall clock: the offset, and when.
+    told: (i64, u64),
+    planner: Planner,
+    jobs: Vec<Job>,
+    begun: BTreeSet<u64>,
+}
+
+/// What the outside world has seen.
+#[derive(Default)]
+struct Seen {
+    /// Runs by target and tick.
+    runs: BTreeMap<(String, i64), BTreeSet<u64>>,
+    /// Starts by run and attempt.
+    starts: BTreeMap<(u64, u32), u32>,
+    tokens: BTreeMap<u64, Vec<Token>>,
+    /// Attempts whose handler has done all of its work.
+    finished: BTreeSet<Token>,
+    /// The resource: its largest token by target, and who wrote with what.
+    resource: BTreeMap<String, Token>,
+    ticks: u64,
+    takeovers: u64,
+    refused: u64,
+    crashes: u64,
+    partitions: u64,
+    leaders: u64,
+}
+
+struct World {
+    seed: u64,
+    rng: SeededRng,
+    now: u64,
+    term: u64,
+    boot: u64,
+    index: u64,
+    ledger: Ledger,
+    nodes: Vec<Node>,
+    schedule: Schedule,
+    seen: Seen,
+}
+
+impl World {
+    fn new(seed: u64) -> World {
+        let mut rng = SeededRng::new(seed);
+        let misfire = [MisfirePolicy::Skip, MisfirePolicy::RunOnce, MisfirePolicy::RunAll(3)]
+            [rng.below(3) as usize];
+        let overlap = [
+            OverlapPolicy::Skip,
+            OverlapPolicy::Buffer(2),
+            OverlapPolicy::CancelOther,
+            OverlapPolicy::Allow(2),
+        ][rng.below(4) as usize];
+        let scope = if rng.below(4) == 0 {
+            RunScope::EachNode {
+                max_parallel: rng.below(3) as u32,
+                max_parallel_percent: 0,
+                halt_after_failures: rng.below(3) as u32,
+            }
+        } else {
+            RunScope::Singleton
+        };
+        let schedule = Schedule {
+            id: "s".to_owned(),
+            every_ms: [10_000, 30_000, 60_000][rng.below(3) as usize],
+            scope: Some(scope),
+            misfire,
+            overlap,
+            jitter_ms: rng.below(2) * 3_000,
+            lease_ms: 5_000,
+            lost_retries: Some(rng.below(3) as u32),
+            tasks: vec![Task { kind: "work".to_owned(), ..Task::default() }],
+            ..Schedule::default()
+        };
+        let mut world = World {
+            seed,
+            rng,
+            now: 0,
+            term: 1,
+            boot: 1,
+            index: 0,
+            ledger: Ledger::new(Params::default()),
+            nodes: Vec::new(),
+            schedule,
+            seen: Seen::default(),
+        };
+        for _ in 0..3 {
+            let node = Node {
+                session: SessionId(0),
+                renew_at: 0,
+                up: true,
+                frozen_until: 0,
+                cut_until: 0,
+                offset_ms: 0,
+                told: (0, 0),
+                planner: Planner::new(),
+                jobs: Vec::new(),
+                begun: BTreeSet::new(),
+            };
+            world.nodes.push(node);
+        }
+        let put = OrchOp::Put {
+            schedule: Box::new(world.schedule.clone()),
+            expected: Some(0),
+            now_ms: START_MS,
+        };
+        assert!(matches!(world.orch(put), OrchAnswer::Written { .. }));
+        world
+    }
+
+    fn request(&mut self, session: SessionId, op: Op) -> Outcome {
+        self.index += 1;
+        // A stamp in whole milliseconds of the leader's own count.
+        let stamp = Stamp { term: self.term, instance: self.boot, ticks_ms: self.now };
+        let (mut outcomes, mut events) = (Vec::new(), Vec::new());
+        let entry = LogEntry { stamp, ops: vec![Request { session, seq: 0, op }] };
+        self.ledger.apply(
+            LogId { term: self.term, index: self.index },
+            &entry,
+            &mut outcomes,
+            &mut events,
+        );
+        outcomes[0]
+    }
+
+    fn orch(&mut self, op: OrchOp) -> OrchAnswer {
+        match self.request(SessionId(0), Op::Orch(op)) {
+            Outcome::Orch(answer) => answer,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn wall(&self, node: usize) -> i64 {
+        START_MS + self.now as i64 + self.nodes[node].offset_ms
+    }
+
+    fn trouble(&mut self) {
+        let node = self.rng.below(3) as usize;
+        match self.rng.below(9) {
+            // A crash: what it ran goes on nowhere; a new process is another session.
+            0 => {
+                self.nodes[node].up = false;
+                self.nodes[node].jobs.clear();
+                self.nodes[node].session = SessionId(0);
+                self.seen.crashes += 1;
+            }
+            1 | 2 => self.nodes.iter_mut().for_each(|n| n.up = true),
+            // A freeze: its handlers believe that they still hold what they held.
+            3 => self.nodes[node].frozen_until = self.now + 1_000 + self.rng.below(20_000),
+            // A partition.
+            8 => {
+                self.nodes[node].cut_until = self.now + 1_000 + self.rng.below(20_000);
+                self.seen.partitions += 1;
+            }
+            4 => self.nodes[node].offset_ms = self.rng.below(2 * HOUR_MS as u64) as i64 - HOUR_MS,
+            5 => self.nodes[node].offset_ms = 0,
+            // Another leader, or the same one in another process.
+            6 => {
+                self.seen.leaders += 1;
+                self.term += self.rng.below(2);
+                self.boot += 1;
+            }
+            // The copy of the state that a new member gets.
+            _ => {
+                let mut restore = Restore::new();
+                self.ledger.snapshot(&mut |piece| restore.push(piece)).unwrap();
+                let copy = restore.finish().unwrap();
+                assert_eq!(
+                    copy.state_hash().unwrap(),
+                    self.ledger.state_hash().unwrap(),
+                    "seed {}",
+                    self.seed
+                );
+                self.ledger = copy;
+            }
+        }
+    }
+
+    fn live(&mut self, node: usize) {
+        if self.nodes[node].session.0 == 0 {
+            let nonce = self.rng.next_u128();
+            let open = Op::OpenSession { nonce, name: format!("n{node}"), ttl_ms: 10_000 };
+            let Outcome::Session { id, .. } = self.request(SessionId(0), open) else {
+                panic!("no session")
+            };
+            let now_ms = self.wall(node);
+            let join = OrchOp::Join {
+                kinds: vec!["work".to_owned()],
+                labels: BTreeMap::new(),
+                version: 0,
+                capacity: 0,
+                now_ms,
+            };
+            self.request(id, Op::Orch(join));
+            let n = &mut self.nodes[node];
+            (n.session, n.renew_at, n.told, n.planner) =
+                (id, self.now + 3_000, (i64::MIN, 0), Planner::new());
+        }
+        if self.nodes[node].renew_at <= self.now {
+            let session = self.nodes[node].session;
+            match self.request(session, Op::RenewSession) {
+                Outcome::Renewed { .. } => self.nodes[node].renew_at = self.now + 3_000,
+                _ => self.nodes[node].session = SessionId(0),
+            }
+        }
+    }
+
+    /// In every other story the nodes say what their clocks show; in the others the ledger goes by
+    /// the latest time it has heard of.
+    fn tell_time(&mut self, node: usize) {
+        let n = &self.nodes[node];
+        if self.seed.is_multiple_of(2)
+            || n.session.0 == 0
+            || (n.told.0 == n.offset_ms && self.now < n.told.1 + 10_000)
+        {
+            return;
+        }
+        let (session, now_ms) = (n.session, self.wall(node));
+        self.nodes[node].told = (n.offset_ms, self.now);
+        self.request(session, Op::Orch(OrchOp::Time { now_ms }));
+    }
+
+    fn give_out(&mut self, node: usize) {
+        let (since, local) = (self.nodes[node].planner.version(), self.now);
+        // A copy may be of any age.
+        if self.rng.below(3) != 0 {
+            let clock = self.ledger.clock_ms();
+            let changes = self.ledger.orch(|state| LedgerChanges::read(state, clock, since, local));
+            self.nodes[node].planner.take(changes);
+        }
+        let wall = self.wall(node);
+        let plan = self.nodes[node].planner.plan(wall, local, &|_| None);
+        let mut ops = plan.ops;
+        // In any order, and some are lost.
+        if self.rng.below(4) == 0 {
+            ops.reverse();
+        }
+        while let Some(op) = ops.pop() {
+            if self.rng.below(20) == 0 {
+                continue;
+            }
+            let answer = self.orch(op.clone());
+            if let (OrchAnswer::Claimed { run, .. }, OrchOp::Claim(claim)) = (answer, &op) {
+                self.seen.ticks += 1;
+                let runs = self.seen.runs.entry((claim.target.clone(), claim.tick_ms)).or_default();
+                runs.insert(run);
+                assert!(
+                    runs.len() == 1,
+                    "seed {}: G1: tick {} has runs {runs:?}",
+                    self.seed,
+                    claim.tick_ms
+                );
+                let every = self.schedule.every_ms as i64;
+                assert!(
+                    claim.tick_ms % every == 0,
+                    "seed {}: {} is no tick",
+                    self.seed,
+                    claim.tick_ms
+                );
+            }
+            ops.extend(self.nodes[node].planner.answered(&op, answer, wall));
+        }
+    }
+
+    fn work(&mut self, node: usize) {
+        let session = self.nodes[node].session;
+        let found = self.ledger.orch(|state| {
+            let one = |r: &tenure::ledger::schedules::Run| {
+                (r.id, r.token, r.attempt, r.lost, r.target.clone(), r.tick_ms, r.state)
+            };
+            state.runs_of(session).map(one).collect::<Vec<_>>()
+        });
+        for (run, token, attempt, lost, target, tick, state) in found {
+            if !self.nodes[node].begun.insert(token.0) {
+                if state == RunState::Cancelling && self.rng.below(3) == 0 {
+                    self.end(node, token, AttemptEnd::Cancelled);
+                }
+                continue;
+            }
+            let starts = self.seen.starts.entry((run, attempt)).or_default();
+            *starts += 1;
+            assert_eq!(
+                *starts, 1,
+                "seed {}: G1: run {run} attempt {attempt} was started twice",
+                self.seed
+            );
+            assert!(
+                attempt == 1 || lost >= 1,
+                "seed {}: G3: attempt {attempt} without a loss",
+                self.seed
+            );
+            assert!(
+                lost <= self.schedule.lost_retries(),
+                "seed {}: G3: more attempts than the policy allows",
+                self.seed
+            );
+            self.seen.takeovers += u64::from(attempt > 1);
+            let tokens = self.seen.tokens.entry(run).or_default();
+            assert!(
+                tokens.last().is_none_or(|last| *last < token),
+                "seed {}: G2: tokens {tokens:?} then {token}",
+                self.seed
+            );
+            tokens.push(token);
+            let job = Job {
+                run,
+                token,
+                ends_at: self.now + self.rng.below(25_000),
+                renew_at: self.now,
+                write_at: self.now,
+                key: (target, tick),
+            };
+            self.nodes[node].jobs.push(job);
+        }
+        let mut at = 0;
+        while at < self.nodes[node].jobs.len() {
+            let job = &mut self.nodes[node].jobs[at];
+            let (run, token, now) = (job.run, job.token, self.now);
+            if job.renew_at <= now {
+                job.renew_at = now + 1_600;
+                let current =
+                    self.ledger.orch(|state| state.run(run).map_or(Token(0), |r| r.token));
+                let answer = self.orch(OrchOp::Renew { run, token, progress: 1 });
+                let stale = matches!(answer, OrchAnswer::StaleToken { .. });
+                assert!(
+                    stale || current == token,
+                    "seed {}: G2: a token of the past was renewed",
+                    self.seed
+                );
+                // Some are deaf and go on; the ledger and the resource refuse what they do.
+                if stale && self.rng.below(2) == 0 {
+                    self.nodes[node].jobs.remove(at);
+                    continue;
+                }
+            }
+            if self.nodes[node].jobs[at].ends_at <= now {
+                let end =
+                    if self.rng.below(5) == 0 { AttemptEnd::Failed } else { AttemptEnd::Succeeded };
+                self.end(node, token, end);
+                continue;
+            }
+            at += 1;
+        }
+    }
+
+    /// The handlers' writes go to a resource that checks tokens, run by run; it needs no ledger.
+    fn write(&mut self, node: usize) {
+        for job in &mut self.nodes[node].jobs {
+            if job.write_at > self.now {
+                continue;
+            }
+            job.write_at = self.now + 700;
+            let largest =
+                self.seen.resource.entry(format!("{}/{}", job.key.0, job.key.1)).or_default();
+            if job.token >= *largest {
+                *largest = job.token;
+            } else {
+                self.seen.refused += 1;
+            }
+        }
+    }
+
+    fn end(&mut self, node: usize, token: Token, end: AttemptEnd) {
+        let Some(at) = self.nodes[node].jobs.iter().position(|j| j.token == token) else { return };
+        let job = self.nodes[node].jobs.remove(at);
+        self.seen.finished.insert(token);
+        let now_ms = self.wall(node);
+        self.orch(OrchOp::Finish { run: job.run, token, end, message: String::new(), now_ms });
+    }
+
+    /// What must hold after every round.
+    fn judge(&self) {
+        let seed = self.seed;
+        self.ledger.orch(|state| {
+            let entry = state.schedule("s").unwrap();
+            for line in &entry.history {
+                let done = matches!(line.state, RunState::Succeeded | RunState::Failed);
+                assert!(
+                    !done || self.seen.finished.contains(&line.token),
+                    "seed {seed}: G4: {line:?} was not done by the attempt that it names"
+                );
+            }
+            assert!(
+                state.workers().all(|w| w.running as usize <= entry.active.len()),
+                "seed {seed}: runs are counted that are not there"
+            );
+        });
+    }
+
+    fn step(&mut self) {
+        self.now += 50 + self.rng.below(450);
+        self.request(SessionId(0), Op::Tick);
+        for node in 0..3 {
+            if !self.nodes[node].up || self.nodes[node].frozen_until > self.now {
+                continue;
+            }
+            self.write(node);
+            if self.nodes[node].cut_until > self.now {
+                continue;
+            }
+            self.live(node);
+            self.tell_time(node);
+            // Usually one gives out work, sometimes all do.
+            if node == (self.now / 20_000 % 3) as usize || self.rng.below(6) == 0 {
+                self.give_out(node);
+            }
+            self.work(node);
+        }
+        self.judge();
+    }
+
+    fn run(mut self) -> Seen {
+        while self.now < 300_000 {
+            if self.rng.below(25) == 0 {
+                self.trouble();
+            }
+            self.step();
+        }
+        // The faults end. No clock is behind what the ledger was told, so ticks go on.
+        for node in &mut self.nodes {
+            (node.up, node.frozen_until, node.cut_until, node.offset_ms) = (true, 0, 0, HOUR_MS);
+        }
+        let calm = self.now;
+        while self.now < calm + 180_000 {
+            self.step();
+        }
+        self.account();
+        self.seen
+    }
+
+    /// G5: every tick up to the watermark was started, or is recorded as left out with a reason.
+    fn account(&self) {
+        let calendar = Calendar::new(&self.schedule).unwrap();
+        let (seed, single) = (self.seed, self.schedule.scope == Some(RunScope::Singleton));
+        self.ledger.orch(|state| {
+            let entry = state.schedule("s").unwrap();
+            let counts = state.counts();
+            if single {
+                let mark = entry.marks[""];
+                assert!(mark >= START_MS + HOUR_MS + 300_000, "seed {seed}: G5: stopped at {mark}");
+                let (mut at, mut ticks) = (entry.created_ms, 0);
+                while let Some(tick) = calendar.next(at).filter(|t| *t <= mark) {
+                    (at, ticks) = (tick, ticks + 1);
+                }
+                let waiting = entry.buffer.len() as u64;
+                let buffered = entry.history.iter().filter(|l| l.run != 0).count();
+                assert!(buffered > 0, "seed {seed}: nothing has run");
+                // Ticks that waited for a run to end became runs without a claim of their own.
+                let made = state.runs_made() - self.seen.ticks;
+                assert_eq!(
+                    self.seen.ticks + made + waiting + counts.missed + counts.skipped,
+                    ticks,
+                    "seed {seed}: G5: {counts:?}"
+                );
+            } else {
+                assert!(entry.marks.len() == 3, "seed {seed}: G5: {:?}", entry.marks);
+            }
+        });
+    }
+}
+
+// I-26, F47.
+#[test]
+fn the_promises_hold_under_faults() {
+    let one = std::env::var("TENURE_SEED").ok().map(|s| s.parse::<u64>().unwrap());
+    let count: u64 = std::env::var("TENURE_SEEDS").ok().map_or(300, |s| s.parse().unwrap());
+    let seeds = one.map_or(0..count, |seed| seed..seed + 1);
+    let (mut ticks, mut takeovers, mut refused, mut crashes, mut partitions, mut leaders) =
+        (0, 0, 0, 0, 0, 0);
+    for seed in seeds {
+        let seen = World::new(seed).run();
+        ticks += seen.ticks;
+        takeovers += seen.takeovers;
+        refused += seen.refused;
+        crashes += seen.crashes;
+        partitions += seen.partitions;
+        leaders += seen.leaders;
+    }
+    // A sweep in which nothing went wrong would prove nothing.
+    let busy = [ticks, takeovers, refused, crashes, partitions, leaders];
+    let names =
+        "ticks started, take-overs, late writes refused, crashes, partitions, changes of leader";
+    println!("{count} seeds: {names}: {busy:?}");
+    assert!(!busy.contains(&0) || one.is_some(), "{names}: {busy:?}");
+}
+
+// I-36.
+#[test]
+fn the_same_seed_is_the_same_story() {
+    let hash = |seed| {
+        let mut world = World::new(seed);
+        while world.now < 60_000 {
+            if world.rng.below(25) == 0 {
+                world.trouble();
+            }
+            world.step();
+        }
+        world.ledger.state_hash().unwrap()
+    };
+    assert_eq!(hash(11), hash(11));
+    assert_ne!(hash(11), hash(12));
+}

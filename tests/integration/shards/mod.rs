@@ -1,0 +1,4 @@
+//! Shard routing and rebalancing.
+
+mod rebalancing;
+mod single_node;

@@ -1,0 +1,212 @@
+//! Groups that are repaired, nodes that leave, and load that is spread, without an operator.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::Value;
+use tenure::base::Result;
+use tenure::node::Node;
+use tenure::node::shards::{
+    CopyProgress, LoadWeights, NodeLoad, ShardCopy, ShardHost, ShardLoad, ShardOptions, ShardRun,
+    Shards,
+};
+
+use crate::real_time::{stall_tolerant, unique_address};
+use crate::waiting::{LIMIT, scaled_ms, wait_until};
+
+/// Host without data, for which the shards 0 and 1 are hot.
+struct EmptyHost;
+
+impl ShardHost for EmptyHost {
+    fn follow(&self, _: &str, _: &str, _: &str, _: u64) -> Result<()> {
+        Ok(())
+    }
+    fn lead(&self, _: &str, _: u64, _: Duration) -> Result<()> {
+        Ok(())
+    }
+    fn position(&self, _: &str) -> Result<u64> {
+        Ok(1)
+    }
+    fn acked(&self, _: &str, _: &str) -> Result<u64> {
+        Ok(1)
+    }
+    fn copy_begin(&self, _: &ShardCopy) -> Result<()> {
+        Ok(())
+    }
+    fn copy_poll(&self, _: &ShardCopy) -> Result<CopyProgress> {
+        Ok(CopyProgress { done: 1, total: 1, lag: 0, reachable: true })
+    }
+    fn copy_finish(&self, _: &ShardCopy, _: u64, _: Duration) -> Result<()> {
+        Ok(())
+    }
+    fn copy_cancel(&self, _: &ShardCopy) -> Result<()> {
+        Ok(())
+    }
+    fn unpark(&self, _: &[ShardRun]) -> Result<()> {
+        Ok(())
+    }
+    fn drop_shards(&self, _: &str, _: &[ShardRun], _: u64) -> Result<()> {
+        Ok(())
+    }
+    fn drop_group(&self, _: &str) -> Result<()> {
+        Ok(())
+    }
+    fn load(&self) -> Result<Option<NodeLoad>> {
+        let load =
+            |shard| ShardLoad { shard, bytes: 0, requests: if shard < 2 { 1_000 } else { 1 } };
+        Ok(Some(NodeLoad { shards: (0..16).map(load).collect(), ..NodeLoad::default() }))
+    }
+}
+
+/// A member of a cluster, which keeps the table, and servers that are its clients.
+struct Cluster {
+    address: String,
+    options: ShardOptions,
+    operator: Shards,
+    _member: Node,
+}
+
+impl Cluster {
+    /// Starts the member, and defines 16 shards.
+    fn new(place: &Path, options: ShardOptions) -> Cluster {
+        let address = unique_address();
+        let mut config = stall_tolerant();
+        for (name, value) in [
+            ("node_id", "m"),
+            ("listen", &address),
+            ("peers", &format!("m={address}")),
+            ("data_dir", &place.to_string_lossy()),
+        ] {
+            config.set(name, value).unwrap();
+        }
+        let member = Node::open(&config).unwrap();
+        member.wait_ready(*LIMIT).unwrap();
+        let operator = member.shards(None, &ShardOptions::default()).unwrap();
+        operator.order(r#"{"define":16}"#).unwrap();
+        // A busy machine may stall a server for longer than an ordinary lease.
+        let options = ShardOptions { office_ttl_ms: scaled_ms(30_000), ..options };
+        Cluster { address, options, operator, _member: member }
+    }
+
+    fn start(&self, name: &str) -> (Node, Shards) {
+        let mut config = stall_tolerant();
+        for (setting, value) in [("node_id", name), ("connect", &self.address)] {
+            config.set(setting, value).unwrap();
+        }
+        let node = Node::open(&config).unwrap();
+        node.wait_ready(*LIMIT).unwrap();
+        let shards = node.shards(Some(Arc::new(EmptyHost)), &self.options).unwrap();
+        wait_until(name, || self.rows("nodes").iter().any(|row| row["name"] == name));
+        (node, shards)
+    }
+
+    fn order(&self, order: &str) {
+        wait_until(order, || self.operator.order(order).is_ok());
+    }
+
+    fn rows(&self, what: &str) -> Vec<Value> {
+        serde_json::from_str(&self.operator.ask(what, "", 0).unwrap()).unwrap()
+    }
+
+    /// Returns the names of the groups of which a node is a member.
+    fn groups(&self, node: &str) -> usize {
+        let rows = self.rows("nodes");
+        let row = rows.iter().find(|row| row["name"] == node);
+        row.map_or(0, |row| row["groups"].as_array().unwrap().len())
+    }
+
+    fn leader_of(&self, shard: u32) -> Option<String> {
+        self.operator.location(shard).ok().map(|place| place.node)
+    }
+}
+
+#[test]
+fn members_of_nodes_that_leave_or_die_go_to_others() {
+    let place = tempfile::tempdir().unwrap();
+    let options =
+        ShardOptions { replace_after_ms: 500, balance_ms: 300, ..ShardOptions::default() };
+    let cluster = Cluster::new(place.path(), options);
+    let [one, _two, three] = ["s1", "s2", "s3"].map(|name| cluster.start(name));
+    cluster.order(r#"{"group":"g1","members":["s1","s2"],"shards":"0-7"}"#);
+    cluster.order(r#"{"group":"g2","members":["s2","s1"],"shards":"8-15"}"#);
+    wait_until("both groups have leaders", || {
+        [0, 8].iter().all(|s| cluster.leader_of(*s).is_some())
+    });
+
+    let plan: Value =
+        serde_json::from_str(&cluster.operator.plan(r#"{"leave":["s2"]}"#).unwrap()).unwrap();
+    assert_eq!(plan["orders"].as_array().unwrap().len(), 2, "{plan}");
+    let plan = cluster.operator.plan(r#"{"leave":["s2","s3"]}"#).unwrap();
+    assert!(plan.contains("group g1 needs 2 members"), "{plan}");
+    assert_eq!(cluster.groups("s2"), 2, "nothing has begun");
+
+    cluster.order(r#"{"leave":["s2"]}"#);
+    cluster.operator.wait_node("s2", *LIMIT).unwrap();
+    assert!(cluster.rows("nodes").iter().any(|n| n["name"] == "s2" && n["state"] == "gone"));
+    assert_eq!((cluster.groups("s1"), cluster.groups("s3")), (2, 2));
+
+    let _four = cluster.start("s4");
+    three.0.close(*LIMIT).unwrap();
+    wait_until("s4 has taken the places of s3", || cluster.groups("s4") == 2);
+    wait_until("s3 has none left", || cluster.groups("s3") == 0);
+
+    // The first server has given these orders so far.
+    let _five = cluster.start("s5");
+    one.0.close(*LIMIT).unwrap();
+    wait_until("s5 has taken the places of s1", || cluster.groups("s5") == 2);
+    wait_until("s1 has none left", || cluster.groups("s1") == 0);
+    wait_until("all shards have leaders", || {
+        (0..16).all(|shard| cluster.leader_of(shard).is_some())
+    });
+}
+
+#[test]
+fn newcomer_gets_shards_before_the_next_round() {
+    let place = tempfile::tempdir().unwrap();
+    let options = ShardOptions { balance_ms: 3_600_000, ..ShardOptions::default() };
+    let cluster = Cluster::new(place.path(), options);
+    let _one = cluster.start("s1");
+    for group in 0..4 {
+        let shards = format!("{}-{}", 4 * group, 4 * group + 3);
+        cluster.order(&format!(r#"{{"group":"g{group}","members":["s1"],"shards":"{shards}"}}"#));
+    }
+    cluster.order(r#"{"balance":"on"}"#);
+    let _two = cluster.start("s2");
+    wait_until("s2 leads some shards", || {
+        (0..16).any(|shard| cluster.leader_of(shard).as_deref() == Some("s2"))
+    });
+}
+
+#[test]
+fn hot_shard_moves_by_itself() {
+    let place = tempfile::tempdir().unwrap();
+    let weights = LoadWeights { bytes: 0.0, requests: 1.0, cpu: 0.0, count: 0.0 };
+    let options =
+        ShardOptions { balance_ms: 200, balance_weights: weights, ..ShardOptions::default() };
+    let cluster = Cluster::new(place.path(), options);
+    let _servers = ["s1", "s2"].map(|name| cluster.start(name));
+    cluster.order(r#"{"group":"g1","members":["s1"],"shards":"0-7"}"#);
+    cluster.order(r#"{"group":"g2","members":["s2"],"shards":"8-15"}"#);
+    cluster.order(r#"{"balance":"on"}"#);
+    wait_until("the hot shards are apart", || {
+        let [first, second] = [0, 1].map(|shard| cluster.leader_of(shard));
+        first.is_some() && second.is_some() && first != second
+    });
+}
+
+#[test]
+fn load_is_spread_once_on_demand() {
+    let place = tempfile::tempdir().unwrap();
+    let cluster = Cluster::new(place.path(), ShardOptions::default());
+    let _one = cluster.start("s1");
+    cluster.order(r#"{"group":"g1","members":["s1"]}"#);
+    cluster.order(r#"{"group":"g2","members":["s1"]}"#);
+    wait_until("both groups have leaders", || {
+        cluster.rows("groups").iter().all(|group| !group["leader"].is_null())
+    });
+    cluster.order(r#"{"balance":"now"}"#);
+    wait_until("the shards are given away", || {
+        cluster.rows("groups").iter().all(|group| group["shards"] == 8)
+    });
+}

@@ -1,0 +1,133 @@
+//! Shards of a node, through the Rust interface: one node with its host.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tenure::base::{Result, Status};
+use tenure::gate::{RouteDenial, Verdict};
+use tenure::node::Node;
+use tenure::node::shards::{CopyProgress, ShardCopy, ShardHost, ShardOptions, ShardRun, Shards};
+
+use crate::real_time::stall_tolerant;
+use crate::waiting::{LIMIT, scaled_ms, wait_until};
+
+/// Host of one node: a log without data.
+#[derive(Default)]
+struct LoneHost {
+    calls: Mutex<Vec<String>>,
+}
+
+impl LoneHost {
+    fn note(&self, call: String) -> Result<()> {
+        self.calls.lock().unwrap().push(call);
+        Ok(())
+    }
+}
+
+impl ShardHost for LoneHost {
+    fn follow(&self, group: &str, leader: &str, _: &str, _: u64) -> Result<()> {
+        self.note(format!("follow {group} {leader}"))
+    }
+    fn lead(&self, group: &str, _: u64, _: Duration) -> Result<()> {
+        self.note(format!("lead {group}"))
+    }
+    fn position(&self, _: &str) -> Result<u64> {
+        Ok(7)
+    }
+    fn acked(&self, _: &str, _: &str) -> Result<u64> {
+        Ok(7)
+    }
+    fn copy_begin(&self, copy: &ShardCopy) -> Result<()> {
+        self.note(format!("copy {} to {}", copy.id, copy.to))
+    }
+    fn copy_poll(&self, _: &ShardCopy) -> Result<CopyProgress> {
+        Ok(CopyProgress { done: 1, total: 1, lag: 0, reachable: true })
+    }
+    fn copy_finish(&self, _: &ShardCopy, position: u64, _: Duration) -> Result<()> {
+        self.note(format!("finish {position}"))
+    }
+    fn copy_cancel(&self, _: &ShardCopy) -> Result<()> {
+        self.note("cancel".to_owned())
+    }
+    fn unpark(&self, _: &[ShardRun]) -> Result<()> {
+        self.note("unpark".to_owned())
+    }
+    fn drop_shards(&self, group: &str, _: &[ShardRun], _: u64) -> Result<()> {
+        self.note(format!("drop from {group}"))
+    }
+    fn drop_group(&self, group: &str) -> Result<()> {
+        self.note(format!("drop {group}"))
+    }
+}
+
+fn open(host: &Arc<LoneHost>) -> (Node, Shards) {
+    let mut config = stall_tolerant();
+    config.set("node_id", "n1").unwrap();
+    let node = Node::open(&config).unwrap();
+    let options = ShardOptions {
+        address: "n1:6379".into(),
+        office_ttl_ms: scaled_ms(30_000),
+        ..ShardOptions::default()
+    };
+    let shards = node.shards(Some(host.clone()), &options).unwrap();
+    (node, shards)
+}
+
+#[test]
+fn a_lone_node_keeps_two_groups_and_moves_shards_between_them() {
+    let host = Arc::new(LoneHost::default());
+    let (node, shards) = open(&host);
+    let routes = shards.routes().unwrap();
+    assert!(matches!(routes.enter(3), Err(RouteDenial::Unknown)));
+    shards.order(r#"{"define":16}"#).unwrap();
+    assert_eq!(shards.location(3).unwrap_err().status(), Status::Unavailable);
+    wait_until("the node is registered", || {
+        shards.order(r#"{"group":"g1","members":["n1"],"shards":"0-15"}"#).ok()
+    });
+    shards.order(r#"{"group":"g2","members":["n1"]}"#).unwrap();
+    let permit = wait_until("the group has a leader", || routes.enter(3).ok());
+    assert!(permit.epoch() > 0);
+    permit.also(4).unwrap();
+    assert_eq!(permit.finish(), Verdict::Held);
+    let place = wait_until("the leader is known", || shards.location(3).ok());
+    assert_eq!((place.group.as_str(), place.address.as_str()), ("g1", "n1:6379"));
+    wait_until("the other group has a leader", || {
+        let groups = shards.ask("groups", "", 0).unwrap();
+        !groups.contains(r#""leader":null"#)
+    });
+    // A write that is in flight is waited for, and then the shard is the other group's.
+    let before = routes.enter(3).unwrap();
+    let old = before.epoch();
+    let id = shards.order(r#"{"move":"0-7","to":"g2","pause_ms":20000}"#).unwrap();
+    wait_until("the shard is fenced", || matches!(routes.enter(3), Err(RouteDenial::Frozen)));
+    assert_eq!(routes.enter(8).unwrap().finish(), Verdict::Held, "the other shards go on");
+    assert_eq!(before.finish(), Verdict::Held);
+    shards.wait(id, *LIMIT).unwrap();
+    let permit = wait_until("the new owner writes", || routes.enter(3).ok());
+    assert_ne!(permit.epoch(), old);
+    assert!(matches!(permit.also(8), Err(RouteDenial::Away)), "another group");
+    drop(permit);
+    let calls = host.calls.lock().unwrap().clone();
+    let place = |call: &str| calls.iter().position(|c| c.starts_with(call)).unwrap();
+    assert!(place("copy") < place("finish 7") && place("finish 7") < place("drop from g1"));
+    shards.close(*LIMIT).unwrap();
+    assert!(matches!(routes.enter(3), Err(RouteDenial::Gate(_))));
+    node.close(*LIMIT).unwrap();
+}
+
+#[test]
+fn orders_that_cannot_be_carried_out_say_why() {
+    let host = Arc::new(LoneHost::default());
+    let (node, shards) = open(&host);
+    let refused = |order: &str| shards.order(order).unwrap_err();
+    assert!(refused(r#"{"define":0}"#).message().contains("1..=1048576"));
+    shards.order(r#"{"define":16}"#).unwrap();
+    assert_eq!(refused(r#"{"define":17}"#).status(), Status::Misuse);
+    assert!(refused(r#"{"move":"0-16","to":"g1"}"#).message().contains("group"));
+    assert!(refused(r#"{"drain":"x"}"#).message().contains("there is none called x"));
+    let other = node.shards(Some(host.clone()), &ShardOptions::default());
+    assert_eq!(other.unwrap_err().status(), Status::Misuse, "one host for a node");
+    let reader = node.shards(None, &ShardOptions::default()).unwrap();
+    assert_eq!(reader.ask("ranges", "", 0).unwrap().matches("first").count(), 1);
+    assert_eq!(reader.routes().unwrap_err().status(), Status::Misuse);
+}
