@@ -161,6 +161,6 @@ int main(void) {
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   tenure_node_free(node);
   /* The first batch, the change, and the end of the host. */
-  EVENTUALLY(__atomic_load_n(&calls, __ATOMIC_SEQ_CST) == 1002);
+  WAIT_UNTIL(__atomic_load_n(&calls, __ATOMIC_SEQ_CST) == 1002);
   return 0;
 }

@@ -194,7 +194,7 @@ int main(void) {
   char json[4096];
   size_t needed;
   OK(tenure_orchestrator_run_now(x, text("s"), empty, &run, err));
-  EVENTUALLY((tenure_orchestrator_ask(x, text("run"), empty, run, json, sizeof json, &needed, NULL),
+  WAIT_UNTIL((tenure_orchestrator_ask(x, text("run"), empty, run, json, sizeof json, &needed, NULL),
               strstr(json, "\"succeeded\"")));
   const tenure_task ended = {live_task};
   CHECK_STATUS(TENURE_BAD_HANDLE, tenure_task_check(ended, NULL, err));

@@ -11,15 +11,8 @@
 #include <string.h>
 #include <time.h>
 
+#include "check.h"
 #include "tenure.h"
-
-#define CHECK(condition)                                                             \
-  do {                                                                               \
-    if (!(condition)) {                                                              \
-      fprintf(stderr, "%s:%d: not so: %s\n", __FILE__, __LINE__, #condition);        \
-      exit(1);                                                                       \
-    }                                                                                \
-  } while (0)
 
 #define CHECK_STATUS(want, call)                                                           \
   do {                                                                                     \
@@ -42,26 +35,6 @@ static inline tenure_bytes text(const char *s) {
   b.len = strlen(s);
   return b;
 }
-
-static inline uint64_t now_ms(void) {
-  struct timespec t;
-  clock_gettime(CLOCK_MONOTONIC, &t);
-  return (uint64_t)t.tv_sec * 1000u + (uint64_t)t.tv_nsec / 1000000u;
-}
-
-/* Polls until the condition holds, and fails after 60 s. */
-#define EVENTUALLY(condition)                                                               \
-  do {                                                                                      \
-    const uint64_t eventually_end = now_ms() + 60000;                                       \
-    const struct timespec eventually_pause = {0, 1000000};                                  \
-    while (!(condition)) {                                                                  \
-      if (now_ms() > eventually_end) {                                                      \
-        fprintf(stderr, "%s:%d: not so within 60 s: %s\n", __FILE__, __LINE__, #condition); \
-        exit(1);                                                                            \
-      }                                                                                     \
-      nanosleep(&eventually_pause, NULL);                                                   \
-    }                                                                                       \
-  } while (0)
 
 /* Folder in which open_node() gives each node a data directory of its own. NULL: nodes are in
  * memory. */

@@ -1,4 +1,4 @@
-/* Functions of the library that tenure_gate.h needs, for shared objects that tests/gate_writers.rs
+/* Functions of the library that tenure_gate.h needs, for shared objects that gate/writers.rs
  * loads. They call the functions of the process that loads the object. */
 #ifndef GATE_BIND_H
 #define GATE_BIND_H

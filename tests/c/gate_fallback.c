@@ -62,7 +62,7 @@ int main(void) {
     __atomic_store_n(&drained, 0, __ATOMIC_SEQ_CST);
     OK(tenure_gate_heartbeat(gate, &h, &r, err));
     CHECK(r.accepted);
-    EVENTUALLY(__atomic_load_n(&written, __ATOMIC_RELAXED) > before + 100);
+    WAIT_UNTIL(__atomic_load_n(&written, __ATOMIC_RELAXED) > before + 100);
     OK(tenure_gate_drain(gate, 60000, err));
     __atomic_store_n(&drained, 1, __ATOMIC_SEQ_CST);
   }

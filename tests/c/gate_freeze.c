@@ -1,4 +1,4 @@
-/* Writers into a log that can be frozen, on real threads. tests/gate_writers.rs loads this file as
+/* Writers into a log that can be frozen, on real threads. gate/writers.rs loads this file as
  * a shared object, gives it the library's functions, and freezes the log again and again. */
 #include <stdint.h>
 

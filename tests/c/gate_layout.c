@@ -1,5 +1,5 @@
 /* Prints the layout that tenure_gate.h and tenure_route.h declare, one "type.field offset" on each
- * line. tests/gate_header.rs compares it. */
+ * line. gate/inline_header.rs compares it. */
 #include <stdio.h>
 
 #include "tenure_route.h"

@@ -1,4 +1,4 @@
-/* Writers on real threads, which use the inline functions. tests/gate_writers.rs loads this file as
+/* Writers on real threads, which use the inline functions. gate/writers.rs loads this file as
  * a shared object, gives it the library's functions, starts its threads, and drains the gate again
  * and again. */
 #include <sched.h>

@@ -99,7 +99,7 @@ static void office(tenure_node node) {
   CHECK_STATUS(TENURE_MISUSE, tenure_gate_cancel_drain(gate, err));
   OK(tenure_gate_hold(gate, text("office"), 10000, err));
   CHECK_STATUS(TENURE_MISUSE, tenure_gate_hold(gate, text("office"), 10000, err));
-  EVENTUALLY(tenure_gate_check(cell, &epoch) == TENURE_GATE_GRANTED);
+  WAIT_UNTIL(tenure_gate_check(cell, &epoch) == TENURE_GATE_GRANTED);
   char name[80];
   uint64_t token;
   OK(tenure_session_holder(session_of(node), text("office"), name, sizeof name, NULL, &token, NULL,
@@ -112,7 +112,7 @@ static void office(tenure_node node) {
   tenure_gate_permit late;
   CHECK(tenure_gate_enter(cell, &late) == TENURE_GATE_DRAINING);
   OK(tenure_gate_cancel_drain(gate, err));
-  EVENTUALLY(tenure_gate_check(cell, NULL) == TENURE_GATE_GRANTED);
+  WAIT_UNTIL(tenure_gate_check(cell, NULL) == TENURE_GATE_GRANTED);
   CHECK(tenure_gate_finish(&p) == TENURE_GATE_HELD);
   CHECK_STATUS(TENURE_UNAVAILABLE, tenure_gate_resign_to(gate, text("nobody"), 10000, err));
   CHECK(tenure_gate_check(cell, NULL) == TENURE_GATE_GRANTED);
@@ -146,13 +146,13 @@ static void standby(tenure_node node) {
   OK(tenure_gate_open(node, text("standby"), none, &gate, err));
   CHECK(leads(gate, "", 0));
   OK(tenure_gate_hold_as(gate, text("shard"), 10000, text("10.0.0.2:6379"), err));
-  EVENTUALLY(leads(gate, "10.0.0.1:6379", 1));
+  WAIT_UNTIL(leads(gate, "10.0.0.1:6379", 1));
   OK(tenure_gate_status(gate, json, sizeof json, NULL, err));
   CHECK(strstr(json, "\"holder_hint\":\"incumbent\""));
   OK(tenure_session_release(other, text("shard"), token, err));
-  EVENTUALLY(leads(gate, "10.0.0.2:6379", 1));
+  WAIT_UNTIL(leads(gate, "10.0.0.2:6379", 1));
   OK(tenure_gate_resign(gate, 10000, err));
-  EVENTUALLY(leads(gate, "", 0));
+  WAIT_UNTIL(leads(gate, "", 0));
   tenure_session_free(other);
   tenure_gate_free(gate);
 }
@@ -168,7 +168,7 @@ static void closed_while_campaigning(void) {
   OK(tenure_session_try_acquire(other, text("taken"), NULL, &token, err));
   OK(tenure_gate_open(node, text("waiting"), none, &gate, err));
   OK(tenure_gate_hold(gate, text("taken"), 10000, err));
-  EVENTUALLY(tenure_node_locks(node, text("taken"), 10, json, sizeof json, NULL, NULL) ==
+  WAIT_UNTIL(tenure_node_locks(node, text("taken"), 10, json, sizeof json, NULL, NULL) ==
                  TENURE_OK &&
              strstr(json, "\"waiters\":1"));
   alarm(100);

@@ -117,7 +117,7 @@ int main(int argc, char **argv) {
   OK(tenure_orchestrator_run_now(orchestrator, text("s"), text("{\"key\": \"k\"}"), &run, err));
   OK(tenure_orchestrator_run_now(orchestrator, text("s"), text("{\"key\": \"k\"}"), &again, err));
   CHECK(run == again);
-  EVENTUALLY(run_is(run, "\"state\":\"succeeded\""));
+  WAIT_UNTIL(run_is(run, "\"state\":\"succeeded\""));
   CHECK(value(&done) == 1);
 
   OK(tenure_orchestrator_put(
@@ -125,7 +125,7 @@ int main(int argc, char **argv) {
       text("{\"id\": \"f\", \"scope\": \"singleton\", \"tasks\": [{\"kind\": \"fail\"}]}"),
       TENURE_ANY_REVISION, NULL, err));
   OK(tenure_orchestrator_run_now(orchestrator, text("f"), text(""), &run, err));
-  EVENTUALLY(run_is(run, "\"state\":\"failed\""));
+  WAIT_UNTIL(run_is(run, "\"state\":\"failed\""));
   CHECK(run_is(run, "fail: disk full"));
 
   OK(tenure_orchestrator_put(
@@ -134,10 +134,10 @@ int main(int argc, char **argv) {
       NULL, err));
   OK(tenure_orchestrator_run_now(orchestrator, text("l"), text(""), &run, err));
   /* The test waits for the handler: a run that is cancelled before that would not call it. */
-  EVENTUALLY(value(&begun) == 1);
+  WAIT_UNTIL(value(&begun) == 1);
   OK(tenure_orchestrator_cancel(orchestrator, run, text("by hand"), err));
-  EVENTUALLY(run_is(run, "\"state\":\"cancelled\""));
-  EVENTUALLY(value(&stopped) == 1);
+  WAIT_UNTIL(run_is(run, "\"state\":\"cancelled\""));
+  WAIT_UNTIL(value(&stopped) == 1);
 
   OK(tenure_orchestrator_put(
       orchestrator,
@@ -146,13 +146,13 @@ int main(int argc, char **argv) {
   for (int freed_unfinished = 0; freed_unfinished < 2; freed_unfinished++) {
     OK(tenure_orchestrator_run_now(orchestrator, text("d"), text(""), &run, err));
     tenure_task task = {0};
-    EVENTUALLY(
+    WAIT_UNTIL(
         (pthread_mutex_lock(&mutex), task = kept, pthread_mutex_unlock(&mutex), task.id != 0));
     kept.id = 0;
     CHECK(run_is(run, "\"state\":\"running\""));
     if (!freed_unfinished) OK(tenure_task_finish(task, TENURE_OK, text(""), err));
     tenure_task_free(task);
-    EVENTUALLY(run_is(run, freed_unfinished ? "\"state\":\"failed\"" : "\"state\":\"succeeded\""));
+    WAIT_UNTIL(run_is(run, freed_unfinished ? "\"state\":\"failed\"" : "\"state\":\"succeeded\""));
     CHECK_STATUS(TENURE_BAD_HANDLE, tenure_task_check(task, NULL, err));
   }
 
@@ -204,11 +204,11 @@ int main(int argc, char **argv) {
 
   /* A replaced handler is freed. All others are freed with the orchestrator. */
   OK(tenure_orchestrator_register(orchestrator, text("work"), work, &freed, gone, 0, err));
-  EVENTUALLY(value(&done) == 2);
+  WAIT_UNTIL(value(&done) == 2);
   OK(tenure_orchestrator_close(orchestrator, 60000, err));
   CHECK_STATUS(TENURE_CLOSED, tenure_orchestrator_enable(orchestrator, text("s"), true, err));
   tenure_orchestrator_free(orchestrator);
-  EVENTUALLY(value(&freed) == 1);
+  WAIT_UNTIL(value(&freed) == 1);
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   tenure_node_free(node);
   return 0;

@@ -107,17 +107,17 @@ int main(void) {
   /* The run waits while the gate refuses it, and shows the gate's reason. Then it runs once. */
   put("{\"id\": \"s\", \"scope\": \"singleton\", \"tasks\": [{\"kind\": \"work\"}]}");
   OK(tenure_orchestrator_run_now(orchestrator, text("s"), text(""), &run, err));
-  EVENTUALLY(says("run", "", run, "disk 12 % free"));
+  WAIT_UNTIL(says("run", "", run, "disk 12 % free"));
   CHECK(says("run", "", run, "\"state\":\"due\"") && value(&ran[0]) == 0 && value(&asked) >= 1);
   set(&full, 0);
 
   /* Each shard of this node gets its run. Shards of other nodes, or of none, get no run here. */
   put("{\"id\": \"shards\", \"scope\": {\"each_shard\": {\"max_parallel\": 1}}, \"every_ms\": 1000, \"tasks\": [{\"kind\": \"work\"}]}");
-  EVENTUALLY(says("status", "", 0, "this node has no topology") &&
+  WAIT_UNTIL(says("status", "", 0, "this node has no topology") &&
              says("health", "", 0, "degraded"));
   OK(tenure_orchestrator_set_topology(orchestrator, shards, &topology, gone, err));
-  EVENTUALLY(value(&ran[1]) >= 2 && value(&ran[2]) >= 2);
-  EVENTUALLY(says("run", "", run, "\"state\":\"succeeded\""));
+  WAIT_UNTIL(value(&ran[1]) >= 2 && value(&ran[2]) >= 2);
+  WAIT_UNTIL(says("run", "", run, "\"state\":\"succeeded\""));
   CHECK(value(&ran[0]) == 1 && says("health", "", 0, "\"status\":\"healthy\"") &&
         says("status", "", 0, "{\"count\":4,\"failure\":null}"));
 
@@ -132,16 +132,16 @@ int main(void) {
                {TOO_MANY, "above 1024"}};
   for (size_t i = 0; i < sizeof wrong / sizeof wrong[0]; i++) {
     set(&topology, wrong[i].how);
-    EVENTUALLY(says("status", "", 0, wrong[i].words));
+    WAIT_UNTIL(says("status", "", 0, wrong[i].words));
     const int before = value(&ran[1]);
-    EVENTUALLY(value(&ran[1]) > before + 1);
+    WAIT_UNTIL(value(&ran[1]) > before + 1);
     CHECK(says("health", "", 0, "degraded") && says("status", "", 0, "\"count\":4"));
   }
 
   /* The topology is removed, and the host's data for it is freed. */
   CHECK(value(&freed) == 0);
   OK(tenure_orchestrator_set_topology(orchestrator, NULL, NULL, NULL, err));
-  EVENTUALLY(value(&freed) == 1);
+  WAIT_UNTIL(value(&freed) == 1);
   OK(tenure_orchestrator_add_gate(orchestrator, disk, &full, NULL, err));
   OK(tenure_orchestrator_close(orchestrator, 60000, err));
   CHECK_STATUS(TENURE_CLOSED, tenure_orchestrator_add_gate(orchestrator, disk, &full, gone, err));

@@ -193,7 +193,7 @@ int main(void) {
   POISONS(tenure_gate_state_of(gate, &state, err));
   POISONS(tenure_gate_close(gate, err));
   CHECK(calls == 0);
-  EVENTUALLY(__atomic_load_n(&panic_lines, __ATOMIC_SEQ_CST) >= panics);
+  WAIT_UNTIL(__atomic_load_n(&panic_lines, __ATOMIC_SEQ_CST) >= panics);
 
   /* Functions that return no status. */
   tenure_test_inject(1, 0);
@@ -231,9 +231,9 @@ int main(void) {
   OK(tenure_node_subscribe(node, on_event, &calls, &number, err));
   tenure_test_inject(0, 1);
   OK(tenure_session_acquire_async(session, key, NULL, 0, on_done, &calls, &number, err));
-  EVENTUALLY(__atomic_load_n(&panic_lines, __ATOMIC_SEQ_CST) > panics);
+  WAIT_UNTIL(__atomic_load_n(&panic_lines, __ATOMIC_SEQ_CST) > panics);
   OK(tenure_session_acquire_async(session, text("k2"), NULL, 0, on_done, &calls, &number, err));
-  EVENTUALLY(__atomic_load_n(&calls, __ATOMIC_SEQ_CST) == 1);
+  WAIT_UNTIL(__atomic_load_n(&calls, __ATOMIC_SEQ_CST) == 1);
   tear_down();
 
   OK(tenure_log_set(TENURE_LOG_LEVEL_OFF, NULL, NULL, err));

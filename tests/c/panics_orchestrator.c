@@ -90,7 +90,7 @@ static void asks(tenure_orchestrator x) {
   tenure_test_inject(0, 1);
   OK(tenure_orchestrator_run_now(x, text("s"), text(""), &run, err));
   /* Each try replaces the message of the one before, so each poll injects a panic again. */
-  EVENTUALLY((tenure_test_inject(0, 1), says(x, "run", run, "a gate panicked")));
+  WAIT_UNTIL((tenure_test_inject(0, 1), says(x, "run", run, "a gate panicked")));
   tenure_test_inject(0, 0);
   OK(tenure_orchestrator_cancel(x, run, text(""), err));
   panicking = 1;
@@ -102,10 +102,10 @@ static void asks(tenure_orchestrator x) {
       text(
           "{\"id\": \"e\", \"scope\": {\"each_shard\": {}}, \"every_ms\": 1000, \"tasks\": [{\"kind\": \"nobody's\"}]}"),
       0, NULL, err));
-  EVENTUALLY(says(x, "status", 0, "a panic while a shard was taken"));
+  WAIT_UNTIL(says(x, "status", 0, "a panic while a shard was taken"));
   panicking = 0;
-  EVENTUALLY(says(x, "status", 0, "{\"count\":1,\"failure\":null}"));
-  EVENTUALLY((tenure_test_inject(0, 1), says(x, "status", 0, "the topology panicked")));
+  WAIT_UNTIL(says(x, "status", 0, "{\"count\":1,\"failure\":null}"));
+  WAIT_UNTIL((tenure_test_inject(0, 1), says(x, "status", 0, "the topology panicked")));
   tenure_test_inject(0, 0);
   OK(tenure_orchestrator_remove(x, text("e"), TENURE_ANY_REVISION, err));
 }
@@ -116,10 +116,10 @@ static void fails(tenure_orchestrator x, uint32_t callbacks) {
   size_t needed;
   tenure_test_inject(0, callbacks);
   OK(tenure_orchestrator_run_now(x, text("s"), text(""), &run, err));
-  EVENTUALLY(
+  WAIT_UNTIL(
       (tenure_orchestrator_ask(x, text("run"), text(""), run, json, sizeof json, &needed, NULL),
        strstr(json, "\"failed\"")));
-  EVENTUALLY(atomic_load(&working) == 0);
+  WAIT_UNTIL(atomic_load(&working) == 0);
   tenure_test_inject(0, 0);
 }
 

@@ -43,7 +43,7 @@ static tenure_node busy_node(const char *data_dir, const char *delivery) {
   OK(tenure_gate_hold(gate, text("office"), 10000, err));
   OK(tenure_gate_cell_of(gate, &cell, err));
   OK(tenure_session_acquire(session_of(node), text("k"), NULL, TENURE_FOREVER, &token, err));
-  EVENTUALLY(tenure_gate_check(cell, NULL) == TENURE_GATE_GRANTED);
+  WAIT_UNTIL(tenure_gate_check(cell, NULL) == TENURE_GATE_GRANTED);
   return node;
 }
 
@@ -81,7 +81,7 @@ static int threads(void) {
     if (d->d_name[0] == '.' || atoi(d->d_name) == getpid()) continue;
     char path[512], name[64] = "";
     /* A thread names itself, so one that has not run yet still has the name of its creator. */
-    EVENTUALLY(named(d->d_name, name));
+    WAIT_UNTIL(named(d->d_name, name));
     /* The kernel keeps 15 characters of a name. A longer name would have been cut. */
     CHECK(strlen(name) <= 16);
     snprintf(path, sizeof path, "/proc/self/task/%s/status", d->d_name);
@@ -238,7 +238,7 @@ static int in_child(tenure_node node, tenure_session session, tenure_gate gate,
   int done = 0;
   OK(tenure_session_acquire_async(session_of(own), text("async"), NULL, 0, on_done, &done, NULL,
                                   err));
-  EVENTUALLY(__atomic_load_n(&done, __ATOMIC_SEQ_CST));
+  WAIT_UNTIL(__atomic_load_n(&done, __ATOMIC_SEQ_CST));
   OK(tenure_node_close(own, TENURE_FOREVER, err));
   tenure_node_free(own);
   return 0;

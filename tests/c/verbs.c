@@ -172,7 +172,7 @@ static void callbacks(void) {
   bool cancelled = true;
   x.session = a, x.node = node;
   OK(tenure_session_acquire_async(a, text("k"), NULL, 0, on_done_that_misbehaves, &x, &op, err));
-  EVENTUALLY(atomic_load(&x.calls) == 1);
+  WAIT_UNTIL(atomic_load(&x.calls) == 1);
   CHECK(x.status == TENURE_OK && !pthread_equal(x.thread, pthread_self()));
   for (int i = 0; i < 7; i++) CHECK(x.in_callback[i] == TENURE_WOULD_DEADLOCK);
   OK(tenure_session_cancel(a, op, &cancelled, err));
@@ -182,18 +182,18 @@ static void callbacks(void) {
   struct ended y = {0};
   OK(tenure_session_acquire_async(b, text("k"), NULL, TENURE_FOREVER, on_done, &y, &op, err));
   OK(tenure_session_release_async(a, text("k"), x.token, on_done, &x, err));
-  EVENTUALLY(atomic_load(&y.calls) == 1 && atomic_load(&x.calls) == 2);
+  WAIT_UNTIL(atomic_load(&y.calls) == 1 && atomic_load(&x.calls) == 2);
   CHECK(y.status == TENURE_OK && y.token != 0 && x.token == 0);
   OK(tenure_session_acquire_async(a, text("k"), NULL, TENURE_FOREVER, on_done, &x, &op, err));
   OK(tenure_session_cancel(a, op, &cancelled, err));
   CHECK(cancelled);
-  EVENTUALLY(atomic_load(&x.calls) == 3);
+  WAIT_UNTIL(atomic_load(&x.calls) == 3);
   CHECK(x.status == TENURE_CANCELLED);
   OK(tenure_session_acquire_async(a, text("k"), NULL, 10, on_done, &x, NULL, err));
-  EVENTUALLY(atomic_load(&x.calls) == 4);
+  WAIT_UNTIL(atomic_load(&x.calls) == 4);
   CHECK(x.status == TENURE_TIMEOUT);
   OK(tenure_session_release_async(a, text("k"), 1, on_done, &x, err));
-  EVENTUALLY(atomic_load(&x.calls) == 5);
+  WAIT_UNTIL(atomic_load(&x.calls) == 5);
   CHECK(x.status == TENURE_NOT_HOLDER);
 
   /* Closing the node ends waiting requests, and no callback comes after that. */
@@ -225,22 +225,22 @@ static void eventfd(void) {
     char key[2] = {(char)('a' + i), 0};
     OK(tenure_session_acquire_async(a, text(key), NULL, 0, on_done, &x, NULL, err));
   }
-  EVENTUALLY(readable(fd));
+  WAIT_UNTIL(readable(fd));
   CHECK(atomic_load(&x.calls) == 0);
   /* With a durable node the callbacks become due one after the other. */
   for (size_t all = 0; all < 2; all += done) {
-    EVENTUALLY(readable(fd));
+    WAIT_UNTIL(readable(fd));
     OK(tenure_node_dispatch(node, 2 - all, &done, err));
     CHECK(done >= 1 && done <= 2 - all);
   }
   CHECK(atomic_load(&x.calls) == 2 && pthread_equal(x.thread, pthread_self()));
-  EVENTUALLY(readable(fd));
+  WAIT_UNTIL(readable(fd));
   OK(tenure_node_dispatch(node, 2, &done, err));
   CHECK(done == 1 && atomic_load(&x.calls) == 3 && !readable(fd));
   /* Waiting is also refused in a callback that dispatch runs. */
   x.session = a, x.node = node;
   OK(tenure_session_acquire_async(a, text("d"), NULL, 0, on_done_that_misbehaves, &x, NULL, err));
-  EVENTUALLY(readable(fd));
+  WAIT_UNTIL(readable(fd));
   OK(tenure_node_dispatch(node, 10, &done, err));
   CHECK(done == 1 && atomic_load(&x.calls) == 4 && x.status == TENURE_OK);
   for (int i = 0; i < 7; i++) CHECK(x.in_callback[i] == TENURE_WOULD_DEADLOCK);
@@ -292,7 +292,7 @@ static void events(void) {
   for (int i = 1; i <= 3; i++) {
     OK(tenure_session_try_acquire(a, text("k"), NULL, &t, err));
     OK(tenure_session_force_release(a, text("k"), 0, &released, err));
-    EVENTUALLY(atomic_load(&x.lost) == i);
+    WAIT_UNTIL(atomic_load(&x.lost) == i);
     CHECK(released && atomic_load(&x.token) == t);
   }
   CHECK(atomic_load(&y.lost) == 1);
@@ -330,18 +330,18 @@ static void watches(void) {
   char json[4096], value[64];
   size_t needed;
   OK(tenure_node_watch(node, text("e"), 0, on_watch, &one, &w1, err));
-  EVENTUALLY(atomic_load(&one.freed) == 1);
+  WAIT_UNTIL(atomic_load(&one.freed) == 1);
   OK(tenure_node_watch(node, (tenure_bytes){NULL, 0}, TENURE_WATCH_PREFIX, on_watch, &all, &w2,
                        err));
   OK(tenure_node_subscribe(node, on_watch, &holder, &sub, err));
 
   /* An election: campaign, proclaim, leader and contenders. */
   OK(tenure_election_campaign(a, text("e"), text("v1"), 10000, 0, &t, err));
-  EVENTUALLY(atomic_load(&one.held) == 1 && atomic_load(&all.held) == 1);
+  WAIT_UNTIL(atomic_load(&one.held) == 1 && atomic_load(&all.held) == 1);
   CHECK(strcmp(one.name, "one") == 0 && strcmp(one.text, "v1") == 0 &&
         atomic_load(&one.token) == t);
   OK(tenure_election_proclaim(a, text("e"), t, text("v2"), err));
-  EVENTUALLY(atomic_load(&one.held) == 2 && atomic_load(&all.held) == 2);
+  WAIT_UNTIL(atomic_load(&one.held) == 2 && atomic_load(&all.held) == 2);
   CHECK(strcmp(one.text, "v2") == 0);
   OK(tenure_election_leader(b, text("e"), value, sizeof value, &needed, &number, err));
   CHECK(strcmp(value, "v2") == 0 && number == t);
@@ -363,15 +363,15 @@ static void watches(void) {
   /* The holder is asked to release the lock. It does not, and loses the lock. */
   OK(tenure_session_revoke(b, text("e"), 0, text("please"), 50, &number, err));
   CHECK(number == 1);
-  EVENTUALLY(atomic_load(&holder.asked) == 1);
+  WAIT_UNTIL(atomic_load(&holder.asked) == 1);
   CHECK(strcmp(holder.name, "two") == 0 && strcmp(holder.text, "please") == 0 &&
         atomic_load(&holder.token) == t);
-  EVENTUALLY(atomic_load(&call.calls) == 1);
+  WAIT_UNTIL(atomic_load(&call.calls) == 1);
   OK(tenure_session_loss(a, t, value, sizeof value, &needed, err));
   CHECK(strcmp(value, "revoked") == 0);
   CHECK_STATUS(TENURE_NOT_HOLDER, tenure_election_proclaim(a, text("e"), t, text("v3"), err));
   CHECK_STATUS(TENURE_NOT_HOLDER, tenure_election_resign(a, text("e"), t, err));
-  EVENTUALLY(atomic_load(&one.held) == 3 && atomic_load(&all.held) == 3);
+  WAIT_UNTIL(atomic_load(&one.held) == 3 && atomic_load(&all.held) == 3);
 
   OK(tenure_node_unwatch(node, w1, err));
   CHECK_STATUS(TENURE_INVALID_ARGUMENT, tenure_node_unwatch(node, w1, err));
@@ -387,7 +387,7 @@ static void watches(void) {
   OK(tenure_session_holder(a, text("e"), value, sizeof value, &needed, &number, &left, err));
   CHECK(strcmp(value, "three") == 0 && number > t);
   OK(tenure_session_release(c, text("e"), number, err));
-  EVENTUALLY(atomic_load(&all.freed) >= 1);
+  WAIT_UNTIL(atomic_load(&all.freed) >= 1);
   CHECK_STATUS(TENURE_EXPIRED,
                tenure_node_take_over(node, text("four"), 10000, (tenure_bytes){proof, sizeof proof},
                                      true, &c, err));
@@ -411,7 +411,7 @@ static void logging(void) {
   tenure_gate gate;
   OK(tenure_gate_open(node, text("g"), none, &gate, err));
   OK(tenure_gate_hold(gate, text("office"), 10000, err));
-  EVENTUALLY(atomic_load(&lines) > 0);
+  WAIT_UNTIL(atomic_load(&lines) > 0);
   OK(tenure_log_set(TENURE_LOG_LEVEL_OFF, NULL, NULL, err));
   const int before = atomic_load(&lines);
   OK(tenure_gate_resign(gate, 10000, err));

@@ -7,15 +7,9 @@
 #include <mutex>
 #include <thread>
 
-using namespace std::chrono_literals;
+#include "../c/check.h"
 
-#define CHECK(condition)                                                                 \
-  do {                                                                                   \
-    if (!(condition)) {                                                                  \
-      std::fprintf(stderr, "%s:%d: not so: %s\n", __FILE__, __LINE__, #condition);       \
-      std::exit(1);                                                                      \
-    }                                                                                    \
-  } while (0)
+using namespace std::chrono_literals;
 
 class MemoryStore final : public tenure::CatalogHost {
  public:
@@ -99,11 +93,7 @@ int main() {
     next.drop("index", "by_day").value();
     CHECK(next.commit(0ms).error().code() == TENURE_UNSETTLED);
   }
-  const auto end = std::chrono::steady_clock::now() + 60s;
-  while (!lease.replaced()) {
-    CHECK(std::chrono::steady_clock::now() < end);
-    std::this_thread::sleep_for(1ms);
-  }
+  WAIT_UNTIL(lease.replaced());
   CHECK(orders.payload == "v1");
   lease.finish().value();
   CHECK(lease.finish().error().code() == TENURE_BAD_HANDLE);

@@ -5,24 +5,9 @@
 #include <cstdio>
 #include <thread>
 
+#include "../c/check.h"
+
 using namespace std::chrono_literals;
-
-#define CHECK(condition)                                                                 \
-  do {                                                                                   \
-    if (!(condition)) {                                                                  \
-      std::fprintf(stderr, "%s:%d: not so: %s\n", __FILE__, __LINE__, #condition);       \
-      std::exit(1);                                                                      \
-    }                                                                                    \
-  } while (0)
-
-template <class F>
-static void eventually(F&& f) {
-  const auto end = std::chrono::steady_clock::now() + 60s;
-  while (!f()) {
-    CHECK(std::chrono::steady_clock::now() < end);
-    std::this_thread::yield();
-  }
-}
 
 // A host's own implementation of the interface.
 class Nobody : public tenure::DistributedLock {
@@ -58,7 +43,7 @@ int main() {
   CHECK(a.tryAcquire("ttl", 200));
   // On a slow machine the ttl may end before the holder is read.
   CHECK(b.getHolderNodeId("ttl") == "node-a" || std::chrono::steady_clock::now() - start >= 200ms);
-  eventually([&] { return b.getHolderNodeId("ttl").empty(); });
+  WAIT_UNTIL(b.getHolderNodeId("ttl").empty());
   CHECK(std::chrono::steady_clock::now() - start >= 200ms);
   CHECK(b.tryAcquire("ttl", 60'000));
   // A late release by the first holder does not free the second holder's lock.

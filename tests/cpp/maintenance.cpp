@@ -1,6 +1,6 @@
 // Tests of DatabaseMaintenanceOrchestrator, which has the method names of ThemisDB's class:
 // schedules, jobs, and the cases DL-1 to DL-8 of ThemisDB's own tests of the lock. Cases with a
-// real peer are in tests/python/test_themis.py, with two nodes.
+// real peer are in test_themis.py, with two nodes.
 #include <tenure.hpp>
 
 #include <atomic>
@@ -8,25 +8,10 @@
 #include <mutex>
 #include <thread>
 
+#include "../c/check.h"
+
 using namespace std::chrono_literals;
 using tenure::DatabaseMaintenanceOrchestrator;
-
-#define CHECK(condition)                                                                 \
-  do {                                                                                   \
-    if (!(condition)) {                                                                  \
-      std::fprintf(stderr, "%s:%d: not so: %s\n", __FILE__, __LINE__, #condition);       \
-      std::exit(1);                                                                      \
-    }                                                                                    \
-  } while (0)
-
-template <class F>
-static void eventually(F&& f) {
-  const auto end = std::chrono::steady_clock::now() + 60s;
-  while (!f()) {
-    CHECK(std::chrono::steady_clock::now() < end);
-    std::this_thread::sleep_for(1ms);
-  }
-}
 
 static bool says(const tenure::Result<std::string>& json, const char* words) {
   return json && json->find(words) != std::string::npos;
@@ -77,10 +62,10 @@ static std::vector<std::string> lines;
 static std::string run(DatabaseMaintenanceOrchestrator& o, const char* id, const char* state) {
   const auto job = o.triggerNow(id, true);
   CHECK(job);
-  eventually([&] {
+  WAIT_UNTIL([&] {
     auto told = o.getJob(*job);
     return !says(told, "\"pending\"") && !says(told, "\"running\"");
-  });
+  }());
   auto told = o.getJob(*job);
   if (!says(told, state)) std::fprintf(stderr, "%s\n", told ? told->c_str() : "nothing");
   CHECK(says(told, state));
@@ -116,7 +101,7 @@ static void from_many_threads(const tenure::Node& node) {
     run(o, "many", "\"succeeded\"");
     CHECK(ran == i);
   }
-  eventually([&] { return rounds > 0; });
+  WAIT_UNTIL(rounds > 0);
   over = true;
   for (auto& thread : threads) thread.join();
 
@@ -141,7 +126,7 @@ static void stopped_by_a_job(const tenure::Node& node) {
   std::atomic<bool> ended{false};
   const auto handler = [&](const tenure::Task& task) -> tenure::TaskResult {
     o.stop(1h);
-    eventually([&] { return task.stop() == TENURE_STOP_CLOSING; });
+    WAIT_UNTIL(task.stop() == TENURE_STOP_CLOSING);
     ended = true;
     return {};
   };
@@ -149,7 +134,7 @@ static void stopped_by_a_job(const tenure::Node& node) {
   const char* const last = R"({"id": "last", "name": "L", "tasks": ["storage_compaction"]})";
   CHECK(o.createSchedule("last", last));
   CHECK(o.triggerNow("last", true));
-  eventually([&] { return ended.load(); });
+  WAIT_UNTIL(ended.load());
   CHECK(!o.isRunning());
 }
 
@@ -235,10 +220,10 @@ int main() {
   CHECK(run(o, "a", "\"skipped\"").find("peer-node-b") != std::string::npos && ran == 3);
   refusing->holder.clear();
   CHECK(run(o, "a", "\"skipped\"").find("<unknown>") != std::string::npos);
-  eventually([] {
+  WAIT_UNTIL([] {
     const std::lock_guard<std::mutex> lock(mutex);
     return lines.size() == 2;
-  });
+  }());
   CHECK(lines[0] == "schedule a skipped \xe2\x80\x94 lock held by peer peer-node-b");
   // DL-8: the lock is removed, and jobs run without one.
   CHECK(o.setDistributedLock(nullptr));

@@ -7,24 +7,9 @@
 #include <mutex>
 #include <thread>
 
+#include "../c/check.h"
+
 using namespace std::chrono_literals;
-
-#define CHECK(condition)                                                                 \
-  do {                                                                                   \
-    if (!(condition)) {                                                                  \
-      std::fprintf(stderr, "%s:%d: not so: %s\n", __FILE__, __LINE__, #condition);       \
-      std::exit(1);                                                                      \
-    }                                                                                    \
-  } while (0)
-
-template <class F>
-static void eventually(F&& f) {
-  const auto end = std::chrono::steady_clock::now() + 60s;
-  while (!f()) {
-    CHECK(std::chrono::steady_clock::now() < end);
-    std::this_thread::sleep_for(1ms);
-  }
-}
 
 static bool says(const tenure::Result<std::string>& json, const char* words) {
   return json && json->find(words) != std::string::npos;
@@ -85,7 +70,7 @@ int main() {
   CHECK(!stale && stale.error().code() == TENURE_FENCED);
   auto run = orchestrator.run_now("nightly", {R"({"params": "{\"level\":2}", "key": "by-hand"})"});
   CHECK(run);
-  eventually([&] { return says(orchestrator.run(*run), "\"succeeded\""); });
+  WAIT_UNTIL(says(orchestrator.run(*run), "\"succeeded\""));
   CHECK(*owned == 1 && token != 0 && says(orchestrator.history("nightly"), "\"by-hand\""));
 
   // Two kinds of failure: a message, and an exception if exceptions are enabled.
@@ -93,7 +78,7 @@ int main() {
   CHECK(orchestrator.put(R"({"id": "b", "scope": "singleton", "tasks": [{"kind": "bad"}]})"));
   run = orchestrator.run_now("b");
   CHECK(run);
-  eventually([&] { return says(orchestrator.run(*run), "bad: disk full"); });
+  WAIT_UNTIL(says(orchestrator.run(*run), "bad: disk full"));
 
   // One task is cancelled, another ends later on another thread.
   CHECK(orchestrator.on("long", [](const tenure::Task& task) -> tenure::TaskResult {
@@ -103,9 +88,9 @@ int main() {
   CHECK(orchestrator.put(R"({"id": "l", "scope": "singleton", "tasks": [{"kind": "long"}]})"));
   run = orchestrator.run_now("l");
   CHECK(run);
-  eventually([&] { return says(orchestrator.run(*run), "\"running\""); });
+  WAIT_UNTIL(says(orchestrator.run(*run), "\"running\""));
   CHECK(orchestrator.cancel(*run, "by hand"));
-  eventually([&] { return says(orchestrator.run(*run), "\"cancelled\""); });
+  WAIT_UNTIL(says(orchestrator.run(*run), "\"cancelled\""));
 
   std::mutex mutex;
   std::vector<tenure::Task> begun;
@@ -117,13 +102,13 @@ int main() {
   CHECK(orchestrator.put(R"({"id": "d", "scope": "singleton", "tasks": [{"kind": "later"}]})"));
   run = orchestrator.run_now("d");
   CHECK(run);
-  eventually([&] {
+  WAIT_UNTIL([&] {
     const std::lock_guard<std::mutex> lock(mutex);
     return begun.size() == 1;
-  });
+  }());
   CHECK(says(orchestrator.run(*run), "\"running\""));
   std::thread([&] { begun[0].finish(); }).join();
-  eventually([&] { return says(orchestrator.run(*run), "\"succeeded\""); });
+  WAIT_UNTIL(says(orchestrator.run(*run), "\"succeeded\""));
 
   // Callbacks to the host: a gate that refuses with a reason and then throws (if exceptions are
   // enabled), and a topology of shards that fails.
@@ -145,7 +130,7 @@ int main() {
   run = orchestrator.run_now("g");
   CHECK(run);
   for (const char* why : {"disk 12 % free", "no answer"}) {
-    eventually([&] { return says(orchestrator.run(*run), why); });
+    WAIT_UNTIL(says(orchestrator.run(*run), why));
     CHECK(worked == 0);
     ++answer;
   }
@@ -159,14 +144,14 @@ int main() {
   }));
   CHECK(orchestrator.put(
       R"({"id": "e", "scope": {"each_shard": {}}, "every_ms": 1000, "tasks": [{"kind": "work"}]})"));
-  eventually([&] { return shard_a >= 2; });
+  WAIT_UNTIL(shard_a >= 2);
   gone = true;
-  eventually([&] { return says(orchestrator.status(), "the catalogue is gone"); });
+  WAIT_UNTIL(says(orchestrator.status(), "the catalogue is gone"));
   const int before = shard_a;
-  eventually([&] { return shard_a > before; });
+  WAIT_UNTIL(shard_a > before);
   CHECK(other == 0 && orchestrator.remove("e") && orchestrator.set_topology({}));
-  eventually([&] { return asked.use_count() == 2; });
-  eventually([&] { return worked == 1; });
+  WAIT_UNTIL(asked.use_count() == 2);
+  WAIT_UNTIL(worked == 1);
 
   // The remaining methods.
   CHECK(orchestrator.pause("nightly", "repair") &&
@@ -183,5 +168,5 @@ int main() {
   {
     const tenure::Orchestrator gone = std::move(orchestrator);
   }
-  eventually([&] { return owned.use_count() == 1; });
+  WAIT_UNTIL(owned.use_count() == 1);
 }

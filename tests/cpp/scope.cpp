@@ -8,15 +8,9 @@
 #include <thread>
 #include <vector>
 
-using namespace std::chrono_literals;
+#include "../c/check.h"
 
-#define CHECK(condition)                                                           \
-  do {                                                                             \
-    if (!(condition)) {                                                            \
-      std::fprintf(stderr, "%s:%d: not so: %s\n", __FILE__, __LINE__, #condition); \
-      std::exit(1);                                                                \
-    }                                                                              \
-  } while (0)
+using namespace std::chrono_literals;
 
 enum class Outcome { kDone, kRefused, kUncertain };
 

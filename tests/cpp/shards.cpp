@@ -7,24 +7,9 @@
 #include <mutex>
 #include <thread>
 
+#include "../c/check.h"
+
 using namespace std::chrono_literals;
-
-#define CHECK(condition)                                                                 \
-  do {                                                                                   \
-    if (!(condition)) {                                                                  \
-      std::fprintf(stderr, "%s:%d: not so: %s\n", __FILE__, __LINE__, #condition);       \
-      std::exit(1);                                                                      \
-    }                                                                                    \
-  } while (0)
-
-template <class F>
-static void eventually(F&& f) {
-  const auto end = std::chrono::steady_clock::now() + 60s;
-  while (!f()) {
-    CHECK(std::chrono::steady_clock::now() < end);
-    std::this_thread::sleep_for(1ms);
-  }
-}
 
 static bool says(const tenure::Result<std::string>& json, const char* words) {
   return json && json->find(words) != std::string::npos;
@@ -184,13 +169,13 @@ int main() {
   CHECK(shards.enter(3).reason() == TENURE_ROUTE_UNKNOWN);
   auto defined = operating->order(R"({"define": 16})");
   CHECK(defined && *defined == 0);
-  eventually([&] { return says(operating->ask("nodes"), "\"here:1\""); });
+  WAIT_UNTIL(says(operating->ask("nodes"), "\"here:1\""));
   CHECK(operating->order(
       R"({"group": "g1", "members": ["c++"], "size": 1, "min_in_sync": 1, "shards": "0-15"})"));
   CHECK(operating->order(R"({"group": "g2", "members": ["c++"], "size": 1, "min_in_sync": 1})"));
 
   // A write, once the group has a leader.
-  eventually([&] { return bool(shards.enter(3)); });
+  WAIT_UNTIL(bool(shards.enter(3)));
   const auto write = [&](uint32_t shard) {
     tenure::RoutePermit permit = shards.enter(shard);
     if (!permit) return permit.reason();
@@ -210,17 +195,17 @@ int main() {
   }
 
   // A move, with writes meanwhile: each of them is in the group that has the shard in the end.
-  eventually([&] {
+  WAIT_UNTIL([&] {
     auto state = operating->ask("groups");
     return state && state->find("null") == std::string::npos;
-  });
+  }());
   auto move = operating->order(R"({"move": "0-3", "to": "g2"})");
   CHECK(move && *move != 0);
   uint64_t written = 1;
-  eventually([&] {
+  WAIT_UNTIL([&] {
     written += write(3) == TENURE_GATE_GRANTED ? 1 : 0;
     return shards.wait(*move, 0ms).has_value();
-  });
+  }());
   CHECK(says(shards.ask("route", {}, 3), "\"g2\"") && says(shards.ask("route", {}, 4), "\"g1\""));
   CHECK(host.read("g2", 3) == written && host.read("g1", 3) == 0 && host.read("g1", 4) == 1);
   CHECK(host.unparked() > 0);

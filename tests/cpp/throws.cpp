@@ -11,10 +11,12 @@
 #include <string>
 #include <thread>
 
+#include "../c/check.h"
 #include "tenure.h"
 
 // Reports the line of a failure by the exit status, because the test checks that descriptor 2 stays
 // empty.
+#undef CHECK
 #define CHECK(condition) \
   if (!(condition)) std::_Exit(__LINE__ % 251 + 1)
 
@@ -44,15 +46,6 @@ static int32_t on_task(void*, tenure_task, tenure_error*) { fail(); }
 static int32_t on_gate(void*, tenure_bytes, tenure_bytes, tenure_error*) { fail(); }
 static void on_free(void*) { fail(); }
 
-template <class F>
-static void eventually(F&& f) {
-  const auto end = std::chrono::steady_clock::now() + std::chrono::seconds(60);
-  while (!f()) {
-    CHECK(std::chrono::steady_clock::now() < end);
-    std::this_thread::sleep_for(std::chrono::milliseconds(1));
-  }
-}
-
 static tenure_bytes text(const char* s) { return {s, std::strlen(s)}; }
 
 int main(int, char** argv) {
@@ -70,13 +63,13 @@ int main(int, char** argv) {
 
   CHECK(!tenure_node_subscribe(node, on_event, nullptr, nullptr, &err) &&
         !tenure_node_watch(node, text("k"), 0, on_event, nullptr, nullptr, &err));
-  eventually([] { return thrown >= 1; });
+  WAIT_UNTIL(thrown >= 1);
   CHECK(!tenure_session_try_acquire(session, text("k"), nullptr, &token, &err));
   CHECK(!tenure_session_force_release(session, text("k"), 0, &released, &err));
   CHECK(!tenure_session_acquire_async(session, text("k"), nullptr, 0, on_done, nullptr, nullptr,
                                       &err));
   // Five callbacks throw: the watch's first report and its two changes, a loss, and a completion.
-  eventually([] { return thrown >= 5 && told >= 5; });
+  WAIT_UNTIL(thrown >= 5 && told >= 5);
 
   CHECK(!tenure_orchestrator_open(node, text("{\"ramp_up_ms\": 0}"), &orchestrator, &err));
   CHECK(
@@ -92,10 +85,10 @@ int main(int, char** argv) {
                                     &needed, &err) &&
            std::strstr(json, words);
   };
-  eventually([&] { return says("the handler threw an exception"); });
+  WAIT_UNTIL(says("the handler threw an exception"));
   CHECK(!tenure_orchestrator_add_gate(orchestrator, on_gate, nullptr, nullptr, &err));
   CHECK(!tenure_orchestrator_run_now(orchestrator, text("s"), text(""), &run, &err));
-  eventually([&] { return says("the gate threw an exception"); });
+  WAIT_UNTIL(says("the gate threw an exception"));
   CHECK(!tenure_orchestrator_close(orchestrator, 60000, &err));
   tenure_orchestrator_free(orchestrator);
 

@@ -10,15 +10,9 @@
 #include <thread>
 #include <type_traits>
 
-using namespace std::chrono_literals;
+#include "../c/check.h"
 
-#define CHECK(condition)                                                                 \
-  do {                                                                                   \
-    if (!(condition)) {                                                                  \
-      std::fprintf(stderr, "%s:%d: not so: %s\n", __FILE__, __LINE__, #condition);       \
-      std::exit(1);                                                                      \
-    }                                                                                    \
-  } while (0)
+using namespace std::chrono_literals;
 
 // Returns the value, or ends the test with the error.
 template <class T>
@@ -42,15 +36,6 @@ static void must(const tenure::Result<void>& result) {
     std::fprintf(stderr, "%s: %s\n", result.error().name(),
                  std::string(result.error().message()).c_str());
   CHECK(result.has_value());
-}
-
-template <class F>
-static void eventually(F&& f) {
-  const auto end = std::chrono::steady_clock::now() + 60s;
-  while (!f()) {
-    CHECK(std::chrono::steady_clock::now() < end);
-    std::this_thread::yield();
-  }
 }
 
 static_assert(!std::is_copy_constructible_v<tenure::Grant> &&
@@ -203,7 +188,7 @@ static void asynchronous() {
     // The grant is destroyed here, which releases the lock.
   }));
   must(held.release());
-  eventually([&] { return calls == 1; });
+  WAIT_UNTIL(calls == 1);
   CHECK(token != 0);
   auto future = session.acquire_future("k", 10s);
   auto grant = must(future.get());
@@ -214,7 +199,7 @@ static void asynchronous() {
         calls++;
       }));
   CHECK(other.cancel(waiting));
-  eventually([&] { return calls == 2; });
+  WAIT_UNTIL(calls == 2);
   CHECK(!other.cancel(waiting));
   auto refused = session.acquire_future("", 10s).get();
   CHECK(!refused && refused.error().code() == TENURE_INVALID_ARGUMENT);
@@ -223,7 +208,7 @@ static void asynchronous() {
     calls++;
     throw std::runtime_error("from a callback");
   }));
-  eventually([&] { return calls == 3 && !must(session.holder("thrown")); });
+  WAIT_UNTIL(calls == 3 && !must(session.holder("thrown")));
   bool thrown = false;
   try {
     static_cast<void>(session.acquire("", 0ms).value());
@@ -259,7 +244,7 @@ static void events() {
   for (int i = 1; i <= 2; i++) {
     const auto token = must(session.acquire("k", 1s)).detach();
     CHECK(token != 0 && must(session.force_release("k", 0ms)));
-    eventually([&] { return lost == i; });
+    WAIT_UNTIL(lost == i);
   }
   CHECK(key == "k" && once == 1);
   subscription.reset();
@@ -282,10 +267,10 @@ static void watches() {
                        : std::string(e.name) + ":" + std::string(e.text));
   };
   const auto last = [&](const std::string& wanted) {
-    eventually([&] {
+    WAIT_UNTIL([&] {
       const std::lock_guard<std::mutex> lock(mutex);
       return !told.empty() && told.back() == wanted;
-    });
+    }());
   };
   std::optional<tenure::Subscription> watch = must(node.watch("e", note));
   last("free");
@@ -308,10 +293,10 @@ static void watches() {
       [&](const tenure::Event& e) { asked += e.kind == TENURE_EVENT_KIND_REVOKE_REQUESTED; }));
   auto grant = must(session.acquire("r", 1s));
   CHECK(must(other.revoke("r", "please")) == 1);
-  eventually([&] { return asked == 1; });
+  WAIT_UNTIL(asked == 1);
   CHECK(!grant.lost());
   CHECK(must(other.revoke("r", "now", 1ms)) == 1);
-  eventually([&] { return must(grant.loss()) == "revoked"; });
+  WAIT_UNTIL(must(grant.loss()) == "revoked");
 
   auto kept = must(other.acquire("t", 1s));
   auto heir = must(node.take_over("heir", 10s, must(other.secret()), true));
@@ -409,14 +394,14 @@ static void log() {
   auto gate = must(node.gate("logged"));
   if (auto leader = gate.leader()) CHECK(false);
   must(gate.hold("office", 10s, "10.0.0.1:6379"));
-  eventually([&] {
+  WAIT_UNTIL([&] {
     const std::lock_guard<std::mutex> lock(mutex);
     return lines > 0;
-  });
+  }());
   must(tenure::set_log(TENURE_LOG_LEVEL_OFF, nullptr));
   const int before = lines;
-  eventually([&] { return gate.check(); });
-  eventually([&] { return must(gate.leader()) == "10.0.0.1:6379"; });
+  WAIT_UNTIL(gate.check());
+  WAIT_UNTIL(must(gate.leader()) == "10.0.0.1:6379");
   CHECK(gate.resign_to("nobody", 10s).error().code() == TENURE_UNAVAILABLE);
   CHECK(gate.check());
   must(gate.resign(10s));
