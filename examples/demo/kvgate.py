@@ -42,12 +42,19 @@ def node_id(name: str) -> str:
 def free_port() -> int:
     """Returns a port that nobody listens on now.
 
-    The system gives it to no other socket, so it is still free when a server starts again.
+    The port is below the ephemeral range and is reserved against other callers of this function,
+    so it is still free when a server restarts.
     """
     while True:
         port = next(_ports)
-        with socket.socket() as probe, contextlib.suppress(OSError):
+        with (
+            socket.socket() as probe,
+            socket.socket(socket.AF_UNIX) as reservation,
+            contextlib.suppress(OSError),
+        ):
+            reservation.bind(f"\0kvgate-port-{port}")
             probe.bind(("127.0.0.1", port))
+            reservation.detach()  # the abstract socket stays bound until this process exits
             return port
 
 

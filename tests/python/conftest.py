@@ -1,20 +1,24 @@
-"""Fixtures for all tests: waiting for a condition, running a program, nodes of two kinds."""
+"""Shared fixtures, and a warning when the native build is older than its sources."""
 
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import re
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
+import native
 import tenure
-from cluster import LIMIT, free_address
+from cluster import Cluster, free_address
+from paths import DEV_BUILD, ROOT
+from programs import Program, python
+from waiting import LIMIT
 
 
 def pytest_configure() -> None:
@@ -34,17 +38,74 @@ def pytest_configure() -> None:
                 )
 
 
+def changed_sources() -> list[Path]:
+    """Returns the Rust sources that changed after the imported extension was built."""
+    # Cargo lists the inputs of an artifact in a Makefile rule beside it.
+    rule = DEV_BUILD / "lib_core.d"
+    if not rule.exists():
+        return []
+    inputs = re.split(r"(?<!\\) ", rule.read_text().partition(": ")[2].strip())
+    built = Path(tenure._core.__file__).stat().st_mtime
+    sources = (Path(name.replace("\\ ", " ")) for name in inputs)
+    return [
+        path
+        for path in sources
+        if path.is_relative_to(ROOT) and path.is_file() and path.stat().st_mtime > built
+    ]
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Warns at the end of the run, where it is seen, that the tests used outdated code."""
+    if changed := changed_sources():
+        terminalreporter.write_line(
+            f"WARNING: the Python extension is stale: {changed[0].relative_to(ROOT)} changed after "
+            "it was built; run `make python`",
+            yellow=True,
+            bold=True,
+        )
+
+
+@pytest.fixture(scope="session")
+def prefix() -> Path:
+    """Installation prefix of the development build of the C library."""
+    return native.dev_prefix()
+
+
 @pytest.fixture
-def until() -> Callable[..., None]:
-    """``until(condition)`` waits until the condition is true. It fails after a minute."""
+def start() -> Iterator[Callable[..., Program]]:
+    """``start(code, *arguments)`` starts a Python program; ``command=[...]`` starts any other.
 
-    def wait(condition: Callable[[], object], seconds: float = 60.0) -> None:
-        end = time.monotonic() + seconds
-        while not condition():
-            assert time.monotonic() < end, "it did not come true in time"
-            time.sleep(0.002)
+    The program is killed when the test ends.
+    """
+    started: list[Program] = []
 
-    return wait
+    def start_program(
+        code: str = "",
+        *arguments: str,
+        command: list[str] | None = None,
+        env: dict[str, str] | None = None,
+    ) -> Program:
+        started.append(Program(command or python(code, *arguments), env))
+        return started[-1]
+
+    yield start_program
+    for program in started:
+        program.kill()
+
+
+@dataclasses.dataclass(frozen=True)
+class Service:
+    """Single-member cluster."""
+
+    address: str
+    cluster: Cluster
+
+
+@pytest.fixture
+def service(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
+    """Single-member cluster in a separate process: ``tenure.connect(service.address)``."""
+    with Cluster(tmp_path_factory.mktemp("service"), 1) as members:
+        yield Service(members.addresses[0], members)
 
 
 @pytest.fixture
@@ -55,7 +116,7 @@ def program() -> Callable[..., subprocess.CompletedProcess[str]]:
     """
 
     def run(
-        code: str, *arguments: str, seconds: float = 120.0, cwd: Path | None = None
+        code: str, *arguments: str, seconds: float = 2 * LIMIT, cwd: Path | None = None
     ) -> subprocess.CompletedProcess[str]:
         command = [sys.executable, "-X", "dev", "-c", code, *arguments]
         ended = subprocess.run(
@@ -70,9 +131,9 @@ def program() -> Callable[..., subprocess.CompletedProcess[str]]:
 
 @pytest.fixture
 def node() -> Iterator[tenure.Node]:
-    """A node in memory.
+    """In-memory node.
 
-    Its gates have a long leash, because on a busy machine the library's thread runs late.
+    Its gates have the maximum refresh window, because load delays the background thread.
     """
     with tenure.Node(node_id="n1", gate_leash=10.0) as node:
         yield node

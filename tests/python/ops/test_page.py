@@ -7,18 +7,17 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from statuspage import StatusServer, situations
+from statuspage import SETUP_HINT, StatusServer, open_browser, situations
 
-HOW = "`scripts/setup.sh .venv browser` installs what the status page is tested with"
-chromium = pytest.importorskip("browser", reason=HOW)
-if chromium.missing():
-    pytest.skip(f"no {' and no '.join(chromium.missing())}: {HOW}", allow_module_level=True)
+if TYPE_CHECKING:
+    from browser import Browser
 
-Browser = chromium.Browser
+pytestmark = pytest.mark.suite("browser")
+
 AXE = Path(sys.prefix) / "axe-core.js"
 """Checks of accessibility: https://github.com/dequelabs/axe-core."""
 HOSTILE = "<img src=x onerror=\"document.title='run'\">" + "x" * 150
@@ -80,7 +79,7 @@ def server() -> Iterator[StatusServer]:
 
 @pytest.fixture(scope="module")
 def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
-    with Browser(tmp_path_factory.mktemp("profile")) as browser:
+    with open_browser(tmp_path_factory.mktemp("profile")) as browser:
         yield browser
 
 
@@ -115,7 +114,7 @@ def violations(browser: Browser, options: dict[str, Any]) -> list[tuple[str, str
 def test_everybody_can_read_it(browser: Browser, server: StatusServer, situation: str) -> None:
     """The checks of axe-core find nothing, and 1280 pixels are wide enough."""
     if not AXE.exists():
-        pytest.skip(f"no axe-core: {HOW}")
+        pytest.skip(f"cannot find axe-core; {SETUP_HINT}")
     if situation == "server-silent":
         show(browser, server, "fair-weather")
         fall_silent(browser, server)

@@ -31,7 +31,8 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "support"))
 import rawwire as wire
 
 import tenure
-from cluster import LIMIT, Cluster
+from cluster import PATIENT, Cluster
+from waiting import LIMIT, scaled
 
 KEYS = 10_000
 """Number of lock names in use. The limit for the names of one client is not tested here."""
@@ -228,7 +229,7 @@ def pairs(client: tenure.Node, seconds: float) -> list[float]:
     end = time.monotonic() + seconds
     while time.monotonic() < end or len(took) < 5:
         start = time.monotonic()
-        client.acquire("worker", ttl=30, timeout=LIMIT).release()
+        client.acquire("worker", ttl=scaled(30.0), timeout=LIMIT).release()
         took.append(time.monotonic() - start)
     return took
 
@@ -243,13 +244,13 @@ def memory(pid: int) -> int:
 
 def run(where: Path, seconds: float, connections: int, seed: int) -> dict[str, Any]:
     """Runs the whole measurement. Returns the figures."""
-    with Cluster(where, 3) as cluster:
+    with Cluster(where, 3, **PATIENT) as cluster:
         addresses = [member.address for member in cluster]
         with tenure.connect(
-            addresses, node_id="worker", session_ttl=30, request_timeout=30
+            addresses, node_id="worker", session_ttl=scaled(30.0), request_timeout=scaled(30.0)
         ) as client:
             client.wait_ready(LIMIT)
-            kept = client.acquire("kept", ttl=30, timeout=LIMIT)
+            kept = client.acquire("kept", ttl=scaled(30.0), timeout=LIMIT)
             alone = pairs(client, min(5, seconds))
             sent = multiprocessing.get_context("spawn").Value("q", 0)
             hostile = multiprocessing.get_context("spawn").Process(

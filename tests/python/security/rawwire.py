@@ -15,6 +15,8 @@ import ssl
 import struct
 from types import TracebackType
 
+from waiting import LIMIT, scaled_ms
+
 HELLO, WELCOME, REFUSAL, REQUEST, RESPONSE, FAILURE = 32, 33, 34, 35, 36, 37
 CLIENT, MEMBER = 8, 6
 CALL, NODE_CALL = 16, 1
@@ -83,8 +85,8 @@ def release(key: str, token: int) -> bytes:
     return number(6) + text(key) + number(token)
 
 
-def ask_run(*requests: bytes, timeout_ms: int = 5_000) -> bytes:
-    return number(0) + sequence(list(requests)) + number(timeout_ms)
+def ask_run(*requests: bytes) -> bytes:
+    return number(0) + sequence(list(requests)) + number(scaled_ms(30_000))
 
 
 def ask_attach(*proofs: tuple[int, int]) -> bytes:
@@ -168,7 +170,7 @@ class Raw:
     ) -> None:
         host, port = address.rsplit(":", 1)
         self.name, self.disk, self._id = name, node or 0, 0
-        self.socket = socket.create_connection((host, int(port)), timeout=60)
+        self.socket = socket.create_connection((host, int(port)), timeout=LIMIT)
         if files is not None:
             self.socket = sealed(self.socket, files)
         self.socket.sendall(hello(name, node, lane, cluster))

@@ -5,6 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 import hostile
+import pytest
+
+pytestmark = pytest.mark.suite("slow")
 
 
 def test_a_client_that_does_its_worst_ends_nobody(tmp_path: Path) -> None:

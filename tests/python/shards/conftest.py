@@ -2,31 +2,40 @@
 
 from __future__ import annotations
 
-import sys
+import json
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "examples/demo"))
-
 from elastic import ElasticCluster
 from kvgate import BINARY
 from ledger import Ledger
 
-# Limits with which a busy machine may pause a process for a second: nobody loses an office or his
-# place in a group.
-PATIENT = {
-    "shards_options": '{"office_ttl_ms":6000}',
-    "replica_ack_timeout_ms": "20000",
-    "shards_wait_ms": "60000",
+from waiting import scaled_ms
+
+# The servers outlive many tests, so a process that is descheduled for a few seconds must lose
+# neither its leadership nor its place among the in-sync replicas.
+LEDGER_SETTINGS = {
+    "election_min_ms": str(scaled_ms(2_000)),
+    "election_max_ms": str(scaled_ms(3_000)),
+    "session_ttl_ms": str(scaled_ms(30_000)),
+    "request_timeout_ms": str(scaled_ms(30_000)),
+}
+NODE_SETTINGS = [
+    "gate.leash_ms=10000",  # the maximum
+    f"session_ttl_ms={scaled_ms(10_000)}",
+    f"request_timeout_ms={scaled_ms(30_000)}",
+]
+SERVER_SETTINGS = {
+    "shards_options": json.dumps({"office_ttl_ms": scaled_ms(6_000), "lag_ms": scaled_ms(3_000)}),
+    "replica_ack_timeout_ms": str(scaled_ms(20_000)),
+    "shards_wait_ms": str(scaled_ms(60_000)),
 }
 
 
 @pytest.fixture(scope="package")
 def ledger(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ledger]:
     """The nodes that keep the table of shards."""
-    with Ledger(tmp_path_factory.mktemp("ledger")) as nodes:
+    with Ledger(tmp_path_factory.mktemp("ledger"), **LEDGER_SETTINGS) as nodes:
         yield nodes
 
 
@@ -36,8 +45,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory, ledger: Ledger) -> Iterato
     if not BINARY.exists():
         pytest.fail(f"{BINARY} is missing: `make server` builds it")
     directory = tmp_path_factory.mktemp("servers")
-    member = ["request_timeout_ms=30000"]
-    with ElasticCluster(directory, ledger.addresses, member, **PATIENT) as cluster:
+    with ElasticCluster(directory, ledger.addresses, NODE_SETTINGS, **SERVER_SETTINGS) as cluster:
         cluster.add_group("g1", ["a", "b"], "0-8191")
         cluster.add_group("g2", ["c", "d"], "8192-16383")
         yield cluster

@@ -4,19 +4,23 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import threading
-import time
+import json
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
+import pytest
 import redis
 from elastic import ElasticCluster
-from kvgate import wait_until
 from ledger import Ledger
 
 import tenure
+from waiting import scaled_ms, wait_until
+
+pytestmark = pytest.mark.suite("integration")
 
 GOSSIP = {"gossip_listen": "127.0.0.1:0"}
-HOSTS = 20
-LEASE_MS = 8_000
+HOUR_MS = 3_600_000
 KEY = next(key for key in map(str, itertools.count()) if tenure.key_slot(key) == 0)
 
 
@@ -29,7 +33,6 @@ class RoutedHost:
         self.shards = self.node.shards()
         self.failures = 0
         self.answer = ""
-        self.passed_over = 0.0
 
     def leader(self) -> str:
         """Returns the leader's name; empty while there is none that answers."""
@@ -52,60 +55,55 @@ class RoutedHost:
                 self.answer = "moved"
             return
 
-    def follow(self, killed: str) -> None:
-        """Sends a request at once, and notes when the killed leader is passed over."""
-        thread = threading.Thread(target=self.increment)
-        thread.start()
-        wait_until(lambda: self.leader() != killed, 60, "the leader to be passed over")
-        self.passed_over = time.monotonic()
-        thread.join(120)
 
-
-def test_a_killed_leader_is_passed_over_before_its_lease_ends(tmp_path, capsys):
-    options = f'{{"office_ttl_ms":{LEASE_MS}}}'
+@contextlib.contextmanager
+def routed_hosts(
+    directory: Path, count: int, lease_ms: int
+) -> Iterator[tuple[ElasticCluster, list[RoutedHost]]]:
+    """Starts a group of three servers, and ``count`` hosts that know its leader and all peers."""
+    node_settings = {**GOSSIP, "session_ttl_ms": lease_ms, "gate.leash_ms": 10_000}
     with contextlib.ExitStack() as stack:
-        ledger = stack.enter_context(Ledger(tmp_path / "ledger", **GOSSIP))
+        ledger = stack.enter_context(Ledger(directory / "ledger", **GOSSIP))
         cluster = stack.enter_context(
             ElasticCluster(
-                tmp_path / "servers",
+                directory / "servers",
                 ledger.addresses,
-                [f"{name}={value}" for name, value in GOSSIP.items()],
-                shards_options=options,
-                shards_wait_ms="60000",
+                [f"{name}={value}" for name, value in node_settings.items()],
+                shards_options=json.dumps({"office_ttl_ms": lease_ms, "lag_ms": scaled_ms(3_000)}),
+                replica_ack_timeout_ms=str(scaled_ms(20_000)),
+                shards_wait_ms=str(scaled_ms(60_000)),
             )
         )
         cluster.add_group("g", ["a", "b", "c"], "0-16383")
-        hosts = [RoutedHost(cluster, number) for number in range(HOSTS)]
+        cluster.wait_in_sync("g")
+        hosts = [RoutedHost(cluster, number) for number in range(count)]
         for host in hosts:
             stack.callback(host.node.close)
+        leader = cluster.wait_leader("g").name
+        wait_until(lambda: all(host.leader() == leader for host in hosts), "the leader")
+        peers = count + len(cluster.servers) + len(ledger.processes) - 1
+        wait_until(lambda: all(len(host.node.peers()) == peers for host in hosts), "all peers")
+        yield cluster, hosts
+
+
+def test_a_killed_leader_is_passed_over_before_its_lease_ends(tmp_path):
+    with routed_hosts(tmp_path, 3, HOUR_MS) as (cluster, hosts):
         killed = cluster.wait_leader("g")
-        wait_until(lambda: all(host.leader() == killed.name for host in hosts), 60, "the leader")
-        everybody = HOSTS + len(cluster.servers) + len(ledger.processes) - 1
-        wait_until(lambda: all(len(h.node.peers()) == everybody for h in hosts), 60, "all peers")
-
         killed.kill()
-        began = time.monotonic()
-        threads = [threading.Thread(target=host.follow, args=[killed.name]) for host in hosts]
-        for thread in threads:
-            thread.start()
-        # The operator takes no part in gossip: he sees what the ledger says.
-        wait_until(lambda: cluster.group("g")["leader"] != killed.name, 60, "the lease's end")
-        ended = time.monotonic()
-        successor = cluster.wait_leader("g", other_than=killed.name)
-        served = time.monotonic()
-        for thread in threads:
-            thread.join(120)
-        wait_until(lambda: all(h.leader() == successor.name for h in hosts), 60, "the successor")
+        wait_until(lambda: all(host.leader() != killed.name for host in hosts), "the hint")
+        # The operator does not gossip, so it reports the lease that the ledger has recorded.
+        assert cluster.group("g")["leader"] == killed.name
 
-        passed = sorted(host.passed_over - began for host in hosts)
-        with capsys.disabled():
-            print(f"\n0.00 s  {killed.name}, the leader, is killed")
-            print(f"{passed[0]:.2f} s  the first of {HOSTS} hosts passes it over")
-            print(f"{passed[HOSTS // 2]:.2f} s  half of them do")
-            print(f"{passed[-1]:.2f} s  all of them do")
-            print(f"{ended - began:.2f} s  its lease is over")
-            print(f"{served - began:.2f} s  {successor.name} leads, and serves")
-        assert passed[-1] < ended - began
-        # The other server has waited for the successor: it is it, or says where it is.
+
+@pytest.mark.suite("slow")
+def test_requests_sent_during_a_failover_are_answered_after_at_most_one_failure(tmp_path):
+    with routed_hosts(tmp_path, 20, scaled_ms(8_000)) as (cluster, hosts):
+        killed = cluster.wait_leader("g")
+        killed.kill()
+        with ThreadPoolExecutor(len(hosts)) as pool:
+            list(pool.map(RoutedHost.increment, hosts))
+        successor = cluster.wait_leader("g", other_than=killed.name)
+        wait_until(lambda: all(host.leader() == successor.name for host in hosts), "the successor")
+        # A surviving server holds the request, and then executes it or redirects the host.
         assert all(host.answer for host in hosts)
         assert max(host.failures for host in hosts) <= 1

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import json
 import os
 import random
 import subprocess
@@ -15,19 +16,27 @@ from pathlib import Path
 import pytest
 import redis
 from elastic import ElasticCluster, asked, stalled
-from kvgate import Server, free_port, wait_until
+from kvgate import Server, free_port
 
 import tenure
+from paths import ROOT
+from waiting import LIMIT, scaled_ms, wait_until
 
-EXAMPLE = Path(__file__).parents[3] / "examples/online_index"
+EXAMPLE = ROOT / "examples/online_index"
 sys.path.insert(0, str(EXAMPLE))
 
 from online_index import fill  # noqa: E402
 
 CITIES = [f"city-{number}" for number in range(5)]
 ROWS = 100
-# `make test-faults` builds an index for each seed.
-ROUNDS = len(os.environ.get("FAULT_SEEDS", "1").split(","))
+# `make test-faults` builds one more index for each of its seeds.
+SEEDS = [
+    pytest.param(0, marks=pytest.mark.suite("integration")),
+    *(
+        pytest.param(int(seed), marks=pytest.mark.suite("faults"))
+        for seed in os.environ.get("FAULT_SEEDS", "1").split(",")
+    ),
+]
 
 
 @pytest.fixture
@@ -38,36 +47,43 @@ def database(tmp_path: Path) -> Iterator[ElasticCluster]:
     ledger = subprocess.Popen([*command, "--data-dir", str(tmp_path / "ledger")])
     settings = {
         "indexes": "yes",
-        "shards_options": '{"office_ttl_ms":6000}',
-        "replica_ack_timeout_ms": "20000",
-        "shards_wait_ms": "60000",
+        "shards_options": json.dumps(
+            {"office_ttl_ms": scaled_ms(6_000), "lag_ms": scaled_ms(3_000)}
+        ),
+        "replica_ack_timeout_ms": str(scaled_ms(20_000)),
+        "shards_wait_ms": str(scaled_ms(60_000)),
     }
+    node_settings = [
+        "gate.leash_ms=10000",
+        f"session_ttl_ms={scaled_ms(6_000)}",
+        f"request_timeout_ms={scaled_ms(30_000)}",
+    ]
     try:
-        with ElasticCluster(tmp_path, [address], ["session_ttl_ms=6000"], **settings) as cluster:
+        with ElasticCluster(tmp_path, [address], node_settings, **settings) as cluster:
             cluster.add_group("g1", ["a", "b"], "0-8191")
             cluster.add_group("g2", ["c"], "8192-16383")
             yield cluster
     finally:
         ledger.kill()
-        ledger.wait(30)
+        ledger.wait(LIMIT)
 
 
 class Writers:
     """Clients that write, change and remove a field of the rows."""
 
-    def __init__(self, cluster: ElasticCluster, field: str) -> None:
+    def __init__(self, cluster: ElasticCluster, field: str, seed: int) -> None:
         self.cluster = cluster
         self.field = field
         self.written: list[str] = []
         self._stop = threading.Event()
         self._threads = [
-            threading.Thread(target=self._run, args=(seed,), daemon=True) for seed in range(4)
+            threading.Thread(target=self._run, args=(4 * seed + n,), daemon=True) for n in range(4)
         ]
 
     def _run(self, seed: int) -> None:
         chance = random.Random(seed)
         with self.cluster.client() as client:
-            while not self._stop.is_set():
+            while not self._stop.wait(0.002):
                 key = f"row:{chance.randrange(ROWS)}"
                 try:
                     if chance.random() < 0.2:
@@ -81,7 +97,7 @@ class Writers:
     def work(self, count: int) -> None:
         """Waits until there are ``count`` more writes."""
         goal = len(self.written) + count
-        wait_until(lambda: len(self.written) >= goal, 120, "writes")
+        wait_until(lambda: len(self.written) >= goal, "writes")
 
     def __enter__(self) -> Writers:
         for thread in self._threads:
@@ -92,7 +108,7 @@ class Writers:
     def __exit__(self, *_: object) -> None:
         self._stop.set()
         for thread in self._threads:
-            thread.join(120)
+            thread.join(LIMIT)
 
 
 def leaders(cluster: ElasticCluster) -> list[Server]:
@@ -137,9 +153,9 @@ def is_readable(server: Server, index: str) -> bool:
 def held_write(server: Server, key: str, field: str) -> Iterator[None]:
     """Writes a row. During the block the write hangs, and works by the definitions before it."""
     with stalled(server), asked(server, "HSET", key, field, "held"):
-        wait_until(lambda: server.info("shards")["index_leases"], 120, "the lease of the write")
+        wait_until(lambda: server.info("shards")["index_leases"], "the lease of the write")
         yield
-    wait_until(lambda: server.command("HGET", key, field), 120, "the write")
+    wait_until(lambda: server.command("HGET", key, field), "the write")
 
 
 def make_public_at_once(cluster: ElasticCluster, index: str, field: str) -> None:
@@ -148,12 +164,13 @@ def make_public_at_once(cluster: ElasticCluster, index: str, field: str) -> None
     statements.execute("SET tenure.ddl_wait = 0")
     statements.execute(f"CREATE index {index} ON hashes AS 'public {field}'")
     for server in leaders(cluster):
-        wait_until(lambda s=server: is_readable(s, index), 120, "the definition")
+        wait_until(lambda s=server: is_readable(s, index), "the definition")
     for _ in fill(cluster.shards, index):
         pass
 
 
-def test_an_index_built_under_load_has_each_row_once(database: ElasticCluster) -> None:
+@pytest.mark.parametrize("seed", SEEDS)
+def test_an_index_built_under_load_has_each_row_once(database: ElasticCluster, seed: int) -> None:
     held = next(f"{{{n}}}" for n in itertools.count() if tenure.key_slot(f"{n}") >= 8192)
 
     with held_write(database.wait_leader("g2"), held, "town"):
@@ -161,19 +178,18 @@ def test_an_index_built_under_load_has_each_row_once(database: ElasticCluster) -
     assert rows(database, "town") == [(held.encode(), b"held")]
     assert entries(database, "by_town") == [], "a step that is left out costs a row"
 
-    for number in range(ROUNDS):
-        index, field = f"by_city_{number}", f"city_{number}"
-        with Writers(database, field) as writers:
-            with held_write(database.wait_leader("g2"), held, field):
-                wait_until(lambda i=index, f=field: create(database, i, f), 120, "the index")
-            killed = database.wait_leader("g1")
-            killed.kill()
-            database.wait_leader("g1", other_than=killed.name)
-            writers.work(50)
-            killed.start()
-            for server in leaders(database):
-                wait_until(lambda s=server, i=index: is_readable(s, i), 120, "the index")
-            writers.work(50)
-        found = rows(database, field)
-        assert len(found) > ROWS / 4
-        assert entries(database, index) == found
+    with Writers(database, "city", seed) as writers:
+        with held_write(database.wait_leader("g2"), held, "city"):
+            wait_until(lambda: create(database, "by_city", "city"), "the index")
+        database.wait_in_sync("g1")
+        killed = database.wait_leader("g1")
+        killed.kill()
+        database.wait_leader("g1", other_than=killed.name)
+        writers.work(50)
+        killed.start()
+        for server in leaders(database):
+            wait_until(lambda s=server: is_readable(s, "by_city"), "the index")
+        writers.work(50)
+    found = rows(database, "city")
+    assert len(found) > ROWS / 4
+    assert entries(database, "by_city") == found

@@ -6,11 +6,15 @@ import dataclasses
 import threading
 import time
 
-import tenure
-from cluster import until
-from dictdb import HALF, Database, leaders, two_groups
+import pytest
 
-BOUND = 0.5
+import tenure
+from dictdb import HALF, Database, leaders, two_groups
+from waiting import scaled, wait_until
+
+pytestmark = pytest.mark.suite("integration")
+
+BOUND = scaled(0.5)
 """Staleness that the reads allow, in seconds."""
 
 
@@ -62,7 +66,7 @@ def test_bounded_read_keeps_its_bound(tmp_path):
 
         def write():
             value = 1
-            while not over.is_set():
+            while not over.wait(0.002):
                 value += 1
                 db.put(key, value)
                 acknowledged.append((time.monotonic(), value))
@@ -73,24 +77,24 @@ def test_bounded_read_keeps_its_bound(tmp_path):
 
         writer = threading.Thread(target=write)
         writer.start()
-        seen = {"serve": 0, "stale": 0, "refused": 0}
+        seen = {"stale": 0, "refused": 0}
 
         def go_on():
             began = time.monotonic()
             action, value = member.read(f"bounded_staleness:{BOUND}")
             if action == "serve":
                 assert value >= latest(began - BOUND), "older than the bound"
-                seen["serve"] += 1
                 seen["stale"] += value < latest(began)
             else:
                 seen["refused"] += 1
                 # What it asks for now is behind what it applies then.
                 member.ask()
                 member.apply()
-            return all(count >= 20 for count in seen.values())
+            # The bound must elapse before each rejection, so there are few of them.
+            return seen["stale"] >= 20 and seen["refused"] >= 4
 
         try:
-            until("reads of all kinds", go_on)
+            wait_until(go_on, "reads of all kinds")
             # A strong read sees all that was acknowledged before it began.
             for _ in range(20):
                 before = latest(time.monotonic())
@@ -102,7 +106,7 @@ def test_bounded_read_keeps_its_bound(tmp_path):
                     applied = member.view.position
                     return member.server.shards.may_read(read, member.shard, applied)[0] == "serve"
 
-                until("a strong read", is_served)
+                wait_until(is_served, "a strong read")
                 assert member.view.value >= before
         finally:
             over.set()

@@ -6,12 +6,16 @@ import concurrent.futures
 import contextlib
 import os
 import threading
-import time
+
+import pytest
 
 import tenure
-from cluster import LIMIT, Cluster, until
+from cluster import Cluster
 from dictdb import Database, Writers, in_sync, leaders
 from shell import tenure_command
+from waiting import LIMIT, wait_until
+
+pytestmark = pytest.mark.suite("integration")
 
 GROUPS = int(os.environ.get("TENURE_GROUPS", "100"))
 
@@ -25,18 +29,15 @@ def one_group(where, names, **options):
     ):
         shards = db[names[0]].shards
         shards.define()
-        until("all servers are known", lambda: len(shards.nodes()) == len(names))
+        wait_until(lambda: len(shards.nodes()) == len(names), "all servers are known")
         shards.order(group="g1", members=names, min_in_sync=1, shards="0-16383")
-        until("all are in sync", lambda: in_sync(shards, "g1") == set(names))
-        until("it is led", lambda: leaders(shards)["g1"])
+        wait_until(lambda: in_sync(shards, "g1") == set(names), "all are in sync")
+        wait_until(lambda: leaders(shards)["g1"], "it is led")
         yield db
 
 
-def test_thousand_groups_taken_over_in_one_second(tmp_path):
-    """One server leads many groups and ends. How long it takes depends on the machine.
-
-    ``TENURE_GROUPS`` is their number.
-    """
+def test_all_groups_of_a_stopped_server_fail_over(tmp_path):
+    """``TENURE_GROUPS`` sets the number of groups."""
     with (
         Cluster(tmp_path / "ledger", 1) as cluster,
         # Eight threads of Python prepare for all these offices.
@@ -44,7 +45,7 @@ def test_thousand_groups_taken_over_in_one_second(tmp_path):
     ):
         shards = db["s2"].shards
         shards.define()
-        until("both servers are known", lambda: len(shards.nodes()) == 2)
+        wait_until(lambda: len(shards.nodes()) == 2, "both servers are known")
 
         def make(shard):
             members = {"members": ["s1", "s2"], "min_in_sync": 1}
@@ -56,17 +57,13 @@ def test_thousand_groups_taken_over_in_one_second(tmp_path):
         def synced():
             return all(m["in_sync"] for group in shards.groups() for m in group["members"])
 
-        until("all are in sync", synced)
+        wait_until(synced, "all are in sync")
         shards.drain("s2", LIMIT)
-        until("s1 leads all", lambda: set(leaders(shards).values()) == {"s1"})
+        wait_until(lambda: set(leaders(shards).values()) == {"s1"}, "s1 leads all")
         shards.undrain("s2")
-        began = time.monotonic()
         db.stop("s1")
-        stopped = time.monotonic()
         for shard in range(GROUPS):
-            until("s2 writes", lambda shard=shard: may_write(shards, shard))
-        times = f"given up in {stopped - began:.2f} s, led {time.monotonic() - stopped:.2f} s later"
-        print(f"{GROUPS} groups: {times}")
+            wait_until(lambda shard=shard: may_write(shards, shard), "s2 writes")
 
 
 def may_write(shards, shard):
@@ -82,7 +79,7 @@ def test_two_leaves_at_once_second_refused(tmp_path):
     with one_group(tmp_path, ["s1", "s2"]) as db:
         db.start("s3")
         shards = db["s1"].shards
-        until("the spare server is known", lambda: len(shards.nodes()) == 3)
+        wait_until(lambda: len(shards.nodes()) == 3, "the spare server is known")
         ready = threading.Barrier(2)
 
         def leave(name):
@@ -92,7 +89,8 @@ def test_two_leaves_at_once_second_refused(tmp_path):
             except tenure.UnsafeError as error:
                 return str(error)
 
-        with concurrent.futures.ThreadPoolExecutor(2) as pool:
+        # The lock blocks replication, so neither decommission can finish before both are requested.
+        with db.lock, concurrent.futures.ThreadPoolExecutor(2) as pool:
             answers = list(pool.map(leave, ["s1", "s2"]))
         (refused,) = [answer for answer in answers if isinstance(answer, str)]
         assert "other nodes are leaving" in refused
@@ -101,20 +99,23 @@ def test_two_leaves_at_once_second_refused(tmp_path):
         assert in_sync(shards, "g1") == {"s1", "s2", "s3"} - {leaving}
 
 
+@pytest.mark.suite("slow")
 def test_roll_three_nodes_under_load(tmp_path):
     """`tenure roll` restarts each server in turn, and nobody loses a write."""
     with one_group(tmp_path, ["s1", "s2", "s3"]) as db, Writers(db, ["a", "b"]) as writers:
         restarted = []
 
+        def requested():
+            names = ("s1", "s2", "s3")
+            return [n for n in names if (tmp_path / n).exists() and n not in restarted]
+
         def restart():
-            while len(restarted) < 3:
-                for name in ("s1", "s2", "s3"):
-                    if (tmp_path / name).exists() and name not in restarted:
-                        db.start(name, db.stop(name))
-                        restarted.append(name)
-                        writers.all_go_on()
-                        (tmp_path / f"{name}.done").touch()
-                time.sleep(0.02)
+            for _ in range(3):
+                (name,) = wait_until(requested, "the next restart request")
+                db.start(name, db.stop(name))
+                restarted.append(name)
+                writers.all_go_on()
+                (tmp_path / f"{name}.done").touch()
 
         with concurrent.futures.ThreadPoolExecutor(1) as pool:
             restarts = pool.submit(restart)
@@ -134,15 +135,17 @@ def test_unclean_member_returns_as_learner(tmp_path):
         lost = leaders(db["s1"].shards)["g1"]
         (other,) = {"s1", "s2"} - {lost}
         db.stop(lost)
-        until("the other leads", lambda: leaders(db[other].shards)["g1"] == other)
+        wait_until(lambda: leaders(db[other].shards)["g1"] == other, "the other leads")
         disk = db.stop(other)
         db.start(lost)
         shards = db[lost].shards
-        until("it is known", lambda: any(n["name"] == lost and n["alive"] for n in shards.nodes()))
+        wait_until(
+            lambda: any(n["name"] == lost and n["alive"] for n in shards.nodes()), "it is known"
+        )
         assert in_sync(shards, "g1") <= {other}
         assert leaders(shards)["g1"] is None
         db.start(other, disk)
         assert db.get("key") == 7
-        until("it has caught up", lambda: in_sync(shards, "g1") == {"s1", "s2"})
+        wait_until(lambda: in_sync(shards, "g1") == {"s1", "s2"}, "it has caught up")
         db.stop(other)
         assert db.get("key") == 7

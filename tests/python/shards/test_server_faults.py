@@ -12,9 +12,12 @@ from pathlib import Path
 import pytest
 import redis
 from elastic import Counters, ElasticCluster
-from kvgate import BINARY, Server, node_id, wait_until
+from kvgate import BINARY, Server, node_id
 
-LIMIT = 120.0
+from waiting import LIMIT, wait_until
+
+pytestmark = pytest.mark.suite("integration")
+
 KEYS = [f"kept:{number}" for number in range(200)]
 
 
@@ -30,7 +33,7 @@ def further_group(cluster: ElasticCluster, name: str, *members: str) -> Iterator
     yield
     cluster.shards.order(dissolve=name)
     groups = cluster.shards.groups
-    wait_until(lambda: all(group["name"] != name for group in groups()), LIMIT, "the group's end")
+    wait_until(lambda: all(group["name"] != name for group in groups()), "the group's end")
     for member in members:
         cluster.servers.pop(member).kill()
 
@@ -39,6 +42,7 @@ def test_an_emptied_leader_does_not_empty_its_group(elastic: ElasticCluster) -> 
     """It returns before its office has run out, and would lead again."""
     with elastic.client() as client:
         fill(client)
+    elastic.wait_in_sync("g1")
     leader = elastic.wait_leader("g1")
     leader.kill()
     shutil.rmtree(leader.directory / "data")
@@ -48,6 +52,7 @@ def test_an_emptied_leader_does_not_empty_its_group(elastic: ElasticCluster) -> 
         assert [client.get(key) for key in KEYS] == [key.encode() for key in KEYS]
 
 
+@pytest.mark.suite("slow")
 def test_the_member_with_data_leads_a_new_group(elastic: ElasticCluster) -> None:
     full = Server(elastic.directory / "full", cluster_enabled="no", master_lease_mode="disabled")
     with full.start().client() as client:
@@ -58,6 +63,7 @@ def test_the_member_with_data_leads_a_new_group(elastic: ElasticCluster) -> None
         assert elastic.wait_leader("g3").name == "full"
 
 
+@pytest.mark.suite("slow")
 def test_a_copy_outlives_its_snapshot(elastic: ElasticCluster) -> None:
     """Keys are sent from several snapshots, with the changes in between."""
     large = [f"{{large}}:text:{number}" for number in range(70)]

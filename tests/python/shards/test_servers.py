@@ -1,13 +1,12 @@
 """Shards on real servers: moves, drains and fail-overs under load lose nothing.
 
-Leaders are killed while writes are held back. ``make test-faults`` kills them in the other steps of
-a move too.
+``make test`` kills the source's leader in the fence step of a migration. ``make test-faults``
+covers the other steps, and the target's leader.
 """
 
 from __future__ import annotations
 
 import itertools
-import os
 import subprocess
 import threading
 from collections.abc import Iterator
@@ -15,14 +14,15 @@ from collections.abc import Iterator
 import pytest
 import redis
 from elastic import Counters, ElasticCluster
-from kvgate import Server, wait_until
+from kvgate import Server
 from ledger import Ledger
 from redis.crc import key_slot
 
 import tenure
+from waiting import LIMIT, wait_until
 
-LIMIT = 120.0
-STEPS = ["copy", "fence", "clean"] if "FAULT_SEEDS" in os.environ else ["fence"]
+pytestmark = pytest.mark.suite("integration")
+
 # Key of a slot that is moved, and a key of another slot of the first group.
 MOVED, STAYS = "moved:2", "stays:1"
 SLOT = key_slot(MOVED.encode())
@@ -67,7 +67,7 @@ def test_a_frozen_shard_stops_no_other(elastic: ElasticCluster) -> None:
             server = elastic.wait_leader(elastic.row(move)["from"])
             for writer in writers:
                 writer.start()
-            wait_until(lambda: server.info("shards")["parked"] >= 20, LIMIT, "parked requests")
+            wait_until(lambda: server.info("shards")["parked"] >= 20, "parked requests")
             others.work(100)
             assert elastic.step(move) == "fence"
             assert not answers
@@ -80,14 +80,22 @@ def test_a_frozen_shard_stops_no_other(elastic: ElasticCluster) -> None:
 
 
 # Scenario F43 of docs/evidence.md.
-@pytest.mark.parametrize("step", STEPS)
+@pytest.mark.parametrize(
+    "step",
+    [
+        pytest.param("copy", marks=pytest.mark.suite("faults")),
+        "fence",
+        pytest.param("clean", marks=pytest.mark.suite("faults")),
+    ],
+)
 def test_source_leader_killed_in_each_step(
     elastic: ElasticCluster, load: list[Counters], step: str
 ) -> None:
     kill_leader(elastic, load, "from", step)
 
 
-@pytest.mark.parametrize("step", STEPS)
+@pytest.mark.suite("faults")
+@pytest.mark.parametrize("step", ["copy", "fence", "clean"])
 def test_target_leader_killed_in_each_step(
     elastic: ElasticCluster, load: list[Counters], step: str
 ) -> None:
@@ -144,11 +152,12 @@ def test_drain_hands_over_without_an_error_to_clients(
     assert not load[0].errors + load[1].errors
 
 
+@pytest.mark.suite("slow")
 def test_undrain_half_way(elastic: ElasticCluster, load: list[Counters]) -> None:
     leader = elastic.wait_leader("g1")
     (other,) = elastic.members("g1", other_than=leader.name)
     other.kill()
-    wait_until(lambda: elastic.in_sync("g1") == {leader.name}, LIMIT, "the exclusion")
+    wait_until(lambda: elastic.in_sync("g1") == {leader.name}, "the exclusion")
     with pytest.raises(tenure.LockTimeout, match="g1"):
         elastic.shards.drain(leader.name, timeout=0.1)  # there is nobody to hand over to
     elastic.shards.undrain(leader.name)
@@ -158,6 +167,7 @@ def test_undrain_half_way(elastic: ElasticCluster, load: list[Counters]) -> None
     assert elastic.wait_leader("g1") is leader
 
 
+@pytest.mark.suite("slow")
 def test_dead_node_leaves(elastic: ElasticCluster, load: list[Counters]) -> None:
     elastic.start("spare")
     leader = elastic.wait_leader("g1")
@@ -212,7 +222,7 @@ def test_redis_cli_sees_no_error(elastic: ElasticCluster) -> None:
 
         def wait_increments() -> None:
             goal = int(client.get(key) or 0) + 5
-            wait_until(lambda: int(client.get(key) or 0) >= goal, LIMIT, "increments")
+            wait_until(lambda: int(client.get(key) or 0) >= goal, "increments")
 
         wait_increments()
         for group in ("g2", "g1"):
@@ -276,7 +286,7 @@ def test_moved_slots_are_shown_by_their_owner_only(elastic: ElasticCluster) -> N
     (replica,) = elastic.members("g2", other_than=leader.name)
     with replica.client() as reader:
         reader.readonly()
-        wait_until(lambda: reader.get("k1") == b"k1", LIMIT, "the replica")
+        wait_until(lambda: reader.get("k1") == b"k1", "the replica")
 
 
 def keys_of(cluster: ElasticCluster, group: str) -> set[str]:
@@ -287,6 +297,7 @@ def keys_of(cluster: ElasticCluster, group: str) -> set[str]:
     return keys
 
 
+@pytest.mark.suite("slow")
 def test_a_lost_group_stops_writes_only_there(elastic: ElasticCluster) -> None:
     lost = elastic.members("g1")
     for server in lost:
@@ -294,7 +305,7 @@ def test_a_lost_group_stops_writes_only_there(elastic: ElasticCluster) -> None:
     with elastic.wait_leader("g2").client() as client:
         patience = client.config_get("shards-wait-ms")
         client.config_set("shards-wait-ms", "100")
-        wait_until(lambda: is_down(client, MOVED), LIMIT, "CLUSTERDOWN")
+        wait_until(lambda: is_down(client, MOVED), "CLUSTERDOWN")
         client.config_set("shards-wait-ms", patience["shards-wait-ms"])
     with Counters(elastic, "{" + key_of_second_half() + "}", 5) as counters:
         counters.work(20)

@@ -2,26 +2,33 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 from pathlib import Path
 
+import psycopg
 import pytest
 
 import tenure
-from cluster import LIMIT, Cluster, free_address, until
+from cluster import Cluster, free_address
 from programs import Program
-from sqlserver import PASSWORD, SqlServer, psycopg, user
+from sqlserver import PASSWORD, SqlServer, user
 from tenure import _core
+from waiting import LIMIT, wait_until
+
+pytestmark = pytest.mark.suite("sql")
 
 JDBC = Path("/usr/share/java/postgresql.jar")
+PGBOUNCER = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
+SETUP_HINT = "run `scripts/setup.sh .venv drivers`"
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     with (
-        Cluster(tmp_path_factory.mktemp("cluster"), 1) as cluster,
-        tenure.connect(cluster.addresses) as client,
+        Cluster(tmp_path_factory.mktemp("cluster"), 1, request_timeout=LIMIT) as cluster,
+        tenure.connect(cluster.addresses, request_timeout=LIMIT, session_ttl=LIMIT) as client,
         client.acquire("orders", ttl=600, timeout=LIMIT),
     ):
         yield cluster
@@ -33,7 +40,10 @@ def server(cluster):
         yield server
 
 
-@pytest.mark.skipif(not (JDBC.exists() and shutil.which("javac")), reason="no JDBC or no JDK")
+@pytest.mark.skipif(
+    not (JDBC.exists() and shutil.which("javac")),
+    reason=f"cannot find the JDBC driver or a JDK; {SETUP_HINT}",
+)
 def test_jdbc_metadata(server):
     link = f"jdbc:postgresql://{server.host}:{server.port}/tenure?user=ada"
     program = Path(__file__).with_name("Metadata.java")
@@ -57,7 +67,7 @@ def test_jdbc_metadata(server):
 
 
 async def test_asyncpg(server):
-    asyncpg = pytest.importorskip("asyncpg")
+    asyncpg = pytest.importorskip("asyncpg", reason=f"cannot import asyncpg; {SETUP_HINT}")
     link = await asyncpg.connect(host=server.host, port=server.port, user="ada", ssl=False)
     try:
         row = await link.fetchrow("SELECT key, token FROM tenure.locks WHERE waiters = $1", 0)
@@ -70,7 +80,7 @@ async def test_asyncpg(server):
 
 
 def test_pg8000(server):
-    native = pytest.importorskip("pg8000.native")
+    native = pytest.importorskip("pg8000.native", reason=f"cannot import pg8000; {SETUP_HINT}")
     link = native.Connection("ada", host=server.host, port=server.port, password="")
     try:
         found = link.run("SELECT key FROM tenure.locks WHERE key = :key", key="orders")
@@ -80,7 +90,7 @@ def test_pg8000(server):
 
 
 def test_sqlalchemy_reflects(server):
-    sqlalchemy = pytest.importorskip("sqlalchemy")
+    sqlalchemy = pytest.importorskip("sqlalchemy", reason=f"cannot import sqlalchemy; {SETUP_HINT}")
     link = f"postgresql+psycopg://ada@{server.host}:{server.port}/tenure"
     engine = sqlalchemy.create_engine(link)
     try:
@@ -94,7 +104,7 @@ def test_sqlalchemy_reflects(server):
         engine.dispose()
 
 
-@pytest.mark.skipif(shutil.which("pgbouncer") is None, reason="pgbouncer is missing")
+@pytest.mark.skipif(PGBOUNCER is None, reason=f"cannot find pgbouncer; {SETUP_HINT}")
 def test_scram_tls_pgbouncer(cluster, tmp_path):
     users = tmp_path / "users"
     users.write_text(user("ada", "viewer"))
@@ -110,7 +120,7 @@ def test_scram_tls_pgbouncer(cluster, tmp_path):
             f"auth_type = scram-sha-256\nauth_file = {passwords}\npool_mode = transaction\n"
         )
         tmp_path.chmod(0o755)
-        pooler = Program(["pgbouncer", *_not_as_root(tmp_path), str(settings)])
+        pooler = Program([PGBOUNCER, *_not_as_root(tmp_path), str(settings)])
         try:
             link = {"host": host, "port": int(port), "user": "ada", "prepare_threshold": None}
 
@@ -121,7 +131,7 @@ def test_scram_tls_pgbouncer(cluster, tmp_path):
                 except psycopg.OperationalError:
                     return False
 
-            until("the pooler answers", answers)
+            wait_until(answers, "the pooler answers")
         finally:
             pooler.kill()
 

@@ -9,13 +9,17 @@ import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
+import psycopg
 import pytest
 
 import tenure
 from certs import Authority
-from cluster import LIMIT, Cluster, until
-from sqlserver import PASSWORD, PROGRAM, SqlServer, psycopg, user
+from cluster import Cluster
+from sqlserver import PASSWORD, PROGRAM, SqlServer, user
 from tenure import _core
+from waiting import LIMIT, scaled, wait_until
+
+pytestmark = pytest.mark.suite("integration")
 
 ENDLESS = "SELECT count(*) FROM generate_series(1, 90000) a, generate_series(1, 90000) b"
 
@@ -23,7 +27,7 @@ ENDLESS = "SELECT count(*) FROM generate_series(1, 90000) a, generate_series(1, 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     with (
-        Cluster(tmp_path_factory.mktemp("cluster"), 1) as cluster,
+        Cluster(tmp_path_factory.mktemp("cluster"), 1, request_timeout=LIMIT) as cluster,
         tenure.connect(cluster.addresses, session_ttl=600, request_timeout=LIMIT) as client,
         client.acquire("orders/it's", ttl=600, timeout=LIMIT),
     ):
@@ -64,7 +68,7 @@ def test_show_is_select(connection):
     # Nobody gossips here. A member that has much to do may answer too late.
     query = "SELECT peer, state, rtt_ms > 0 FROM tenure.peers"
     answered = [("n0", "alive", True)]
-    until("the member answers", lambda: connection.execute(query).fetchall() == answered)
+    wait_until(lambda: connection.execute(query).fetchall() == answered, "the member answers")
 
 
 def test_a_function_of_the_tables_in_postgresql_is_refused_with_the_statement(connection):
@@ -131,7 +135,7 @@ def test_cancel_frees_the_worker(server):
                     connection.cancel_safe(timeout=LIMIT)
             return all(query.done() for query in running)
 
-        until("all queries are cancelled", cancelled)
+        wait_until(cancelled, "all queries are cancelled")
         assert {query.result() for query in running} == {"57014"}
         for connection in connections:
             assert connection.execute("SELECT 1").fetchone() == (1,)
@@ -175,7 +179,7 @@ def test_too_many_connections_are_refused(server):
     ):
         for _ in range(33):
             until_end.enter_context(server.connect())
-    until("there is room again", lambda: code_or_none(server) is None)
+    wait_until(lambda: code_or_none(server) is None, "there is room again")
 
 
 def code_or_none(server) -> str | None:
@@ -261,22 +265,25 @@ def test_read_consistency_changes_what_is_read(tmp_path):
     """Without a majority only those who ask for less get rows."""
     with (
         Cluster(tmp_path, 2) as cluster,
-        SqlServer(cluster, timeout_ms=2_000) as server,
+        SqlServer(cluster, timeout=scaled(1.0)) as server,
         server.connect() as connection,
     ):
         sessions = "SELECT * FROM tenure.sessions"
-        until("a majority answers", lambda: code_of(connection, sessions) is None)
+        wait_until(lambda: code_of(connection, sessions) is None, "a majority answers")
         cluster.kill(1 - cluster.leader())
-        until("there is no majority", lambda: code_of(connection, sessions) == "57P03")
+        wait_until(lambda: code_of(connection, sessions) == "57P03", "there is no majority")
         with server.connect(options="-c tenure.read_consistency=eventual") as stale:
-            until("a copy answers", lambda: code_of(stale, sessions) is None)
+            wait_until(lambda: code_of(stale, sessions) is None, "a copy answers")
             assert stale.execute("SHOW tenure.read_consistency").fetchone() == ("eventual",)
         # Nothing is sent, so that nothing can have happened.
-        with (
-            tenure.connect(cluster.addresses, request_timeout=2.0) as client,
-            pytest.raises(tenure.UnavailableError, match="SQLSTATE 57P03"),
-        ):
-            client.execute("CREATE COLLECTION orders AS 'a'")
+        with tenure.connect(cluster.addresses, request_timeout=scaled(1.0)) as client:
+
+            def write_error() -> str:
+                with pytest.raises(tenure.UnavailableError) as raised:
+                    client.execute("CREATE COLLECTION orders AS 'a'")
+                return str(raised.value)
+
+            wait_until(lambda: "SQLSTATE 57P03" in write_error())
 
 
 def code_of(connection, query: str) -> str | None:
@@ -288,8 +295,7 @@ def code_of(connection, query: str) -> str | None:
 
 
 def test_a_signal_ends_it_in_good_order(cluster):
-    with SqlServer(cluster) as server:
-        connection = server.connect()
+    with SqlServer(cluster) as server, contextlib.closing(server.connect()) as connection:
         waiting = threading.Event()
 
         def run() -> str | None:
@@ -304,7 +310,8 @@ def test_a_signal_ends_it_in_good_order(cluster):
         assert ended.code == 0, ended.err
 
 
-@pytest.mark.skipif(shutil.which("psql") is None, reason="psql is missing")
+@pytest.mark.suite("sql")
+@pytest.mark.skipif(shutil.which("psql") is None, reason="cannot find psql; run `make test-sql`")
 def test_psql_commands(server):
     commands = [
         *(r"\l", r"\d", r"\dt", r"\dv", r"\di", r"\dn", r"\du", r"\dp", r"\df", r"\dT", r"\ds"),

@@ -12,6 +12,8 @@ from selenium import webdriver
 from selenium.webdriver.chrome.options import Options
 from selenium.webdriver.chrome.service import Service
 
+from waiting import LIMIT
+
 FLAGS = (
     "--headless",
     "--disable-gpu",
@@ -31,8 +33,6 @@ const look = () => {
 };
 look();
 """
-LIMIT = 100.0
-"""Seconds that a script may take."""
 PROGRAMS = ("chromium", "chromedriver")
 
 

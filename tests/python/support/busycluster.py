@@ -8,8 +8,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import tenure
-from cluster import LIMIT, Member, free_address, until
+from cluster import Member, free_address
 from dictdb import Database, Server, all_led
+from waiting import LIMIT, wait_until
 
 NAMES = ("db-1", "db-2", "db-3")
 
@@ -30,10 +31,10 @@ class SlowDatabase(Database):
         super().__init__(addresses, ["cache-1", "cache-2"])
         shards = self["cache-1"].shards
         shards.define(24)
-        until("both servers are known", lambda: len(shards.nodes()) == 2)
+        wait_until(lambda: len(shards.nodes()) == 2, "both servers are known")
         shards.order(group="g1", members=["cache-1"], shards="0-23")
         shards.order(group="g2", members=["cache-2"])
-        until("both groups are led", lambda: all_led(shards))
+        wait_until(lambda: all_led(shards), "both groups are led")
         shards.order(move="0-7", to="g2")
 
 

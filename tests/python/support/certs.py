@@ -7,11 +7,12 @@ import subprocess
 from pathlib import Path
 
 from cluster import Cluster, Member
+from waiting import LIMIT
 
 
 def openssl(*words: str, given: str = "") -> None:
     subprocess.run(
-        ["openssl", *words], input=given, text=True, check=True, capture_output=True, timeout=60
+        ["openssl", *words], input=given, text=True, check=True, capture_output=True, timeout=LIMIT
     )
 
 

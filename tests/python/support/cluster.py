@@ -14,11 +14,11 @@ import contextlib
 import itertools
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from pathlib import Path
@@ -26,18 +26,29 @@ from types import TracebackType
 from typing import Any
 
 import tenure
-
-LIMIT = 60.0
-"""Longest wait for an expected condition, in seconds. It allows for a very busy machine."""
+from waiting import LIMIT, scaled, wait_until
 
 TIMING: dict[str, Any] = {
-    "heartbeat": 0.1,
-    "election_min": 0.5,
-    "election_max": 1.0,
-    "request_timeout": 5.0,
-    "session_ttl": 10.0,
+    "heartbeat": scaled(0.1),
+    "election_min": scaled(0.5),
+    "election_max": scaled(1.0),
+    "request_timeout": scaled(5.0),
+    "session_ttl": scaled(10.0),
 }
 """Settings slower than the defaults, so that a slow member does not count as dead."""
+
+LONG_TTL = 3600.0
+"""TTL that outlasts any test, so that expiry cannot explain a result."""
+
+PATIENT: dict[str, Any] = {"request_timeout": scaled(30.0), "session_ttl": LONG_TTL}
+"""Member or client settings under which requests and sessions survive stalls and elections."""
+
+FAIL_FAST: dict[str, Any] = {"request_timeout": scaled(1.5), "session_ttl": scaled(60.0)}
+"""Settings for tests that wait for a request to time out. Other requests must be retried.
+
+A request that timed out is cancelled at the next session renewal, so the renewal interval (a third
+of the session TTL) must stay well below ``LIMIT``.
+"""
 
 _PROGRAM = Path(__file__).with_name("member.py")
 _ports = itertools.count(7000)
@@ -52,21 +63,6 @@ def host() -> str:
 def free_address() -> str:
     """Returns an address of this machine with a port that nobody uses."""
     return f"{host()}:{next(_ports)}"
-
-
-def until(what: str, condition: Callable[[], Any], seconds: float = LIMIT) -> Any:
-    """Waits until the condition is true. Returns its value.
-
-    A condition that raises ``UnavailableError`` is not true yet: an election may be under way.
-    """
-    end = time.monotonic() + seconds
-    while True:
-        with contextlib.suppress(tenure.UnavailableError):
-            said = condition()
-            if said:
-                return said
-        assert time.monotonic() < end, f"not within {seconds} s: {what}"
-        time.sleep(0.02)
 
 
 class Member:
@@ -288,7 +284,7 @@ class Cluster:
             ]
             return agreed[:1]
 
-        return int(until(f"one of {asked} leads", found)[0])
+        return int(wait_until(found, f"one of {asked} leads")[0])
 
     def kill(self, i: int) -> None:
         """Kills a member."""
@@ -298,7 +294,7 @@ class Cluster:
         """Stops a member (SIGSTOP) and waits until its process has stopped."""
         member = self.members[i]
         member.signal(signal.SIGSTOP)
-        until(f"{member.name} is stopped", lambda: state_of(member.process.pid) == "T")
+        wait_until(lambda: state_of(member.process.pid) == "T", f"{member.name} is stopped")
 
     def cont(self, i: int) -> None:
         """Lets a stopped member go on."""
@@ -319,6 +315,23 @@ class Cluster:
             self.members[i].opened.exception(LIMIT)
         return self.members[i]
 
+    def restart_all(self) -> None:
+        """Kills all members at once, restarts them and waits until they are ready."""
+        for member in self.members:
+            member.signal(signal.SIGKILL)
+        for i, member in enumerate(self.members):
+            member._gone()
+            self.members[i] = Member(member.settings, member.log, member.prefix)
+        for member in self.members:
+            member.opened.result(LIMIT)
+            member.wait_ready(LIMIT)
+
+    def wipe(self, name: str) -> None:
+        """Removes a member's data directory and the marker file beside it."""
+        for path in self.where.iterdir():
+            if path.suffix != ".log" and name in path.name:
+                shutil.rmtree(path) if path.is_dir() else path.unlink()
+
     def converged(self) -> None:
         """Waits until all living members have applied the same entries.
 
@@ -337,9 +350,94 @@ class Cluster:
             ends = {end for log in now for end in (log["end"], log["applied_end"])}
             return len(ends) == 1 or all(log["applied_end"] >= goal for log in now)
 
-        until(f"all members have applied the same, or what is before {goal}", same)
+        wait_until(same, f"all members have applied the same, or what is before {goal}")
 
 
 def state_of(pid: int) -> str:
     """Returns the state of a process in /proc: R, S, T, Z..."""
     return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0]
+
+
+def acquired(member, key, **options):
+    """Acquires a lock, retrying while it is held or the cluster is unavailable."""
+    return wait_until(
+        lambda: member.try_acquire(key, **options), f"{key} is granted by {member.name}"
+    )
+
+
+def read_holder(member: Member, key: str) -> dict[str, Any] | None:
+    """Returns the result of the first read of a lock's holder that does not time out."""
+    return wait_until(lambda: [member.holder(key)], f"{member.name} serves a read")[0]
+
+
+def assert_unavailable(member: Member) -> None:
+    """Asserts that a member without a quorum fails both writes and reads."""
+    calls = [("try_acquire", "other"), ("holder", "k"), ("locks",)]
+    for call, result in [(call, member.start(*call)) for call in calls]:
+        assert isinstance(result.exception(LIMIT), tenure.UnavailableError), call
+
+
+def wait_for_lease_expiry(member: Member, ttl: float) -> None:
+    """Waits until a new, unrenewed lease expires, so that ``ttl`` has elapsed in cluster time."""
+    acquired(member, "canary", ttl=ttl, renew="manual")
+    wait_until(lambda: member.holder("canary") is None, "the unrenewed lease expires")
+
+
+def wait_for_members(member: Member, *names: str) -> None:
+    """Waits until the member's view of the membership consists of exactly these names."""
+    wait_until(
+        lambda: sorted(m["name"] for m in member.members()) == sorted(names),
+        f"{member.name} lists the members {names}",
+    )
+
+
+def wait_for_rejection(member: Member) -> str:
+    """Waits until the cluster has rejected this node. Returns the reason."""
+    error = member.opened.exception(LIMIT)
+    if error is not None:
+        assert isinstance(error, tenure.PoisonedError)
+        return str(error)
+    return wait_until(lambda: member.status()["poisoned"], f"{member.name} is rejected")
+
+
+def transfer_leadership(cluster: Cluster) -> None:
+    """Transfers the leadership to the most up-to-date follower, retrying during elections."""
+    wait_until(lambda: cluster[cluster.leader()].transfer_leader() is None, "a leadership transfer")
+
+
+@contextlib.contextmanager
+def paused(*processes: Member) -> Iterator[None]:
+    """Pauses the processes with SIGSTOP for the duration of the block."""
+    try:
+        for process in processes:
+            process.signal(signal.SIGSTOP)
+        wait_until(
+            lambda: all(state_of(process.process.pid) == "T" for process in processes),
+            "the processes are paused",
+        )
+        yield
+    finally:
+        for process in processes:
+            process.signal(signal.SIGCONT)
+
+
+@contextlib.contextmanager
+def connected(cluster: Cluster, **settings: Any) -> Iterator[tenure.Node]:
+    """Opens a client in this process and waits until it is ready."""
+    with tenure.connect(cluster.addresses, **{**PATIENT, **settings}) as client:
+        client.wait_ready(LIMIT)
+        yield client
+        client.close(LIMIT)
+
+
+@contextlib.contextmanager
+def client_process(cluster: Cluster, name: str, **settings: Any) -> Iterator[Member]:
+    """Runs a client in a separate process, which is killed at the end of the block."""
+    settings = {"node_id": name, "connect": ",".join(cluster.addresses), **PATIENT, **settings}
+    client = Member(settings, cluster.where / f"{name}.log", cluster.prefix(name))
+    try:
+        client.opened.result(LIMIT)
+        client.wait_ready(LIMIT)
+        yield client
+    finally:
+        client.kill()

@@ -16,16 +16,16 @@ import dataclasses
 import functools
 import itertools
 import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from types import TracebackType
 from typing import Any
 
 import tenure
-from cluster import LIMIT, Cluster, until
+from cluster import Cluster
+from waiting import LIMIT, scaled, wait_until
 
-PATIENT: dict[str, Any] = {"office_ttl": 10.0, "lag": 5.0}
+PATIENT: dict[str, Any] = {"office_ttl": scaled(10.0), "lag": scaled(5.0)}
 """Options with which a server that the machine pauses for a second keeps its offices."""
 
 
@@ -67,7 +67,13 @@ class Server:
     ) -> None:
         self.db, self.name, self.replicas = db, name, replicas
         self.unparked = threading.Condition()
-        self.node = tenure.connect(addresses, node_id=name, gate_leash=10.0, request_timeout=30.0)
+        self.node = tenure.connect(
+            addresses,
+            node_id=name,
+            gate_leash=10.0,
+            session_ttl=scaled(10.0),
+            request_timeout=LIMIT,
+        )
         self.node.wait_ready(LIMIT)
         options = {**PATIENT, "groups": list(replicas), **options}
         self.shards = self.node.shards(self, address=f"{name}:1", **options)
@@ -159,7 +165,7 @@ class Server:
                 raise tenure.UncertainError("this server leads no more")
             return self.confirmed(group, position)
 
-        until(f"the members of {group} confirm", settled)
+        wait_until(settled, f"the members of {group} confirm")
 
     def confirmed(self, group: str, position: int) -> bool:
         """Returns whether all members that have to confirm a position have done so."""
@@ -257,19 +263,22 @@ class Database:
         return found
 
     def _ask(self, key: str, call: Any) -> Any:
-        shard, end = tenure.key_slot(key), time.monotonic() + LIMIT
-        while True:
+        shard = tenure.key_slot(key)
+
+        def attempt() -> list[Any]:
             asked = next(iter(self.servers.values()))
             try:
                 asked = self.living(asked.shards.where(shard).node)
-                return call(asked, shard)
+                return [call(asked, shard)]
             except tenure.DeniedError as error:
                 if error.reason == "frozen":
                     with asked.unparked:
                         asked.unparked.wait(0.05)
             except (tenure.Error, ConnectionError):
-                time.sleep(0.01)
-            assert time.monotonic() < end, f"{key}: not in time"
+                pass
+            return []
+
+        return wait_until(attempt, f"a server to accept the request for {key}")[0]
 
 
 class Writers:
@@ -285,7 +294,8 @@ class Writers:
         self._threads = [threading.Thread(target=self._write, args=[name]) for name in names]
 
     def _write(self, name: str) -> None:
-        while not self._over.is_set():
+        # Without pacing the writers would starve the servers' callbacks of the GIL.
+        while not self._over.wait(0.002):
             self.db.put(name, self.written[name] + 1)
             self.written[name] += 1
 
@@ -302,7 +312,7 @@ class Writers:
     def all_go_on(self) -> None:
         """Waits until each of them has written again."""
         before = dict(self.written)
-        until("all write", lambda: all(self.written[name] > n for name, n in before.items()))
+        wait_until(lambda: all(self.written[name] > n for name, n in before.items()), "all write")
 
 
 def leaders(shards: tenure.Shards) -> dict[str, str | None]:
@@ -325,7 +335,7 @@ def two_groups(where: Path) -> Iterator[Database]:
     ):
         shards = db["s1"].shards
         shards.define()
-        until("all servers are known", lambda: len(shards.nodes()) == 4)
+        wait_until(lambda: len(shards.nodes()) == 4, "all servers are known")
         for group, members, slots in (
             ("g1", ["s1", "s2"], f"0-{HALF}"),
             ("g2", ["s3", "s4"], f"{HALF + 1}-16383"),
@@ -333,9 +343,9 @@ def two_groups(where: Path) -> Iterator[Database]:
             shards.order(group=group, members=members, size=2, min_in_sync=1, shards=slots)
         # Each server has a copy of the table.
         for server in db.servers.values():
-            until("both groups are led", lambda s=server.shards: all_led(s))
-            until("g1 is in sync", lambda s=server.shards: in_sync(s, "g1") == {"s1", "s2"})
-            until("g2 is in sync", lambda s=server.shards: in_sync(s, "g2") == {"s3", "s4"})
+            wait_until(lambda s=server.shards: all_led(s), "both groups are led")
+            wait_until(lambda s=server.shards: in_sync(s, "g1") == {"s1", "s2"}, "g1 is in sync")
+            wait_until(lambda s=server.shards: in_sync(s, "g2") == {"s3", "s4"}, "g2 is in sync")
         yield db
 
 

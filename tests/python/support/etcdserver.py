@@ -5,21 +5,21 @@ from __future__ import annotations
 import contextlib
 import shutil
 import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 import tenure
-from cluster import LIMIT, free_address
+from cluster import free_address
+from waiting import wait_until
 
 
 @contextlib.contextmanager
 def etcd(where: Path) -> Iterator[str]:
     """Runs the server during a block and yields its address.
 
-    Skips the test if etcd is missing or if the build has no adapter for it.
+    Skips the test if etcd is not installed.
     """
     address, peers = (f"http://{free_address()}" for _ in range(2))
     program = shutil.which("etcd")
@@ -48,17 +48,7 @@ def etcd(where: Path) -> Iterator[str]:
     with (where / "etcd.log").open("wb") as log:
         server = subprocess.Popen(command, stdout=log, stderr=log)
     try:
-        end = time.monotonic() + LIMIT
-        while True:
-            try:
-                tenure.Node(etcd=address).close()
-                break
-            except tenure.UnsupportedError as error:
-                pytest.skip(f"{error}: make test-etcd builds it")
-            except tenure.UnavailableError:
-                if time.monotonic() > end:
-                    raise
-                time.sleep(0.1)
+        wait_until(lambda: tenure.Node(etcd=address), "etcd accepts connections").close()
         yield address
     finally:
         server.kill()

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import Any
 
 import tenure
+from waiting import LIMIT
 
 
 class Database:
@@ -27,7 +28,7 @@ class Database:
 
     @contextlib.contextmanager
     def open(self) -> Any:
-        db = sqlite3.connect(self.path, timeout=60, isolation_level=None)
+        db = sqlite3.connect(self.path, timeout=LIMIT, isolation_level=None)
         try:
             db.execute("BEGIN IMMEDIATE")
             with db:

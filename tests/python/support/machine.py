@@ -18,7 +18,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster import until
+from waiting import LIMIT, wait_until
 
 CPU = Path("/sys/fs/cgroup/cpu")
 EXT4_IOC_SHUTDOWN = 0x8004587D
@@ -103,13 +103,13 @@ class Power:
 
     def back(self) -> None:
         """Restores the power. No process may have a file open on the file system."""
-        until(
-            "nothing uses the file system",
+        wait_until(
             lambda: subprocess.run(["umount", str(self.where)], check=False).returncode == 0,
+            "nothing uses the file system",
         )
         # A namespace may still have a copy of the mount. Then the next mount would give the dead
         # file system.
-        until("the file system is gone", lambda: not self.loops())
+        wait_until(lambda: not self.loops(), "the file system is gone")
         self.on()
         lost = self.where / "never-synced"
         assert not lost.exists() or lost.read_bytes() != b"\1" * 65536, (
@@ -165,7 +165,7 @@ class Injected:
                 # A thread has ended since the folder was read.
                 return False
 
-        until("all its threads are traced", traced)
+        wait_until(traced, "all its threads are traced")
 
     @property
     def count(self) -> int:
@@ -174,7 +174,7 @@ class Injected:
 
     def end(self) -> None:
         self.tracer.send_signal(signal.SIGINT)
-        self.tracer.wait(60)
+        self.tracer.wait(LIMIT)
         if self.tracer.stderr is not None:
             self.tracer.stderr.close()
 
@@ -205,7 +205,7 @@ def starved(pid: int, percent: float) -> Iterator[Starved]:
     finally:
         with contextlib.suppress(ProcessLookupError):
             (CPU / "cgroup.procs").write_text(str(pid))
-        until("the group is empty", lambda: not (group / "cgroup.procs").read_text())
+        wait_until(lambda: not (group / "cgroup.procs").read_text(), "the group is empty")
         group.rmdir()
 
 

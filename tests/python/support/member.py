@@ -17,12 +17,13 @@ import os
 import signal
 import sys
 import threading
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import tenure
-from jobs import Jobs
-from soakload import Load
-from workload import Work
+
+# Other support modules are imported on first use, because they nearly double the start-up time.
+if TYPE_CHECKING:
+    from workload import Work
 
 _writing = threading.Lock()
 
@@ -74,7 +75,9 @@ class Calls:
         return self.gate.require() if self.gate.check() else None
 
     def resign_to(self, node: str) -> None:
-        self.gate.resign_to(node, 60.0)
+        from waiting import LIMIT
+
+        self.gate.resign_to(node, LIMIT)
 
     def govern(self, key: str, ttl: float) -> int:
         """Makes the node a granter. Raises HeldError if there is another one."""
@@ -91,6 +94,8 @@ class Calls:
         return list(self.events)
 
     def work(self, *args: Any, **kwargs: Any) -> None:
+        from workload import Work
+
         self.workers.append(Work(self.node, *args, **kwargs))
 
     def work_done(self) -> int:
@@ -111,6 +116,8 @@ class Calls:
         return child
 
     def job(self, database: str) -> None:
+        from jobs import Jobs
+
         self.jobs = Jobs(self.node, database)
 
     def job_schedule(self, schedule_id: str, **fields: Any) -> int:
@@ -143,6 +150,8 @@ class Calls:
         self.jobs.go.set()
 
     def load(self, *args: Any) -> None:
+        from soakload import Load
+
         self.loaded = Load(self.node, *args)
 
     def load_report(self) -> dict[str, int]:

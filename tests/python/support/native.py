@@ -1,25 +1,22 @@
-"""Builds and installs the C library, and compiles and runs programs that use it."""
+"""Compiles and runs programs that use the C library."""
 
 from __future__ import annotations
 
-import contextlib
-import fcntl
-import functools
 import os
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[3]
-TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
+from paths import DEV_BUILD, ROOT, TARGET
+from waiting import LIMIT
+
 WARNINGS = ["-Wall", "-Wextra", "-Wpedantic", "-Werror"]
 CXX_WITHOUT = ["-fno-exceptions", "-fno-rtti"]
 
 
 def run(
-    command: list[str | Path], seconds: float = 120.0, **kwargs: object
+    command: list[str | Path], seconds: float = 2 * LIMIT, **kwargs: object
 ) -> subprocess.CompletedProcess[str]:
     """Runs a command that must succeed within ``seconds``. A failure shows its output."""
     done = subprocess.run(
@@ -36,49 +33,32 @@ def run(
     return done
 
 
-@contextlib.contextmanager
-def alone(name: str) -> Iterator[None]:
-    """Keeps other test processes out of the block.
+def built(path: Path, target: str) -> Path:
+    """Returns a build output, or fails with the make target that builds it.
 
-    Skips the test under the address sanitizer, because the compiler would inherit it.
+    Tests never run cargo: a build inside a test would compete with the timeouts of other tests.
     """
+    if not path.exists():
+        pytest.fail(f"{path} is missing; run `make {target}`")
+    return path
+
+
+def dev_prefix() -> Path:
+    """Returns the shared, read-only installation of the development build."""
     if "TENURE_ASAN" in os.environ:
-        pytest.skip("no compiler is run under the address sanitizer")
-    TARGET.mkdir(parents=True, exist_ok=True)
-    with open(TARGET / f"{name}.lock", "w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        yield
+        pytest.skip("the compiler would inherit the preloaded address sanitizer")
+    return built(TARGET / "prefix/debug", "lib")
 
 
-def library(features: str) -> Path:
-    """Builds the library with these features, unless it is there and no source has changed since.
-
-    Returns the folder with libtenure.so and libtenure.a of the development profile.
-    """
-    with alone("native"):
-        run([ROOT / "scripts/library.sh", features], seconds=1200)
-    return TARGET / "native" / features
-
-
-@functools.cache
 def history_checker() -> Path:
-    """Returns the simulator's history checker. Builds it unless it is newer than its sources.
-
-    It uses nothing of the library, but cargo would compile the library too.
-    """
-    program = TARGET / "debug/examples/check-history"
-    build = ["cargo", "build", "-q", "--example", "check-history", "--features", "capi"]
-    with alone("native"):
-        changed = max(source.stat().st_mtime for source in (ROOT / "src/sim").glob("*.rs"))
-        if not program.exists() or program.stat().st_mtime < changed:
-            run([*build, "--target-dir", TARGET], seconds=1200, cwd=ROOT)
-    return program
+    """Returns the program that checks a history for linearizability."""
+    return built(DEV_BUILD / "examples/check-history", "python")
 
 
-def installed(features: str, prefix: Path) -> Path:
-    """Installs the library under ``prefix``, with its symbols for readable stacks."""
+def install(prefix: Path, build: Path = DEV_BUILD) -> Path:
+    """Installs a private copy of the library under ``prefix``, with debug information."""
     run(
-        [ROOT / "bindings/cpp/install.sh", prefix, library(features)],
+        [ROOT / "bindings/cpp/install.sh", prefix, build],
         env={**os.environ, "STRIP": "", "COMMAND": ""},
     )
     return prefix

@@ -7,12 +7,16 @@ node as its own lock service. So the same suite can test all services.
 from __future__ import annotations
 
 import ctypes
+import fcntl
 import json
+import os
+import shutil
 from ctypes import byref, c_char, c_char_p, c_int32, c_uint32, c_uint64
-from pathlib import Path
+
+import pytest
 
 import tenure
-from native import ROOT, WARNINGS, installed, run
+from native import compile_program, dev_prefix
 from tenure.errors import from_status
 
 HELD, NOT_HOLDER = 1, 3
@@ -61,35 +65,25 @@ class Options(ctypes.Structure):
     )
 
 
-def compiled(language: str, where: Path) -> ctypes.CDLL:
-    """Compiles the plug-in in this language.
+def compiled(language: str, directories: pytest.TempPathFactory) -> ctypes.CDLL:
+    """Loads a private copy of the plug-in for this language, with an empty lock table.
 
-    Returns it as a shared library with its own libtenure.
+    The plug-in is compiled once per test run; pytest-xdist workers share the result.
     """
-    prefix = installed("capi", where / "prefix")
-    source, compiler, standard = {
+    source, compiler, flags = {
         "c": ("tests/c/plugin.c", "cc", ["-std=c11", "-D_GNU_SOURCE"]),
         "c++": ("tests/cpp/plugin.cpp", "c++", ["-std=c++17"]),
     }[language]
-    out = where / "plugin.so"
-    paths = ["-I", prefix / "include", "-L", prefix / "lib", f"-Wl,-rpath,{prefix}/lib"]
-    run(
-        [
-            compiler,
-            "-g",
-            "-shared",
-            "-fPIC",
-            *WARNINGS,
-            *standard,
-            ROOT / source,
-            "-o",
-            out,
-            *paths,
-            "-ltenure",
-            "-pthread",
-        ]
-    )
-    return ctypes.CDLL(str(out))
+    base = directories.getbasetemp()
+    shared = base.parent if "PYTEST_XDIST_WORKER" in os.environ else base
+    library = shared / f"plugin-{language}.so"
+    with library.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not library.exists():
+            compile_program(
+                dev_prefix(), [source], library, "-shared", "-fPIC", *flags, compiler=compiler
+            )
+    return ctypes.CDLL(str(shutil.copy(library, directories.mktemp("plugin"))))
 
 
 class NativeService:

@@ -12,8 +12,7 @@ import sys
 import threading
 from collections.abc import Sequence
 
-LIMIT = 60.0
-"""Longest wait for an expected event, in seconds. It allows for a very busy machine."""
+from waiting import LIMIT
 
 
 @dataclasses.dataclass(frozen=True)

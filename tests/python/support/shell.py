@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
+import io
 import json
 import os
 import subprocess
 import sys
+from collections.abc import Callable
 from typing import Any
 
-from cluster import LIMIT
+from tenure.cli import main
+from waiting import LIMIT, wait_until
 
 COMMAND = [sys.executable, "-m", "tenure"]
 ASK = ["--timeout", LIMIT / 2]
@@ -16,6 +20,10 @@ ASK = ["--timeout", LIMIT / 2]
 
 No member counts as silent then because the machine is busy.
 """
+LONG_TIMEOUTS = [
+    f"--set={name}_ms={LIMIT * 1000:.0f}" for name in ("request_timeout", "session_ttl")
+]
+"""Options that let a command outlast an election or a stalled process."""
 
 
 def start(*arguments: object, **options: Any) -> subprocess.Popen[str]:
@@ -40,6 +48,29 @@ def tenure_command(*arguments: object, **environment: str) -> subprocess.Complet
         env={**os.environ, **environment},
         check=False,
     )
+
+
+def run_in_process(*arguments: object) -> subprocess.CompletedProcess[str]:
+    """Like ``tenure_command``, but saves the cost of starting an interpreter."""
+    argv, stdout, stderr = list(map(str, arguments)), io.StringIO(), io.StringIO()
+    with contextlib.redirect_stdout(stdout), contextlib.redirect_stderr(stderr):
+        status = main(argv)
+    return subprocess.CompletedProcess(argv, status, stdout.getvalue(), stderr.getvalue())
+
+
+def run_until(
+    accept: Callable[[subprocess.CompletedProcess[str]], object], *arguments: object
+) -> subprocess.CompletedProcess[str]:
+    """Repeats an idempotent command until ``accept`` is true for its result, and returns that."""
+
+    def attempt() -> subprocess.CompletedProcess[str] | None:
+        result = tenure_command(*arguments)
+        if accept(result):
+            return result
+        print(result, file=sys.stderr)  # pytest shows the rejected results if the wait fails.
+        return None
+
+    return wait_until(attempt, f"the expected result of tenure {arguments}")
 
 
 def values(text: str) -> list[Any]:

@@ -20,9 +20,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import tenure
-from cluster import LIMIT, Cluster, Member, until
+from cluster import Cluster, Member
+from waiting import LIMIT, scaled, wait_until
 
-TTL = 15.0
+TTL = scaled(15.0)
 NONE = (("lost", "held"), ("closed", "gates"))
 """Counts that must be zero in a load's report, each with the count of all such objects."""
 LEAST = {
@@ -37,6 +38,8 @@ LEAST = {
 """Smallest counts of a run. A run in which little happened proves nothing."""
 WARM = 1 / 3
 """Share of the time that is ignored at the start, while caches fill and pools grow."""
+MIN_SAMPLES = 9
+"""Fewest resource samples from which growth can be judged after the warm-up."""
 
 
 @dataclass
@@ -123,13 +126,16 @@ def soak(
     usage: dict[str, Usage] = {}
     counts: Counter[str] = Counter()
     wrong: list[str] = []
-    with Cluster(where, 3, request_timeout=20.0) as cluster, contextlib.ExitStack() as ends:
+    with (
+        Cluster(where, 3, request_timeout=scaled(20.0), session_ttl=TTL) as cluster,
+        contextlib.ExitStack() as ends,
+    ):
         loads = []
         for i in range(clients):
             given = {
                 "node_id": f"load{i}",
                 "connect": ",".join(cluster.addresses),
-                "request_timeout": 20.0,
+                "request_timeout": scaled(20.0),
                 "session_ttl": TTL,
                 # On a busy machine the library's thread runs late.
                 "gate_leash": 10.0,
@@ -154,11 +160,12 @@ def soak(
         ]
         for one in asked:
             one.result(LIMIT + sessions / 10)
-        until(
-            "the gates are open", lambda: all(load.load_report()["closed"] == 0 for load in loads)
+        wait_until(
+            lambda: all(load.load_report()["closed"] == 0 for load in loads), "the gates are open"
         )
         start = time.monotonic()
         handed = start
+        samples = 0
         interval = max(0.2, min(seconds / 60, 10.0))
 
         def idle() -> bool:
@@ -167,8 +174,10 @@ def soak(
             return any(done[what] < n for what, n in LEAST.items() if what != "asked")
 
         # A busy machine needs more time for the same work.
-        while (now := time.monotonic()) < start + seconds or (
-            not leak and now < start + seconds + 2 * LIMIT and idle()
+        while (
+            (now := time.monotonic()) < start + seconds
+            or samples < MIN_SAMPLES
+            or (not leak and now < start + seconds + 2 * LIMIT and idle())
         ):
             for process in [*cluster, *loads]:
                 usage.setdefault(process.name, Usage()).look(process.process.pid)
@@ -177,8 +186,8 @@ def soak(
                 with contextlib.suppress(tenure.UnavailableError):
                     cluster[cluster.leader()].transfer_leader()
                     counts["leaders"] += 1
-            look = time.monotonic() + interval
-            until("the next look", lambda look=look: time.monotonic() >= look)
+            samples += 1
+            time.sleep(interval)
         took = time.monotonic() - start
         reports = [load.load_report() for load in loads]
         for load, report in zip(loads, reports, strict=True):

@@ -9,6 +9,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
 import tenure
+from waiting import LIMIT, scaled
 
 SHARED = 8
 """Number of locks that the threads of all processes take in turn."""
@@ -56,7 +57,7 @@ class Load:
 
     def _held(self, i: int) -> tuple[tenure.Session, tenure.Grant]:
         session = self.node.session(f"{self.name}-{i}", ttl=self.ttl)
-        return session, session.acquire(f"held-{self.name}-{i}", ttl=self.ttl, timeout=60.0)
+        return session, session.acquire(f"held-{self.name}-{i}", ttl=self.ttl, timeout=LIMIT)
 
     def _run(self, number: int) -> None:
         turn = number
@@ -71,11 +72,13 @@ class Load:
             self._lose()
 
     def _turn(self, number: int, turn: int) -> None:
-        with self.node.acquire(f"shared-{turn % SHARED}", ttl=self.ttl, timeout=10.0):
+        with self.node.acquire(f"shared-{turn % SHARED}", ttl=self.ttl, timeout=scaled(10.0)):
             self.done["cycles"] += 1
         if turn % 5 == 0:
             with self.node.session(f"short-{self.name}-{number}", ttl=self.ttl) as session:
-                session.acquire(f"short-{self.name}-{number}", ttl=self.ttl, timeout=10.0).release()
+                session.acquire(
+                    f"short-{self.name}-{number}", ttl=self.ttl, timeout=scaled(10.0)
+                ).release()
             self.done["sessions"] += 1
         if turn % 10 == 0:
             with self.node.watch(f"shared-{turn % SHARED}"):
@@ -86,8 +89,8 @@ class Load:
                 self._written(gate)
                 gate.resign()
         if turn % 50 == 0:
-            with tenure.connect(self.addresses, request_timeout=20.0) as client:
-                client.acquire(f"visit-{self.name}-{number}", timeout=20.0).release()
+            with tenure.connect(self.addresses, request_timeout=scaled(20.0)) as client:
+                client.acquire(f"visit-{self.name}-{number}", timeout=scaled(20.0)).release()
             del client
             # A node is part of a reference cycle. Only the collector frees it, and its last
             # descriptors.
@@ -134,7 +137,7 @@ class Load:
         """Ends the threads. Locks and gates stay held."""
         self._stop.set()
         for thread in self._threads:
-            thread.join(60)
+            thread.join(LIMIT)
         assert not any(thread.is_alive() for thread in self._threads), (
             "a thread of the load is stuck"
         )

@@ -7,13 +7,12 @@ import subprocess
 from types import TracebackType
 from typing import Any
 
-import pytest
+import psycopg
 
-from cluster import LIMIT, Cluster, host
-from native import TARGET
+from cluster import Cluster, host
+from paths import TARGET
 from programs import Ended, Program
-
-psycopg = pytest.importorskip("psycopg", reason="psycopg is missing: requirements-dev.txt")
+from waiting import LIMIT
 
 PROGRAM = TARGET / "debug" / "tenure-sql"
 PASSWORD = "it's a secret"
@@ -31,17 +30,21 @@ def user(name: str, class_: str) -> str:
 class SqlServer:
     """A running ``tenure-sql``. It is killed at the end of the block."""
 
-    def __init__(self, cluster: Cluster, *arguments: object, timeout_ms: int = 60_000) -> None:
+    def __init__(self, cluster: Cluster, *arguments: object, timeout: float = LIMIT) -> None:
         words = [
             str(PROGRAM),
             f"--connect={','.join(cluster.addresses)}",
-            f"--set=request_timeout_ms={timeout_ms}",
+            f"--set=request_timeout_ms={timeout * 1000:.0f}",
             f"--listen={host()}:0",
             *map(str, arguments),
         ]
         self.program = Program(words)
-        line = self.program.line()
-        assert line.startswith("listening at "), line
+        try:
+            line = self.program.line()
+            assert line.startswith("listening at "), line
+        except AssertionError:
+            self.program.kill()
+            raise
         self.host, _, port = line.split()[2].rstrip(":").rpartition(":")
         self.port = int(port)
 

@@ -11,14 +11,29 @@ import re
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qs, urlsplit
 
-ROOT = Path(__file__).parents[3]
+import pytest
+
+from paths import ROOT
+
+if TYPE_CHECKING:
+    from browser import Browser
+
 PAGE = ROOT / "src/ops/page"
 SITUATIONS = ROOT / "tests/python/ops/situations.json"
 TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
 POLICY = re.findall(r'"(default-src [^"]+)"', (ROOT / "src/ops/page.rs").read_text())[0]
+SETUP_HINT = "run `scripts/setup.sh .venv browser`"
+
+
+def open_browser(profile: Path) -> Browser:
+    """Starts Chromium, or skips the calling test if Chromium or selenium is not installed."""
+    browser = pytest.importorskip("browser", reason=f"cannot import selenium; {SETUP_HINT}")
+    if missing := browser.missing():
+        pytest.skip(f"cannot find {' and '.join(missing)}; {SETUP_HINT}")
+    return browser.Browser(profile)
 
 
 def situations() -> dict[str, dict[str, Any]]:

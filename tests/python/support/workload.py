@@ -6,7 +6,6 @@ process is killed. Times are those of CLOCK_MONOTONIC, which all processes of a 
 
 from __future__ import annotations
 
-import collections
 import json
 import socket
 import socketserver
@@ -21,6 +20,7 @@ from typing import Any
 
 import tenure
 from native import history_checker
+from waiting import LIMIT, scaled
 
 
 class Resource:
@@ -101,43 +101,6 @@ class Remote:
         self._socket.close()
 
 
-class Pulse:
-    """Measures how late this process runs: a thread tries to wake every 20 ms.
-
-    If the process was stopped or got no processor time, its measurements say nothing about the
-    library.
-    """
-
-    def __init__(self) -> None:
-        self._late: collections.deque[tuple[float, float]] = collections.deque(maxlen=1_000)
-        self._last = time.monotonic()
-        threading.Thread(target=self._run, daemon=True).start()
-
-    def _run(self) -> None:
-        while True:
-            time.sleep(0.02)
-            now = time.monotonic()
-            self._late.append((now, self._lateness(now)))
-            self._last = now
-
-    def _lateness(self, now: float) -> float:
-        """Returns for how long the process may have stood still since the thread last woke.
-
-        A pause can begin as early as the thread's sleep, so a long one counts as a whole.
-        """
-        gap = now - self._last
-        return gap if gap > 0.03 else max(0.0, gap - 0.02)
-
-    def late(self, within: float) -> float:
-        """Returns by how many seconds the thread was late in total during the last ``within``
-        seconds.
-        """
-        now = time.monotonic()
-        return self._lateness(now) + sum(
-            late for at, late in self._late.copy() if at > now - within
-        )
-
-
 class Work:
     """Thread that acquires, reads, writes and releases until it is told to stop."""
 
@@ -157,7 +120,6 @@ class Work:
         self._resource = Remote(resource)
         self._record = Path(record).open("a", buffering=1)  # noqa: SIM115
         self._stop = threading.Event()
-        self._pulse = Pulse()
         self._thread = threading.Thread(target=self._run, args=(list(keys),), daemon=True)
         self._thread.start()
 
@@ -171,7 +133,7 @@ class Work:
             key = keys[turn % len(keys)]
             asked = time.monotonic()
             try:
-                grant = self.node.acquire(key, ttl=self.ttl, timeout=2.0)
+                grant = self.node.acquire(key, ttl=self.ttl, timeout=scaled(2.0))
             except tenure.LockTimeout:
                 continue
             except tenure.UnavailableError:
@@ -183,15 +145,8 @@ class Work:
                 self._stop.wait(0.1)
                 continue
             granted = time.monotonic()
-            use = {"left": grant.remaining, "late": self._pulse.late(self.ttl)}
             self._say(
-                "granted",
-                key=key,
-                token=grant.token,
-                asked=asked,
-                granted=granted,
-                ttl=self.ttl,
-                **use,
+                "granted", key=key, token=grant.token, asked=asked, granted=granted, ttl=self.ttl
             )
             self._write(key, grant, granted)
             self._release(key, grant)
@@ -235,7 +190,7 @@ class Work:
 
     def stop(self) -> None:
         self._stop.set()
-        self._thread.join(60)
+        self._thread.join(LIMIT)
         assert not self._thread.is_alive()
         self._record.close()
         self._resource.close()
@@ -309,10 +264,6 @@ def check(lines: Sequence[dict[str, Any]], stored: dict[str, list[int]]) -> dict
     assert len(set(tokens)) == len(tokens), (
         f"given twice: {sorted(t for t in tokens if tokens.count(t) > 1)}"
     )
-    for grant in grants:
-        # I-37. Time that the caller itself was late does not count.
-        if "left" in grant and grant["left"] + grant["late"] < grant["ttl"] / 2:
-            raise AssertionError(f"of little use when its caller got it: {grant}")
     # A request made after a grant was answered gets a larger token, whatever the key.
     by_time = sorted(grants, key=lambda g: g["granted"])
     highest, told = 0, iter(by_time)

@@ -1,0 +1,402 @@
+"""The C and C++ interfaces, tested by the programs in tests/c and tests/cpp."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import shutil
+import subprocess
+import threading
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from cluster import free_address
+from native import CXX_WITHOUT, WARNINGS, compile_program, run
+from paths import ROOT
+from waiting import LIMIT
+
+pytestmark = pytest.mark.suite("integration")
+
+SLOW = pytest.mark.suite("slow")
+C = ["-std=c11", "-D_GNU_SOURCE", "-DTENURE_ENABLE_INJECT"]
+CXX17 = pytest.param(["-std=c++17"], id="c++17")
+CXX20 = pytest.param(["-std=c++20"], id="c++20", marks=SLOW)
+NO_EXCEPTIONS = pytest.param(["-std=c++17", *CXX_WITHOUT], id="no-exceptions", marks=SLOW)
+
+
+@pytest.fixture
+def c_program(prefix: Path, tmp_path: Path):
+    def build(name: str, *flags: str) -> Path:
+        return compile_program(prefix, [f"tests/c/{name}.c"], tmp_path / name, *C, *flags)
+
+    return build
+
+
+PROGRAMS = [
+    "layout",
+    "arguments",
+    "verbs",
+    "gates",
+    "panics",
+    "granter",
+    "arguments_granter",
+    "panics_granter",
+    "arguments_shards",
+    "panics_shards",
+    "arguments_catalog",
+    "panics_catalog",
+    "gate_fallback",
+]
+
+
+# Invariant I-31 of docs/testing.md, scenario F51 of docs/evidence.md.
+@pytest.mark.parametrize(
+    "name",
+    [
+        *PROGRAMS,
+        "orchestrator",
+        "orchestrator_host",
+        "arguments_orchestrator",
+        "panics_orchestrator",
+    ],
+)
+def test_program(c_program, name):
+    run([c_program(name)])
+
+
+@pytest.mark.parametrize("name", ["verbs", "gates", "orchestrator"])
+def test_program_on_disk(c_program, tmp_path, name):
+    run([c_program(name), tmp_path])
+
+
+@pytest.mark.parametrize("name", ["fence", "arguments_fence", "panics_fence"])
+def test_program_with_a_folder(c_program, tmp_path, name):
+    run([c_program(name), tmp_path])
+
+
+# Scenario F54 of docs/evidence.md.
+@pytest.mark.parametrize("mode", ["threads", "fork", "exit"])
+def test_process(c_program, mode):
+    run([c_program("process"), mode])
+
+
+@pytest.mark.parametrize("kernel", ["ignored", "refused"])
+def test_gates_close_in_children_where_the_kernel_wipes_no_memory(c_program, kernel):
+    """Gates are closed in forked children, also where the kernel does not support MADV_WIPEONFORK.
+
+    The kernel ignores the request or refuses it.
+    """
+    run([c_program("process"), "fork", kernel])
+
+
+def test_descriptors(c_program, tmp_path):
+    run([c_program("process"), "fds", tmp_path])
+
+
+def test_a_host_that_closes_our_descriptors(c_program, tmp_path):
+    """A host closes the library's descriptors. Its next files get the same numbers.
+
+    The library must not write to them.
+    """
+    run([c_program("process"), "closed", tmp_path])
+
+
+def test_threads_with_little_stack(c_program, tmp_path):
+    """Every kind of call and node works on a thread with 64 KiB of stack."""
+    run([c_program("stacks"), tmp_path, free_address()])
+
+
+def test_callbacks_that_throw(prefix, tmp_path):
+    """A callback throws: the process goes on, and nothing is written to descriptor 2."""
+    run(
+        [
+            compile_program(
+                prefix, ["tests/cpp/throws.cpp"], tmp_path / "throws", "-std=c++17", compiler="c++"
+            ),
+            tmp_path / "stderr",
+        ]
+    )
+
+
+@pytest.mark.parametrize("compiler", ["cc", "musl-gcc"])
+def test_the_gate_in_a_module_that_is_loaded(tmp_path, compiler):
+    """A program loads a plug-in that includes tenure_gate.h, with glibc and with musl."""
+    if shutil.which(compiler) is None:
+        pytest.skip(f"{compiler} is not installed")
+    build = [compiler, "-std=c11", *WARNINGS, "-I", ROOT / "include", ROOT / "tests/c/module.c"]
+    run([*build, "-DMODULE", "-shared", "-fPIC", "-O1", "-o", tmp_path / "module.so"])
+    run([*build, "-o", tmp_path / "program", "-ldl"])
+    run([tmp_path / "program", tmp_path / "module.so"])
+
+
+def test_refused_directories(c_program, tmp_path):
+    run([c_program("directories"), tmp_path])
+
+
+# Scenario F53 of docs/evidence.md.
+def test_random_calls_from_many_threads(c_program):
+    run([c_program("fuzz")])
+
+
+def test_sequences_of_calls_that_the_fuzzer_found(c_program):
+    inputs = sorted((ROOT / "tests/fuzz/corpus/calls").iterdir())
+    assert inputs
+    run([c_program("fuzz"), "-", *inputs])
+
+
+# Scenario F56 of docs/evidence.md.
+def test_load_and_unload(prefix, tmp_path):
+    out = tmp_path / "dlopen"
+    run(
+        [
+            "cc",
+            *C,
+            *WARNINGS,
+            "-I",
+            prefix / "include",
+            ROOT / "tests/c/dlopen.c",
+            "-o",
+            out,
+            "-ldl",
+            "-pthread",
+        ]
+    )
+    run([out, prefix / "lib/libtenure.so"])
+
+
+@pytest.mark.parametrize("standard", ["c99", "c11", "c17", "c++11", "c++14", "c++17", "c++20"])
+@pytest.mark.parametrize("compiler", ["gcc", pytest.param("clang", marks=SLOW)])
+def test_the_c_headers_compile_clean(prefix, tmp_path, standard, compiler):
+    found = shutil.which(compiler) or shutil.which(f"{compiler}-14")
+    if found is None:
+        pytest.skip(f"{compiler} is not installed")
+    language = "c++" if "++" in standard else "c"
+    sources = [ROOT / f"tests/c/include_{x}.c" for x in "ab"]
+    out = tmp_path / "include"
+    # The two units share a function. In C++ its name is mangled.
+    flags = ["-x", language, f"-std={standard}", *WARNINGS, "-I", prefix / "include"]
+    run(
+        [
+            found,
+            *flags,
+            *sources,
+            "-o",
+            out,
+            "-L",
+            prefix / "lib",
+            f"-Wl,-rpath,{prefix}/lib",
+            "-ltenure",
+        ]
+    )
+    run([out])
+
+
+@pytest.mark.parametrize("flags", [CXX17, CXX20, NO_EXCEPTIONS])
+def test_the_wrapper(prefix, tmp_path, flags):
+    run(
+        [
+            compile_program(
+                prefix, ["tests/cpp/wrapper.cpp"], tmp_path / "wrapper", *flags, compiler="c++"
+            ),
+            tmp_path,
+        ]
+    )
+
+
+def test_a_permit_gets_to_the_storage(prefix, tmp_path):
+    """``tenure::Scope`` carries a permit to the storage.
+
+    The cases are PUBLISH, a woken BLPOP, scripts and background work.
+    """
+    run(
+        [
+            compile_program(
+                prefix,
+                ["tests/cpp/scope.cpp"],
+                tmp_path / "scope",
+                "-std=c++17",
+                *CXX_WITHOUT,
+                compiler="c++",
+            )
+        ]
+    )
+
+
+def test_the_write_path_in_cpp_needs_no_other_header(prefix, tmp_path):
+    """tenure_gate.hpp needs neither tenure.hpp nor headers of the standard library."""
+    source = tmp_path / "writes.cpp"
+    source.write_text(
+        "#include <tenure_gate.hpp>\nbool f(tenure::GateRef gate) { return "
+        "tenure::Scope(gate).finish(); }\n"
+    )
+    needed = (
+        run(["c++", "-std=c++17", *WARNINGS, "-I", prefix / "include", "-M", source])
+        .stdout.replace("\\\n", " ")
+        .split()[1:]
+    )
+    assert sorted(Path(name).name for name in needed if "tenure" in Path(name).name) == [
+        "tenure_gate.h",
+        "tenure_gate.hpp",
+    ]
+    assert [name for name in needed if "/c++/" in name] == []
+    # A shared object finds the thread's scopes without a call to __tls_get_addr.
+    flags = ["-std=c++17", *WARNINGS, "-O2", "-fPIC", "-I", prefix / "include"]
+    code = run(["c++", *flags, "-S", source, "-o", "-"]).stdout
+    assert "tenure_gate_enter_slow" in code
+    assert "__tls_get_addr" not in code
+
+
+def test_the_pluggable_lock(prefix, tmp_path):
+    run(
+        [
+            compile_program(
+                prefix,
+                ["tests/cpp/lock.cpp"],
+                tmp_path / "lock",
+                "-std=c++17",
+                *CXX_WITHOUT,
+                compiler="c++",
+            )
+        ]
+    )
+
+
+def test_one_pluggable_lock_for_two_processes(prefix, tmp_path):
+    """tenure::ClusterLock works over a member in one process and a client in another."""
+    program = compile_program(
+        prefix,
+        ["tests/cpp/cluster_lock.cpp"],
+        tmp_path / "cluster_lock",
+        "-std=c++17",
+        compiler="c++",
+    )
+    address = free_address()
+    with (
+        spoken_to([program, "a", address, tmp_path / "a"]) as a,
+        spoken_to([program, "b", address]) as b,
+    ):
+        assert (a(""), b("")) == ("ready a", "ready b")
+        assert (a("try job 60000"), b("try job 60000"), a("try job 60000")) == (
+            "held",
+            "refused",
+            "refused",
+        )
+        assert (a("holder job"), b("holder job")) == ("holder a", "holder a")
+        # A process that does not hold the lock cannot free it.
+        assert (b("release job"), b("try job 60000")) == ("released", "refused")
+        assert (a("release job"), b("try job 60000"), a("holder job")) == (
+            "released",
+            "held",
+            "holder b",
+        )
+
+
+@contextlib.contextmanager
+def spoken_to(command: list[str | Path]) -> Iterator[Callable[[str], str]]:
+    """Runs a program that answers each line of input with one line."""
+    with subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as process:
+        watchdog = threading.Timer(2 * LIMIT, process.kill)
+        watchdog.start()
+
+        def say(line: str) -> str:
+            if line:
+                process.stdin.write(line + "\n")
+                process.stdin.flush()
+            return process.stdout.readline().strip()
+
+        try:
+            yield say
+            process.stdin.close()
+            assert process.wait() == 0
+        finally:
+            watchdog.cancel()
+            process.kill()
+
+
+@pytest.mark.parametrize("flags", [CXX17, CXX20, NO_EXCEPTIONS])
+@pytest.mark.parametrize("name", ["orchestrator", "maintenance"])
+def test_the_orchestrator_in_cpp(prefix, tmp_path, name, flags):
+    run(
+        [
+            compile_program(
+                prefix, [f"tests/cpp/{name}.cpp"], tmp_path / name, *flags, compiler="c++"
+            )
+        ]
+    )
+
+
+@pytest.mark.parametrize("flags", [CXX17, NO_EXCEPTIONS])
+def test_shards_in_cpp(prefix, tmp_path, flags):
+    """A host keeps shards in memory, and one of them moves while it is written."""
+    run(
+        [
+            compile_program(
+                prefix, ["tests/cpp/shards.cpp"], tmp_path / "shards", *flags, compiler="c++"
+            )
+        ]
+    )
+
+
+@pytest.mark.parametrize("flags", [CXX17, NO_EXCEPTIONS])
+def test_the_catalog_in_cpp(prefix, tmp_path, flags):
+    """A host keeps definitions in memory, and applies changes while a lease uses old ones."""
+    run(
+        [
+            compile_program(
+                prefix, ["tests/cpp/catalog.cpp"], tmp_path / "catalog", *flags, compiler="c++"
+            )
+        ]
+    )
+
+
+def test_each_cpp_header_can_be_the_first(prefix):
+    """tenure.hpp comes first in any case, and includes its parts in their order."""
+    parts = set((prefix / "include").glob("tenure_*.hpp")) - {prefix / "include/tenure_gate.hpp"}
+    for part in parts:
+        code = re.sub(r"^//.*\n", "", part.read_text(), flags=re.MULTILINE)
+        assert code.startswith('#ifndef TENURE_HPP\n#include "tenure.hpp"\n#endif\n'), part
+    first = prefix / "include/tenure_node.hpp"
+    run(["c++", "-std=c++17", "-fsyntax-only", "-x", "c++", "-I", first.parent, first])
+
+
+def test_the_cpp_header_in_two_units(prefix, tmp_path):
+    sources = ["tests/cpp/include_a.cpp", "tests/cpp/include_b.cpp"]
+    run([compile_program(prefix, sources, tmp_path / "include", "-std=c++17", compiler="c++")])
+
+
+def test_the_headers_declare_what_is_exported():
+    declared = set()
+    for header in ("tenure.h", "tenure_gate.h"):
+        text = re.sub(r"/\*.*?\*/", "", (ROOT / "include" / header).read_text(), flags=re.DOTALL)
+        declared |= set(
+            re.findall(
+                r"^(?!TENURE_GATE_INLINE)(?!#)[\w ]+?[ *](tenure_\w+)\(", text, flags=re.MULTILINE
+            )
+        )
+    assert declared - {"tenure_test_inject"} == set(
+        (ROOT / "tests/abi/symbols.txt").read_text().split()
+    )
+
+
+# Invariant I-31 of docs/testing.md.
+@pytest.mark.parametrize("program", ["arguments", "panics"])
+def test_no_function_is_left_out(program):
+    """Every function is called with bad arguments, and every function panics once."""
+    text = "".join(path.read_text() for path in (ROOT / "tests/c").glob(f"{program}*.c"))
+    # The functions that tenure_gate.h calls have a guard of their own, so tests cannot make them
+    # panic.
+    names = (
+        (ROOT / "tests/abi/symbols.txt")
+        .read_text()
+        .replace("tenure_config_new_abi", "tenure_config_new")
+        .split()
+    )
+    if program == "panics":
+        names = [
+            n for n in names if not re.match(r"tenure_gate_(\w+_slow|thread_index|reason_name)$", n)
+        ]
+    assert [n for n in names if not re.search(rf"\b{n}\b", text)] == []

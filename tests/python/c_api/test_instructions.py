@@ -1,0 +1,44 @@
+"""Instruction counts of common calls in the dist build, measured by callgrind.
+
+Unlike elapsed time, the counts do not depend on machine load.
+"""
+
+from __future__ import annotations
+
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+
+from native import built, compile_program, install, run
+from paths import DIST_BUILD
+
+pytestmark = pytest.mark.suite("dist")
+
+PAIRS = 5000
+LOCK_PAIR_MAX = 1_800
+"""Most instructions for taking and releasing a free lock in memory, the C program's included."""
+
+
+@pytest.mark.skipif(shutil.which("valgrind") is None, reason="valgrind is not installed")
+def test_a_lock_pair(tmp_path: Path) -> None:
+    built(DIST_BUILD / "libtenure.so", "test-dist")
+    program = compile_program(
+        install(tmp_path / "prefix", DIST_BUILD),
+        ["tests/c/lock_pair.c"],
+        tmp_path / "lock_pair",
+        *["-std=c11", "-D_GNU_SOURCE", "-O2"],
+    )
+    callgrind = [
+        "valgrind",
+        "--tool=callgrind",
+        "--toggle-collect=measured",
+        f"--callgrind-out-file={tmp_path / 'callgrind.out'}",
+    ]
+    ended = run([*callgrind, program, str(PAIRS)])
+    found = re.search(r"Collected : (\d+)", ended.stderr)
+    assert found is not None, ended.stderr
+    pair = int(found[1]) / PAIRS
+    print(f"{pair:.0f} instructions for a lock pair")
+    assert 0 < pair <= LOCK_PAIR_MAX

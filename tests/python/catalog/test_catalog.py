@@ -1,0 +1,307 @@
+"""The catalog: hosts in this process and in others, that are stopped and killed."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import sqlite3
+
+import pytest
+
+import tenure
+import tenure.aio
+from paths import ROOT
+from programs import Program, python
+from waiting import LIMIT, scaled, wait_until
+
+KINDS = ["collection", "index"]
+GUIDE = ROOT / "docs/catalog.md"
+
+HOST = f"""
+import os, sqlite3, sys
+import tenure
+
+address, path, ttl, dies = sys.argv[1:]
+db = sqlite3.connect(path, check_same_thread=False)
+db.execute("CREATE TABLE IF NOT EXISTS objects (id INTEGER PRIMARY KEY, name, payload)")
+db.execute("CREATE TABLE IF NOT EXISTS host (position)")
+
+
+def apply(batch):
+    with db:
+        if batch.reset:
+            db.execute("DELETE FROM objects")
+        for effect in batch.effects:
+            row = (effect.id, effect.name, effect.payload)
+            db.execute("REPLACE INTO objects VALUES (?, ?, ?)", row)
+            if effect.name == dies:
+                os._exit(9)  # the objects are written, and the position is not
+        db.execute("DELETE FROM host")
+        db.execute("INSERT INTO host VALUES (?)", (batch.position,))
+    print("reset" if batch.reset else "batch", len(batch.effects), flush=True)
+
+
+row = db.execute("SELECT position FROM host").fetchone()
+timeouts = dict(session_ttl=float(ttl), request_timeout={LIMIT})
+with (
+    tenure.connect(address, node_id="holder", **timeouts) as node,
+    node.catalog(position=row and row[0], kinds=["collection"], apply=apply) as catalog,
+):
+    for line in sys.stdin:
+        lease = catalog.lease()
+        print(lease["collection", line.strip()].version, flush=True)
+"""
+
+
+class Store:
+    """Host whose data are a dict."""
+
+    def __init__(self):
+        self.objects = {}
+        self.position = None
+        self.fails = False
+
+    def apply(self, batch):
+        if self.fails:
+            raise OSError("the disk is full")
+        objects = {} if batch.reset else dict(self.objects)
+        for effect in batch.effects:
+            before = objects.pop(effect.id, None)
+            if effect.action != "drop":
+                payload = before[1] if effect.payload is None else effect.payload
+                objects[effect.id] = (effect.name, payload)
+        self.objects, self.position = objects, batch.position
+
+
+@pytest.fixture
+def store():
+    return Store()
+
+
+@pytest.fixture
+def catalog(node, store):
+    with node.catalog(kinds=KINDS, apply=store.apply) as catalog:
+        yield catalog
+
+
+def test_a_change_happens_whole_or_not_at_all(catalog, store):
+    with catalog.change(wait=LIMIT) as change:
+        change.create("collection", "orders", "v1")
+        change.create("index", "by_day", b"day", on="orders")
+    assert change.result == tenure.CommittedChange(store.position, True, ())
+    assert change.commit() == change.result, "a second commit has no effect"
+    assert list(store.objects.values()) == [("orders", b"v1"), ("by_day", b"day")]
+    with catalog.lease() as lease:
+        orders = lease["collection", "orders"]
+        (index,) = orders.children
+        assert (orders.version, orders.payload) == (1, b"v1")
+        assert (index.kind, index.name, index.payload, index.children) == (
+            "index",
+            "by_day",
+            b"day",
+            (),
+        )
+        with pytest.raises(tenure.NotFoundError, match="nothing"):
+            lease["index", "nothing"]
+    with pytest.raises(ZeroDivisionError), catalog.change() as change:
+        change.drop("index", "by_day")
+        1 / 0  # noqa: B018
+    with pytest.raises(tenure.ExistsError, match="step 2"), catalog.change() as change:
+        change.drop("index", "by_day")
+        change.create("collection", "orders")
+    with pytest.raises(tenure.UnsafeError, match="by_day"), catalog.change() as change:
+        change.drop("collection", "orders")
+    with pytest.raises(tenure.ConflictError, match="version 1"), catalog.change() as change:
+        change.alter("collection", "orders", b"v2", version=7)
+    assert len(store.objects) == 2
+    with catalog.change(wait=LIMIT) as change:
+        change.rename("collection", "orders", "sales", version=1)
+        change.drop("index", "by_day")
+    assert list(store.objects.values()) == [("sales", b"v1")]
+    with catalog.lease() as lease:
+        assert lease["collection", "sales"].version == 2
+    with catalog.change(wait=LIMIT) as change:
+        change.drop("collection", "sales", cascade=True)
+        change.drop("collection", "orders", if_exists=True)
+    assert store.objects == {}
+    assert catalog.position == store.position
+
+
+def test_a_lease_keeps_its_version_and_hears_of_the_next(catalog):
+    with catalog.change(wait=LIMIT) as change:
+        change.create("collection", "orders", b"v1")
+    old, late = catalog.lease(), catalog.lease()
+    orders = old["collection", "orders"]
+    assert not old.replaced
+    with catalog.change(wait=0) as change:
+        change.alter("collection", "orders", b"v2")
+    assert (change.result.settled, change.result.waits_for) == (False, ("n1",))
+    wait_until(lambda: old.replaced, "the host has applied it")
+    assert (old["collection", "orders"].version, orders.payload) == (1, b"v1")
+    with pytest.raises(tenure.ReplacedError, match="orders"):
+        late["collection", "orders"]
+    old.finish()
+    with pytest.raises(tenure.MisuseError, match="ended"):
+        old.finish()
+    with catalog.change(wait=LIMIT) as change:
+        change.alter("collection", "orders", b"v3")
+    assert change.result.settled
+
+
+def test_unknown_kinds_are_refused(node, catalog):
+    with pytest.raises(tenure.UnsupportedError, match="n1 does not know"), catalog.change() as new:
+        new.create("trigger", "on_write")
+    with pytest.raises(tenure.InvalidArgumentError, match="kind"), catalog.change() as new:
+        new.create("Collection", "orders")
+    with catalog.change(wait=LIMIT) as new:
+        new.create("index", "by_day")
+    with pytest.raises(tenure.MisuseError, match="already"):
+        node.catalog(kinds=["collection"], apply=print)
+    catalog.close()
+    with pytest.raises(tenure.UnsupportedError, match="index"):
+        node.catalog(kinds=["collection"], apply=print)
+    with pytest.raises(tenure.InvalidArgumentError, match="kinds"):
+        node.catalog(kinds=["Collection"], apply=print)
+    with pytest.raises(tenure.DataForeignError):
+        node.catalog(position=bytes(24), kinds=KINDS, apply=print)
+    with pytest.raises(TypeError, match="several kinds"):
+        node.catalog(kinds="collection", apply=print)
+
+
+def test_the_host_may_refuse_steps_but_no_batch(node, store):
+    applied = []
+
+    def check(steps):
+        assert steps == (tenure.CatalogStep("create", "index", "i", b"", parent="orders"),)
+        raise ValueError("there is no such type of index")
+
+    def apply(batch):
+        with pytest.raises(tenure.WouldDeadlockError):
+            node.catalog(kinds=KINDS, apply=print)
+        applied.append(batch)
+        store.apply(batch)
+
+    with node.catalog(kinds=KINDS, apply=apply, check=check) as catalog:
+        wait_until(lambda: store.position, "the host has begun")
+        with pytest.raises(ValueError, match="type of index"), catalog.change() as change:
+            change.create("index", "i", on="orders")
+    assert [(batch.reset, batch.effects) for batch in applied] == [(True, ())]
+    with node.catalog(position=store.position, kinds=KINDS, apply=store.apply) as catalog:
+        store.fails = True
+        with catalog.change(wait=0.01) as change:
+            change.create("collection", "orders")
+        assert not change.result.settled
+        store.fails = False
+        wait_until(lambda: store.position == change.result.position, "the batch has come again")
+
+
+def test_what_may_have_happened_is_not_checked_again(node, store):
+    def check(steps):
+        assert not store.objects, f"{steps[0].name} exists"
+
+    with (
+        node.catalog(kinds=KINDS, apply=store.apply, check=check) as catalog,
+        catalog.change(wait=LIMIT) as change,
+    ):
+        change.create("collection", "orders")
+        assert change.commit() == change.commit()
+
+
+def test_a_host_that_crashed_before_its_position_gets_what_it_missed(member, store, tmp_path):
+    node, address = member
+    with node.catalog(kinds=["collection"], apply=store.apply) as catalog:
+        started = []
+
+        def start(dies=""):
+            path = str(tmp_path / "host.db")
+            started.append(Program(python(HOST, address, path, str(LIMIT), dies)))
+            return started[-1]
+
+        try:
+            host = start(dies="second")
+            host.expect("reset 0")
+            for name in ("first", "second", "third"):
+                with catalog.change(wait=0) as change:
+                    change.create("collection", name, name)
+            host.expect("batch 1")
+            assert host.end().code == 9
+            host = start()
+            # The batch of the crash comes whole once more, and then the next one.
+            host.expect("batch 1")
+            host.expect("batch 1")
+        finally:
+            for host in started:
+                host.kill()
+        with sqlite3.connect(tmp_path / "host.db") as db:
+            assert db.execute("SELECT name FROM objects").fetchall() == [
+                ("first",),
+                ("second",),
+                ("third",),
+            ]
+        db.close()
+
+
+def test_a_killed_holder_delays_a_change_by_its_ttl_at_most(member, store, tmp_path):
+    node, address = member
+    with node.catalog(kinds=["collection"], apply=store.apply) as catalog:
+        host = Program(python(HOST, address, str(tmp_path / "host.db"), str(scaled(5.0)), ""))
+        try:
+            host.expect("reset 0")
+            with catalog.change(wait=LIMIT) as change:
+                change.create("collection", "orders")
+            assert change.result.settled
+            host.expect("batch 1")
+            host.say("orders")
+            host.expect("1")
+            with catalog.change(wait=0.2) as change:
+                change.alter("collection", "orders", b"v2")
+            assert "holder" in change.result.waits_for
+            with pytest.raises(tenure.UnsettledError, match="holder"), catalog.change(0) as late:
+                late.alter("collection", "orders", b"v3")
+        finally:
+            host.kill()
+        with catalog.change(wait=LIMIT) as change:
+            change.alter("collection", "orders", b"v3")
+        assert (change.result.settled, store.objects[1]) == (True, ("orders", b"v3"))
+
+
+async def test_coroutines():
+    await asyncio.wait_for(_use_coroutines(Store()), LIMIT)
+
+
+async def _use_coroutines(store):
+    async def apply(batch):
+        await asyncio.sleep(0)
+        store.apply(batch)
+
+    async def check(steps):
+        if steps[0].name == "bad":
+            raise ValueError("a bad name")
+
+    async with (
+        tenure.aio.Node() as node,
+        node.catalog(kinds=KINDS, apply=apply, check=check) as catalog,
+    ):
+        async with catalog.change(wait=LIMIT) as change:
+            change.create("collection", "orders", b"v1")
+        assert change.result.settled
+        with await catalog.lease() as lease:
+            assert lease["collection", "orders"].payload == b"v1"
+        with pytest.raises(ValueError, match="bad name"):
+            async with catalog.change() as change:
+                change.create("collection", "bad")
+        assert catalog.position == store.position
+        await catalog.close()
+        again = node.catalog(position=store.position, kinds=KINDS, apply=apply)
+        with pytest.raises(tenure.MisuseError, match="not open"):
+            again.change()
+        async with await again:
+            assert again.position == store.position
+
+
+def test_the_program_of_the_guide_goes_on_where_it_ended(program, tmp_path):
+    text = re.findall(r"^```python\n(.*?)^```", GUIDE.read_text(), re.MULTILINE | re.DOTALL)[0]
+    for _ in range(2):
+        ended = program(text, cwd=tmp_path)
+        assert (ended.returncode, ended.stderr) == (0, "")
+        assert ended.stdout == "orders 1 ['by_day']\n"

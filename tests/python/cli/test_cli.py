@@ -1,0 +1,330 @@
+"""The ``tenure`` command, run as from a shell."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import sys
+import threading
+
+import pytest
+
+import tenure
+from cluster import Cluster, free_address
+from shell import ASK, LONG_TIMEOUTS, run_in_process, run_until, start, tenure_command, values
+from waiting import LIMIT, scaled, wait_until
+
+pytestmark = pytest.mark.suite("integration")
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    where = tmp_path_factory.mktemp("cluster")
+    with Cluster(where, request_timeout=LIMIT, session_ttl=LIMIT) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def at(cluster):
+    return ["--connect", ",".join(cluster.addresses), *LONG_TIMEOUTS]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "status", "says"),
+    [
+        ([], 64, "usage: tenure"),
+        (["nonsense"], 64, "invalid choice: 'nonsense'"),
+        (["stauts"], 64, "did you mean 'status'?"),
+        (["--connect", "127.0.0.1:1", "--set", "no.such=1", "locks"], 64, "no.such"),
+        (["locks"], 64, "--connect"),
+        (["locks", "--connect", "127.0.0.1:1", "--set", "nonsense"], 64, "expected KEY=VALUE"),
+        (["locks", "--connect", "127.0.0.1:1", "--set", "no.such=1"], 64, "no.such"),
+        (["locks", "--connect", "127.0.0.1:1", "--set", "heartbeat=1"], 64, "heartbeat_ms"),
+        (["lock", "--connect", "127.0.0.1:1", "k"], 64, "no command"),
+        (["lock", "--connect", "127.0.0.1:1", "-n", "-w", "1", "k", "true"], 64, "not allowed"),
+        (["node", "--node-id", "a"], 64, "--data-dir"),
+        (
+            ["transfer", "a", "--connect", "127.0.0.1:1", "--set", "request_timeout_ms=100"],
+            69,
+            "did not answer",
+        ),
+    ],
+)
+def test_what_is_wrong_is_named(arguments, status, says):
+    ended = tenure_command(*arguments, TENURE_CONNECT="")
+    assert (ended.returncode, ended.stdout) == (status, "")
+    assert says in ended.stderr
+    assert "Traceback" not in ended.stderr
+
+
+def test_members_that_do_not_run_are_to_be_started():
+    ended = tenure_command("status", *ASK, "--connect", "127.0.0.1:1")
+    assert ended.returncode == 69
+    assert "start the members" in ended.stderr
+
+
+def test_errors_are_json_too():
+    ended = tenure_command(
+        "locks", "--json", "--connect", "127.0.0.1:1", "--set", "request_timeout_ms=100"
+    )
+    assert ended.returncode == 69
+    assert values(ended.stderr)[-1]["error"] == "UNAVAILABLE"
+
+
+def test_version_and_doctor(cluster, at, tmp_path):
+    assert tenure_command("version").stdout.startswith(f"tenure {tenure.__version__} ")
+    found = values(tenure_command("doctor", "--json", "--data-dir", tmp_path, *at).stdout)
+    assert found
+    assert [(row["check"], row["ok"]) for row in found[1:]] == [
+        (name, True) for name in ("lock", "gate", "disk", "cluster")
+    ], found
+
+
+def test_the_cluster_is_shown_and_led_elsewhere(cluster, at):
+    def seen():
+        """Returns the leader if both forms of the status name the same one."""
+        shown = json.loads(tenure_command("status", "--json", *ASK, *at).stdout)
+        text = tenure_command("status", *ASK, TENURE_CONNECT=at[1])
+        if text.returncode != 0 or f"leader {shown['leader']}," not in text.stdout:
+            return None
+        assert sorted(m["name"] for m in shown["members"]) == cluster.names
+        return shown["leader"]
+
+    to = cluster.others(int(wait_until(seen, "the status names the leader")[1:]))[0]
+
+    def led():
+        handed = run_until(lambda done: done.returncode != 69, "transfer", *at, f"n{to}")
+        assert (handed.returncode, handed.stdout) == (0, f"n{to} leads\n"), handed.stderr
+        return cluster[to].view()["role"] == "leader"
+
+    # Another member may win the election if this one is slow.
+    wait_until(led, "it leads")
+    assert tenure_command("transfer", *at, "nobody").returncode == 64
+    assert (
+        sorted(row["name"] for row in values(tenure_command("members", "--json", *ASK, *at).stdout))
+        == cluster.names
+    )
+
+
+def test_locks_are_listed_and_taken_away(cluster, at):
+    token = cluster[0].try_acquire("jobs/one", ttl=600)
+    waiter = cluster[1].start("acquire", "jobs/one")
+    wait_until(lambda: cluster[2].holder("jobs/one")["waiters"] == 1, "it waits")
+    rows = values(tenure_command("locks", "jobs/", "--json", "--waiters", *at).stdout)
+    assert [(r["key"], r["holder"], r.get("waiter")) for r in rows] == [
+        ("jobs/one", "n0", None),
+        ("jobs/one", None, "n1"),
+    ]
+    assert rows[0]["token"] == token
+    assert "no locks that start with none/" in tenure_command("locks", "none/", *at).stdout
+    taken = tenure_command("locks", "--force-release", "jobs/one", *at)
+    assert "taken away" in taken.stdout, taken.stderr
+    cluster[1].release(waiter.result(LIMIT))
+    free = tenure_command("locks", "--force-release", "jobs/one", *at)
+    assert (free.returncode, free.stdout) == (1, "")
+    assert "nobody holds the lock jobs/one" in free.stderr
+    token = cluster[0].try_acquire("jobs/two", ttl=600)
+    misspelt = tenure_command("locks", "--force-release", "job/two", *at)
+    assert misspelt.returncode == 1
+    assert 'did you mean "jobs/two"?' in misspelt.stderr
+    cluster[0].release(token)
+
+
+def test_a_program_under_a_lock(cluster, at):
+    code = (
+        "import os, sys; print(os.environ['TENURE_LOCK_KEY'], os.environ['TENURE_LOCK_TOKEN'], "
+        "*sys.argv[1:]); sys.exit(7)"
+    )
+    ended = tenure_command(
+        "lock", *at, "nightly", "--", sys.executable, "-c", code, "--flag", "a b"
+    )
+    assert ended.returncode == 7, ended.stderr
+    key, token, *rest = ended.stdout.split()
+    assert (key, rest) == ("nightly", ["--flag", "a", "b"])
+    assert int(token) > 0
+    assert cluster[0].holder("nightly") is None
+    assert tenure_command("lock", *at, "nightly", "/no/such/program").returncode == 127
+    killed = tenure_command(
+        "lock", *at, "nightly", sys.executable, "-c", "import os; os.kill(os.getpid(), 9)"
+    )
+    assert killed.returncode == 128 + 9
+
+
+def test_a_lock_that_is_held_is_not_had(cluster, at):
+    token = cluster[0].try_acquire("busy", ttl=600, metadata="backup")
+    refused = tenure_command("lock", *at, "-n", "busy", "true")
+    assert refused.returncode == 1
+    assert "busy is held by n0 (backup)" in refused.stderr
+    assert tenure_command("lock", *at, "-w", "0.05", "-E", "42", "busy", "true").returncode == 42
+    wait_until(lambda: cluster[1].holder("busy")["waiters"] == 0, "the timed-out waiter is removed")
+    waiting = start("lock", *at, "-w", LIMIT, "-v", "busy", "echo", "had it")
+    wait_until(lambda: cluster[1].holder("busy")["waiters"] == 1, "it waits")
+    cluster[0].release(token)
+    out, err = waiting.communicate(timeout=LIMIT)
+    assert (waiting.returncode, out) == (0, "had it\n"), err
+    assert "waiting for busy" in err
+
+
+def test_shared_locks_go_together(cluster, at):
+    token = cluster[0].try_acquire("book", mode="shared", ttl=600)
+    assert tenure_command("lock", *at, "-n", "-s", "book", "true").returncode == 0
+    assert tenure_command("lock", *at, "-n", "-x", "book", "true").returncode == 1
+    cluster[0].release(token)
+
+
+def running(key, cluster):
+    return wait_until(lambda: cluster[0].holder(key), "the program runs")
+
+
+def test_a_program_whose_lock_is_lost_is_ended(cluster, at):
+    command = start("lock", *at, "robbed", "sleep", "600")
+    running("robbed", cluster)
+    assert "taken away" in tenure_command("locks", "--force-release", "robbed", *at).stdout
+    _, err = command.communicate(timeout=LIMIT)
+    assert command.returncode == 75, err
+    assert "robbed was lost" in err
+
+
+def test_a_signal_reaches_the_program_and_the_lock_is_given_back(cluster, at):
+    code = (
+        "import signal, sys, time; signal.signal(signal.SIGTERM, lambda *_: sys.exit(3)); "
+        "print('ready', flush=True); time.sleep(600)"
+    )
+    command = start("lock", *at, "signalled", sys.executable, "-c", code)
+    assert command.stdout.readline() == "ready\n"
+    command.send_signal(signal.SIGTERM)
+    _, err = command.communicate(timeout=LIMIT)
+    assert command.returncode == 3, err
+    assert cluster[0].holder("signalled") is None
+
+
+def test_a_program_does_not_outlive_the_one_that_holds_its_lock(at):
+    code = "import os, time; print(os.getpid(), flush=True); time.sleep(600)"
+    command = start("lock", *at, "--ttl", LIMIT, "orphan", sys.executable, "-c", code)
+    pid = int(command.stdout.readline())
+    command.kill()
+    command.communicate(timeout=LIMIT)
+
+    def gone():
+        try:
+            os.kill(pid, 0)
+        except ProcessLookupError:
+            return True
+        return False
+
+    wait_until(gone, "the program is gone")
+
+
+def test_lock_of_a_killed_command_expires_after_its_ttl(cluster, at):
+    """The session outlasts the wait, so only the lock TTL can free the lock."""
+    options = ["--set=session_ttl_ms=3600000", "--ttl", scaled(1.0)]
+    kill_parent = ["sh", "-c", "kill -KILL $PPID"]
+    # A stalled command may lose the lock before it starts the program.
+    run_until(
+        lambda done: done.returncode == -signal.SIGKILL,
+        *("lock", *at, *options, "abandoned", *kill_parent),
+    )
+    wait_until(lambda: cluster[0].holder("abandoned") is None, "the lock expires")
+
+
+def test_a_member_in_a_process_of_its_own(tmp_path):
+    address = free_address()
+    command = start(
+        "node",
+        "--json",
+        "--node-id",
+        "solo",
+        "--data-dir",
+        tmp_path / "solo",
+        "--listen",
+        address,
+        "--peers",
+        f"solo={address}",
+        *LONG_TIMEOUTS,
+    )
+    lines, led = [], threading.Event()
+
+    def read():
+        for line in command.stdout:
+            lines.append(json.loads(line))
+            if lines[-1].get("leader") == "solo":
+                led.set()
+
+    reader = threading.Thread(target=read)
+    reader.start()
+    try:
+        assert led.wait(LIMIT), command.poll()
+        at = ["--connect", address, *LONG_TIMEOUTS]
+        assert tenure_command("lock", *at, "k", "true").returncode == 0
+        made = tenure_command("members", *at, "--join-token", "other", "--json")
+        assert len(values(made.stdout)[0]["token"]) == 64
+    finally:
+        command.send_signal(signal.SIGTERM)
+        command.wait(LIMIT)
+        reader.join(LIMIT)
+    assert command.returncode == 0, command.stderr.read()
+    command.stdout.close()
+    command.stderr.close()
+    assert [line["event"] for line in lines][:1] == ["started"]
+    assert lines[-1] == {"event": "closed", "node": "solo"}
+
+
+def test_schedules_are_seen_and_handled_from_outside(member):
+    node, address = member
+    at = ["--connect", address, *LONG_TIMEOUTS]
+    with node.orchestrator() as orch:
+        fail = threading.Event()
+
+        @orch.task("compaction")
+        def compact(task):
+            if fail.is_set():
+                raise OSError("disk full")
+
+        orch.schedule(
+            "nightly", "compaction", cron="0 3 * * *", zone="Europe/Berlin", scope="singleton"
+        )
+        (row,) = values(run_in_process("schedules", "--json", *at, "list").stdout)
+        assert (row["id"], row["fires"], row["tasks"], row["paused"]) == (
+            "nightly",
+            "0 3 * * *",
+            "compaction",
+            False,
+        )
+        fires = run_in_process("schedules", *at, "next", "nightly", "-n", "3").stdout.split()
+        assert fires == sorted(fires)
+        assert len(fires) == 3
+        assert fires[0] == orch.next_fires("nightly", 1)[0].isoformat()
+        assert "cron: 0 3 * * *" in run_in_process("schedules", *at, "show", "nightly").stdout
+        done = run_in_process("schedules", *at, "run", "nightly", "--wait")
+        assert (done.returncode, done.stdout.splitlines()[-1].split(": ")[1]) == (
+            0,
+            "succeeded",
+        ), done.stderr
+        fail.set()
+        failed = run_in_process("schedules", *at, "run", "nightly", "--wait")
+        assert failed.returncode == 1
+        assert "disk full" in failed.stdout
+        states = [
+            row["state"]
+            for row in values(
+                run_in_process("schedules", "--json", *at, "history", "nightly").stdout
+            )
+        ]
+        assert states == ["succeeded", "failed"]
+        assert (
+            run_in_process("schedules", *at, "pause", "nightly", "--note", "repair").returncode == 0
+        )
+        assert orch.get("nightly")["paused"]["note"] == "repair"
+        assert "repair" in run_in_process("schedules", *at, "show", "nightly").stdout
+        assert run_in_process("schedules", *at, "resume", "nightly").returncode == 0
+        assert orch.get("nightly")["paused"] is None
+        unknown = run_in_process("schedules", *at, "show", "nothing")
+        assert unknown.returncode == 64
+        assert "no schedule nothing" in unknown.stderr
+    with (
+        tenure.connect(address, request_timeout=LIMIT) as client,
+        client.orchestrator() as seen,
+        pytest.raises(tenure.MisuseError, match="runs no tasks"),
+    ):
+        seen.task("x")(lambda task: None)

@@ -1,0 +1,440 @@
+"""Clients: processes that use a cluster without being members of it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import socket
+import subprocess
+import sys
+import threading
+from pathlib import Path
+
+import pytest
+
+import tenure
+import tenure.aio
+from cluster import (
+    LONG_TTL,
+    PATIENT,
+    Cluster,
+    acquired,
+    client_process,
+    connected,
+    free_address,
+    paused,
+)
+from native import compile_program, dev_prefix
+from waiting import LIMIT, scaled, wait_until, wait_until_async
+
+pytestmark = pytest.mark.suite("integration")
+
+FAILOVER = {"request_timeout": scaled(6.0), "session_ttl": scaled(60.0)}
+"""Settings for tests that pause a member. A client fails over after a third of the timeout."""
+
+
+def connected_to(client):
+    """Waits until the client has a connection. Returns the name of the member."""
+    return wait_until(lambda: client.status()["cluster"]["connected_to"], "it is connected")
+
+
+def test_a_client_does_what_a_node_does(tmp_path):
+    # Nobody listens at the first address. One address that works is enough.
+    with (
+        Cluster(tmp_path, **PATIENT) as cluster,
+        tenure.connect([free_address(), *cluster.addresses], node_id="web", **PATIENT) as client,
+    ):
+        client.wait_ready(LIMIT)
+        with client.lock("k", metadata=b"hello") as grant:
+            holder = cluster[1].holder("k")
+            assert (holder["node"], holder["token"]) == ("web", grant.token)
+            assert cluster[2].try_acquire("k") is None
+            assert [info.key for info in client.locks("k")] == [b"k"]
+        assert client.holder("k") is None
+        # A member's release ends a client's wait, and the other way round.
+        token = cluster[0].try_acquire("k")
+        got = []
+        waiter = threading.Thread(target=lambda: got.append(client.acquire("k", timeout=LIMIT)))
+        waiter.start()
+        wait_until(lambda: client.holder("k").waiters == 1, "it waits")
+        cluster[0].release(token)
+        waiter.join(LIMIT)
+        assert got[0].token > token
+        waiting = cluster[1].start("acquire", "k")
+        wait_until(lambda: client.holder("k").waiters == 1, "it waits")
+        got[0].release()
+        assert waiting.result(LIMIT) > got[0].token
+        status = client.status()
+        assert (status["form"], status["cluster"]["role"]) == ("client", "client")
+        assert connected_to(client) in cluster.names
+        wait_until(lambda: len(client.status()["cluster"]["members"]) == 3, "the members are known")
+
+
+def links(address):
+    """Returns the local ports of this machine's connections to an address."""
+    host, port = address.split(":")
+    to = f"{int.from_bytes(socket.inet_aton(host), sys.byteorder):08X}:{int(port):04X}"
+    rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+    return {row[1] for row in rows if row[2:4] == [to, "01"]}
+
+
+@pytest.mark.suite("slow")
+def test_answers_longer_than_a_message_are_whole(tmp_path):
+    """I-32: an answer of more than 1 MiB comes in parts, and the connection goes on."""
+    waits, held, text = 12_000, 2_500, b"m" * 1_000
+    names = [f"{n:05}-".encode() + b"k" * 1_000 for n in range(held)]
+    settings = {"request_timeout": LIMIT, "session_ttl": 10 * LIMIT}
+
+    def read(address):
+        with tenure.connect(address, **settings) as client:
+            client.wait_ready(LIMIT)
+            wait_until(lambda: client.holder("busy").waiters == waits, "all wait")
+            before = links(address)
+            assert len(before) == 2
+            found = client.contenders("busy").waiters
+            assert [len(waiter.metadata) for waiter in found] == [100] * waits
+            locks = client.locks(limit=10 * held)
+            assert [lock.key for lock in locks] == [*names, b"busy"]
+            assert {lock.holders[0].metadata for lock in locks[:held]} == {text}
+            assert len(client.execute("SHOW WAITERS").rows) == waits
+            assert len(client.execute("SHOW LOCKS").rows) == held + 1
+            assert links(address) == before, "a connection was replaced"
+
+    async def fill(address):
+        async with tenure.aio.connect(address, **settings) as client:
+            await client.wait_ready(LIMIT)
+            busy = [client.acquire("busy", 600, metadata=b"w" * 100) for _ in range(waits + 1)]
+            queue = [asyncio.create_task(wait) for wait in busy]
+            try:
+                grants = [client.acquire(name, 600, metadata=text) for name in names]
+                grants = await asyncio.gather(*grants)
+                await asyncio.to_thread(read, address)
+                assert len(grants) == held
+            finally:
+                for wait in queue:
+                    wait.cancel()
+                await asyncio.gather(*queue, return_exceptions=True)
+
+    with Cluster(tmp_path, 1, max_waiters_per_key=waits, **settings) as cluster:
+        asyncio.run(fill(cluster.addresses[0]))
+
+
+def test_a_client_looks_after_the_cluster(tmp_path):
+    # An idle client learns of a new leader when it renews its session.
+    with (
+        Cluster(tmp_path, join_tokens="required", **PATIENT) as cluster,
+        connected(cluster, session_ttl=scaled(10.0)) as client,
+    ):
+        assert {m.name for m in client.members()} == set(cluster.names)
+        to = cluster.others(cluster.leader())[0]
+
+        def led():
+            client.transfer_leader(f"n{to}")
+            return cluster[to].view()["role"] == "leader"
+
+        # Another member may win the election if this one is slow.
+        wait_until(led, "it leads")
+        wait_until(
+            lambda: client.status()["cluster"]["leader"] == f"n{cluster.leader()}",
+            "the client knows",
+        )
+        with pytest.raises(tenure.InvalidArgumentError, match="nobody"):
+            client.remove_member("nobody")
+        token = client.join_token_create("n3", 600)
+        seeds = cluster.addresses[:1]
+        new = cluster.start_member(
+            "n3", free_address(), peers=None, join_tokens=None, seeds=seeds, join_token=token
+        )
+        cluster.members.append(new)
+        new.wait_ready(LIMIT)
+        client.remove_member("n0" if to != 0 else "n1")
+        # A client that was connected to the removed member connects to another one.
+        wait_until(lambda: len(client.members()) == 3, "it is gone")
+        with client.lock("k"):
+            pass
+
+
+def test_a_watch_goes_on_with_another_member(tmp_path):
+    with (
+        Cluster(tmp_path, **FAILOVER) as cluster,
+        connected(cluster, **FAILOVER) as client,
+        client.watch("k") as watch,
+        client.watch_prefix("k") as every,
+    ):
+        assert watch.next(LIMIT).held is False
+        token = cluster[0].acquire("k", ttl=LONG_TTL, timeout=LIMIT)
+        assert watch.next(LIMIT).token == every.next(LIMIT).token == token
+        # The connected member stops. The next one reports the changes.
+        asked = int(connected_to(client)[1:])
+        cluster.stop(asked)
+        rest = cluster.others(asked)
+
+        def freed():
+            cluster[rest[0]].force_release("k")
+            return cluster[rest[0]].holder("k") is None
+
+        wait_until(freed, "the lock is free")
+        assert watch.next(LIMIT).held is every.next(LIMIT).held is False
+        with client.lock("k") as grant:
+            assert watch.next(LIMIT).token == every.next(LIMIT).token == grant.token
+        cluster.cont(asked)
+
+
+def test_a_client_holds_an_office(tmp_path):
+    with (
+        Cluster(tmp_path, 1, **PATIENT) as cluster,
+        connected(cluster) as client,
+        # The longest leash keeps the gate open while a busy machine runs no thread of the process.
+        client.gate("writes", leash=10.0) as gate,
+    ):
+        gate.hold("office", ttl=scaled(20.0))
+        wait_until(gate.check, "the gate opens")
+        with gate.write() as permit:
+            assert permit.epoch == client.holder("office").token
+        client.force_release("office")
+        wait_until(lambda: not gate.check(), "the gate closes")
+
+
+def test_losses_are_told(tmp_path):
+    with Cluster(tmp_path, 1, **PATIENT) as cluster, connected(cluster) as client:
+        grant = client.try_acquire("k")
+        cluster[0].force_release("k")
+        assert grant.lost.wait(LIMIT)
+        assert grant.lost.reason == "forced"
+
+
+def test_a_killed_leader_costs_a_client_nothing(tmp_path):
+    with Cluster(tmp_path, **PATIENT) as cluster, connected(cluster) as client:
+        held = client.acquire("held", ttl=LONG_TTL, timeout=LIMIT)
+        blocked = client.session("other", ttl=LONG_TTL)
+        got = []
+        waiter = threading.Thread(target=lambda: got.append(blocked.acquire("held", timeout=None)))
+        waiter.start()
+        wait_until(lambda: client.holder("held").waiters == 1, "it waits")
+        seen = []
+        stop = threading.Event()
+
+        def work():
+            while not stop.is_set():
+                # Only this thread takes the lock. A grant that was made but never answered would
+                # block it.
+                grant = client.acquire("work", ttl=LONG_TTL, timeout=LIMIT)
+                seen.append(grant.token)
+                grant.release()
+
+        worker = threading.Thread(target=work, daemon=True)
+        worker.start()
+        wait_until(lambda: len(seen) > 20, "it works")
+        cluster.kill(cluster.leader())
+        before = len(seen)
+        wait_until(lambda: len(seen) > before + 20, "it works on")
+        stop.set()
+        worker.join(LIMIT)
+        assert seen == sorted(set(seen)), "each token is given once, and they increase"
+        assert not held.lost
+        held.release()
+        waiter.join(LIMIT)
+        assert got[0].token > held.token
+
+
+@pytest.mark.parametrize(
+    "how",
+    ["release", *(pytest.param(how, marks=pytest.mark.suite("slow")) for how in ("block", "aio"))],
+)
+def test_a_release_that_was_not_answered_is_made_again(tmp_path, how):
+    # The release is retried after the next session renewal.
+    settings = {"request_timeout": scaled(3.0), "session_ttl": scaled(12.0)}
+    with Cluster(tmp_path, 1, **PATIENT) as cluster:
+
+        async def release():
+            async with tenure.aio.connect(cluster.addresses, **settings) as client:
+                await client.wait_ready(LIMIT)
+                grant = await client.acquire("k", ttl=LONG_TTL, timeout=LIMIT)
+                cluster.kill(0)
+                with pytest.raises(tenure.UnavailableError):
+                    await grant.release()
+                await asyncio.to_thread(freed)
+
+        def freed():
+            member = cluster.restart(0)
+            wait_until(lambda: member.holder("k") is None, "the lock is free")
+
+        if how == "aio":
+            asyncio.run(release())
+            return
+        with connected(cluster, **settings) as client:
+            if how == "block":
+                block = contextlib.ExitStack()
+                wait_until(lambda: block.enter_context(client.lock("k", ttl=LONG_TTL)))
+                unlock = block.close
+            else:
+                unlock = wait_until(lambda: client.acquire("k", ttl=LONG_TTL)).release
+            cluster.kill(0)
+            with pytest.raises(tenure.UnavailableError):
+                unlock()
+            freed()
+
+
+def test_a_stopped_leader_is_left(tmp_path):
+    with Cluster(tmp_path, **FAILOVER) as cluster, connected(cluster, **FAILOVER) as client:
+        leader = cluster.leader()
+        with paused(cluster[leader]):
+            grant = wait_until(lambda: client.acquire("k", ttl=LONG_TTL, timeout=LIMIT))
+        wait_until(
+            lambda: cluster[leader].holder("k")["token"] == grant.token, "the old leader sees it"
+        )
+
+
+def test_request_to_an_unreachable_cluster_fails_as_retriable():
+    with tenure.connect(free_address(), request_timeout=0.5) as client:
+        with pytest.raises(tenure.UnavailableError) as refused:
+            client.try_acquire("k")
+        assert refused.value.retriable
+        assert client.status()["state"] == "running"
+
+
+@pytest.mark.suite("unit")
+@pytest.mark.parametrize(
+    ("settings", "named"),
+    [
+        ({"connect": "here"}, "connect: "),
+        ({"connect": "10.1.2.3:7001"}, "connect: "),
+        ({"connect": "127.0.0.1:7001", "data_dir": "/x"}, "data_dir: "),
+        ({"connect": "127.0.0.1:7001", "listen": "127.0.0.1:7002"}, "listen: "),
+    ],
+)
+def test_contradictions_are_named(settings, named):
+    with pytest.raises(tenure.InvalidArgumentError, match=f"^{named}"):
+        tenure.Node(**settings)
+
+
+def test_a_dead_clients_locks_are_free_when_its_time_is_over(tmp_path):
+    with (
+        Cluster(tmp_path, 1, **PATIENT) as cluster,
+        connected(cluster) as client,
+        client_process(cluster, "holder", session_ttl=scaled(3.0)) as holder,
+    ):
+        token = acquired(holder, "k", ttl=scaled(3.0))
+        holder.kill()
+        with client.lock("k", timeout=LIMIT) as grant:
+            assert grant.token > token
+
+
+def test_a_client_in_cpp(tmp_path):
+    prefix = dev_prefix()
+    program = compile_program(
+        prefix, ["tests/cpp/client.cpp"], tmp_path / "client", "-std=c++17", compiler="c++"
+    )
+    with Cluster(tmp_path, **PATIENT) as cluster:
+        before = cluster[0].try_acquire("k")
+        client = subprocess.Popen(
+            [program, ",".join(cluster.addresses), "k"],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        )
+        wait_until(lambda: cluster[1].holder("k")["waiters"] == 1, "it waits")
+        cluster[0].release(before)
+        token = int(client.stdout.readline())
+        assert token > before
+        assert (cluster[2].holder("k")["node"], cluster[2].holder("k")["token"]) == ("cpp", token)
+        client.communicate("\n", timeout=LIMIT)
+        assert client.returncode == 0
+        wait_until(lambda: cluster[1].holder("k") is None, "it is free")
+
+
+def test_asyncio(tmp_path):
+    async def main(addresses):
+        async with tenure.aio.connect(addresses, **PATIENT) as client:
+            await client.wait_ready(LIMIT)
+            async with client.lock("k") as grant:
+                holder = await client.holder("k")
+                assert holder.token == grant.token
+            grants = await asyncio.gather(*(client.acquire(f"k{i}") for i in range(20)))
+            assert len({g.token for g in grants}) == 20
+
+    with Cluster(tmp_path, 1, **PATIENT) as cluster:
+        asyncio.run(main(cluster.addresses))
+
+
+LEFT = """
+import gc, os, sys, tempfile, time, tenure
+
+limit = float(sys.argv[3])
+
+def opened(number):
+    with tenure.connect(sys.argv[1], request_timeout=limit) as client:
+        client.acquire('k').release()
+    address = sys.argv[2]
+    with tempfile.TemporaryDirectory() as where:
+        place = dict(node_id='n0', listen=address, data_dir=where + '/n0')
+        with tenure.Node(peers={'n0': address}, request_timeout=limit, **place) as member:
+            member.wait_ready(limit)
+
+def left():
+    gc.collect()
+    return len(os.listdir('/proc/self/fd')), len(os.listdir('/proc/self/task'))
+
+opened(0)
+before = left()
+for n in range(5):
+    opened(n)
+# A thread that was joined stays in /proc until the kernel has removed it.
+end = time.monotonic() + limit
+while any(now > was for now, was in zip(left(), before)) and time.monotonic() < end:
+    time.sleep(0.01)
+now = left()
+print(all(now <= was for now, was in zip(now, before)) or (before, now))
+"""
+
+
+def test_what_is_closed_leaves_no_descriptor_and_no_thread(tmp_path, program):
+    with Cluster(tmp_path, 1, **PATIENT) as cluster:
+        ended = program(LEFT, cluster.addresses[0], free_address(), str(LIMIT), seconds=4 * LIMIT)
+    # Nothing writes to the removed directory either.
+    assert (ended.returncode, ended.stdout, ended.stderr) == (0, "True\n", "")
+
+
+def test_a_cluster_that_has_just_formed_is_shown_whole(tmp_path):
+    for number in range(12):
+        address = free_address()
+        with (
+            tenure.Node(
+                node_id="a", data_dir=tmp_path / str(number), listen=address, peers={"a": address}
+            ),
+            tenure.connect(address, **PATIENT) as client,
+        ):
+            seen = wait_until(
+                lambda: [one for one in json.loads(client._open.survey(LIMIT)) if one["majority"]],
+                "a majority works",
+            )
+            assert [member["leader"] for member in seen[0]["members"]] == [True]
+
+
+# Invariant I-32 of docs/testing.md, scenario F57 of docs/evidence.md.
+def test_waiters_beyond_the_queue_limit_are_rejected(tmp_path):
+    limit, attempts = 200, 3000
+
+    async def flood(cluster):
+        async with tenure.aio.connect(cluster.addresses, **PATIENT) as client:
+            await client.wait_ready(LIMIT)
+            waits = [
+                asyncio.create_task(client.acquire("k", timeout=None)) for _ in range(attempts)
+            ]
+            try:
+                await wait_until_async(lambda: sum(w.done() for w in waits) >= attempts - limit)
+                errors = [type(wait.exception()) for wait in waits if wait.done()]
+                assert errors == [tenure.LimitError] * (attempts - limit)
+                assert cluster[0].holder("k")["waiters"] == limit
+            finally:
+                for wait in waits:
+                    wait.cancel()
+                await asyncio.gather(*waits, return_exceptions=True)
+            await client.close(LIMIT)
+
+    with Cluster(tmp_path, max_waiters_per_key=limit, **PATIENT) as cluster:
+        token = acquired(cluster[0], "k", ttl=LONG_TTL)
+        asyncio.run(flood(cluster))
+        assert cluster[0].holder("k")["token"] == token
+        assert acquired(cluster[0], "other") > token

@@ -1,0 +1,210 @@
+"""Members are killed and stopped while processes work under the cluster's locks.
+
+No acknowledged operation may be lost, and no two grants of a key may overlap. The seeds are
+printed; ``FAULT_SEEDS=7,8`` selects others. These tests need no root.
+``test_cluster_network.py`` tests cut networks.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import random
+import re
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import tenure
+from cluster import (
+    FAIL_FAST,
+    LONG_TTL,
+    PATIENT,
+    Cluster,
+    acquired,
+    assert_unavailable,
+    connected,
+    free_address,
+    paused,
+    read_holder,
+    wait_for_rejection,
+)
+from faultload import FAULT_SEEDS, WORKLOAD_TTL, FencedWorkload, hold_locks
+from waiting import LIMIT, wait_until
+from workload import check, check_order
+
+pytestmark = pytest.mark.suite("integration")
+
+
+@contextlib.contextmanager
+def checked_workload(where: Path, members: int) -> Iterator[FencedWorkload]:
+    """Runs a workload on a new cluster, and checks its history at the end of the block."""
+    with (
+        Cluster(where, members) as cluster,
+        connected(cluster) as client,
+        FencedWorkload(cluster) as workload,
+    ):
+        assert_held = hold_locks(cluster, client, count=10)
+        workload.progress("before any fault")
+        yield workload
+        workload.verdict()
+        assert_held()
+        cluster.converged()
+
+
+def fail_and_recover(workload: FencedWorkload, kill: list[int], pause: list[int]) -> None:
+    """Checks that the workload makes progress without these members, and after they return."""
+    cluster = workload.cluster
+    print(f"killing {kill}, pausing {pause}")
+    for victim in kill:
+        cluster.kill(victim)
+    with paused(*(cluster[victim] for victim in pause)):
+        workload.progress(f"without {kill + pause}")
+    for victim in kill:
+        workload.work(cluster.restart(victim))
+    workload.progress("with all members")
+
+
+# Invariant I-01 of docs/testing.md.
+def test_leader_crash_under_load_loses_nothing(tmp_path: Path) -> None:
+    with checked_workload(tmp_path, 3) as workload:
+        fail_and_recover(workload, kill=[workload.cluster.leader()], pause=[])
+
+
+# Invariant I-01 of docs/testing.md.
+@pytest.mark.suite("faults")
+@pytest.mark.parametrize(
+    ("members", "seed"),
+    [(3, seed) for seed in FAULT_SEEDS] + [(5, seed) for seed in FAULT_SEEDS[1:]],
+)
+def test_killed_and_stopped_members_lose_nothing(tmp_path: Path, members: int, seed: int) -> None:
+    print(f"seed {seed}, {members} members")
+    chance = random.Random(seed)
+    with checked_workload(tmp_path, members) as workload:
+        for _ in range(3):
+            # Fail the largest possible minority, which usually includes the leader.
+            leader = workload.cluster.leader()
+            victims = chance.sample(workload.cluster.others(leader), (members - 1) // 2)
+            if chance.random() < 0.6:
+                victims[0] = leader
+            kill = [victim for victim in victims if chance.random() < 0.5]
+            fail_and_recover(workload, kill, pause=[v for v in victims if v not in kill])
+
+
+# Scenario F01 of docs/evidence.md.
+def test_a_stopped_holder_writes_nothing_under_its_old_token(tmp_path: Path) -> None:
+    with Cluster(tmp_path) as cluster, FencedWorkload(cluster, clients=2) as workload:
+        holder, other = workload.workers
+        token = acquired(holder, "k", ttl=WORKLOAD_TTL)
+        assert workload.resource.answer(key="k", token=token, value=[1]) is True
+        with paused(holder):
+            later = wait_until(lambda: other.acquire("k", ttl=WORKLOAD_TTL, timeout=LIMIT))
+            workload.progress(f"while {holder.name} is paused")
+            assert later > token
+            assert workload.resource.answer(key="k", token=later, value=[1, 2]) is True
+        assert holder.remaining(token) == 0
+        assert workload.resource.answer(key="k", token=token, value=[1, 3]) is None
+        wait_until(lambda: [e for e in holder.seen() if e.get("token") == token], "it is told")
+        workload.progress("after it goes on")
+        workload.verdict()
+    assert workload.resource.values["k"] == [1, 2]
+
+
+@pytest.mark.suite("slow")
+def test_requests_fail_while_a_quorum_is_paused(tmp_path: Path) -> None:
+    with Cluster(tmp_path, **FAIL_FAST) as cluster:
+        token = acquired(cluster[0], "k", ttl=LONG_TTL)
+        with paused(cluster[1], cluster[2]):
+            assert_unavailable(cluster[0])
+            with (
+                pytest.raises(tenure.UnavailableError),
+                tenure.connect(cluster.addresses[0], **FAIL_FAST) as client,
+            ):
+                client.try_acquire("other")
+        assert acquired(cluster[0], "after") > token
+        assert read_holder(cluster[1], "k")["token"] == token
+
+
+# Invariant I-19 of docs/testing.md.
+def test_a_live_twin_is_refused(tmp_path: Path) -> None:
+    with Cluster(tmp_path, **PATIENT) as cluster:
+        leader = cluster.leader()
+        victim, other = cluster.others(leader)
+        token = acquired(cluster[other], "k", ttl=600)
+        name = f"n{victim}"
+        # The first process has locked its directory, so a second one cannot use it.
+        second = cluster.start_member(name, cluster[victim].address)
+        assert isinstance(second.opened.exception(LIMIT), tenure.Error)
+        second._gone()
+        with paused(cluster[victim]):
+            copy = tmp_path / "copy"
+            copy.mkdir()
+            shutil.copytree(tmp_path / name, copy / name)
+            shutil.copy(tmp_path / f".{name}.tenure", copy)
+        address = free_address()
+        twin = cluster.start_member(
+            name,
+            address,
+            data_dir=str(copy / name),
+            peers={**cluster.settings["peers"], name: address},
+        )
+        try:
+            why = wait_for_rejection(twin)
+            assert (
+                "older than what the cluster remembers" in why
+                or "its data directory is a copy" in why
+            )
+        finally:
+            twin.kill()
+        # The first process goes on, unless the cluster heard both at once and has refused it
+        # too. The rest of the cluster goes on in any case.
+        assert cluster[leader].holder("k")["token"] == token
+        assert acquired(cluster[other], "next") > token
+
+
+def line(what: str, token: int, at: float, to: float = 0.0, **about: object) -> dict[str, object]:
+    times = {"asked": at, "granted": at} if what == "granted" else {"since": at, "to": to}
+    return {"what": what, "key": "k", "token": token, "by": "w", **times, **about}
+
+
+# Invariant I-17 of docs/testing.md.
+def test_an_order_that_cannot_be_is_found(tmp_path: Path) -> None:
+    one = [line("granted", 5, 1.0), line("releasing", 5, 2.0, asked=2.0), line("granted", 6, 3.0)]
+    assert "linearizable, 3 operations" in check_order(one, tmp_path)
+    # The first grant was never released, and its holder believed in it after the second grant.
+    with pytest.raises(AssertionError, match="key k is not linearizable"):
+        check_order([one[0], one[2], line("held", 5, 1.0, 9.0)], tmp_path)
+    # The first grant was lost long before its ttl was over.
+    two = [
+        line("granted", 5, 1.0, ttl=100.0),
+        line("stale-release", 5, 0.0, asked=2.0, answered=3.0),
+    ]
+    with pytest.raises(AssertionError, match="key k is not linearizable"):
+        check_order(two, tmp_path)
+
+
+@pytest.mark.suite("unit")
+@pytest.mark.parametrize(
+    ("lines", "stored", "says"),
+    [
+        ([line("granted", 5, 1.0), line("granted", 5, 2.0)], [], "given twice"),
+        ([line("granted", 5, 1.0), line("granted", 4, 2.0)], [], "was asked for after 5"),
+        ([line("held", 5, 1.0, 3.0), line("held", 6, 2.0, 4.0)], [], "two holders of k"),
+        (
+            [
+                line("held", 5, 1.0, 2.0),
+                line("added", 5, 1.0, element=7),
+                line("held", 6, 2.0, 4.0),
+            ],
+            [6],
+            "are gone: [7]",
+        ),
+    ],
+)
+# Invariant I-17 of docs/testing.md.
+def test_the_check_finds_what_it_is_to_find(
+    lines: list[dict[str, object]], stored: list[int], says: str
+) -> None:
+    with pytest.raises(AssertionError, match=re.escape(says)):
+        check(lines, {"k": stored})

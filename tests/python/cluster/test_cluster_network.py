@@ -1,0 +1,188 @@
+"""Members in network namespaces of their own, whose connections are cut.
+
+No lock has two holders, no acknowledged operation is lost, and a majority goes on working. The
+tests need root and iproute2. Cuts in one direction and lost packets also need nftables.
+`make test-faults` installs the tools where it may, and runs more seeds.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from contextlib import AbstractContextManager
+from pathlib import Path
+
+import pytest
+
+import tenure
+from cluster import (
+    FAIL_FAST,
+    Cluster,
+    acquired,
+    assert_unavailable,
+    connected,
+)
+from faultload import FAULT_SEEDS, FencedWorkload, hold_locks
+from netns import Network
+from waiting import LIMIT, scaled, wait_until
+
+pytestmark = pytest.mark.suite("faults")
+
+
+@pytest.fixture
+def network() -> Iterator[Network]:
+    network = Network()
+    try:
+        if network.missing:
+            pytest.skip(network.missing)
+        yield network
+    finally:
+        network.close()
+
+
+@pytest.fixture
+def filters(network: Network) -> Network:
+    why = network.cannot_filter
+    if why:
+        pytest.skip(why)
+    return network
+
+
+class Spaces(Cluster):
+    """Cluster with a network namespace for each member. Its clients are on the bridge.
+
+    The members talk beyond loopback without TLS, so the named weaker mode ``insecure`` is on.
+    """
+
+    def __init__(self, where: Path, network: Network, count: int = 3, **settings: object) -> None:
+        addresses = {f"n{i}": f"{network.add(f'n{i}')[0]}:7000" for i in range(count)}
+        super().__init__(where, count, **{"peers": addresses, "insecure": True, **settings})
+        self.addresses = list(addresses.values())
+        self.network = network
+
+    def prefix(self, name: str) -> list[str]:
+        return self.network.prefix(name)
+
+    def client(self) -> AbstractContextManager[tenure.Node]:
+        return connected(self, insecure=True, request_timeout=scaled(20.0))
+
+
+# Scenarios F15 and F21 of docs/evidence.md.
+def test_a_leader_that_is_cut_off_is_replaced_and_says_so(tmp_path: Path, network: Network) -> None:
+    with Spaces(tmp_path, network, **FAIL_FAST) as cluster, cluster.client() as client:
+        assert cluster[0].view()["net"]["security"] == "insecure"
+        assert any("insecure" in mode for mode in cluster[0].status()["weaker_modes"])
+        leader = cluster.leader()
+        rest = cluster.others(leader)
+        assert_held = hold_locks(cluster, client)
+        held = acquired(cluster[leader], "k", ttl=scaled(2.0))
+        network.cut(f"n{leader}", True)
+        # The holder's own view of the grant ends in time without a message. Only then is the
+        # lock free for others, under a larger token.
+        wait_until(
+            lambda: cluster[leader].remaining(held) == 0, "it knows that it has lost the lock"
+        )
+        assert_unavailable(cluster[leader])
+        wait_until(lambda: cluster[leader].view()["role"] != "leader", "it leads no longer")
+        assert cluster.leader(rest) in rest
+        grant = client.acquire("k", ttl=300, timeout=LIMIT)
+        assert grant.token > held
+        network.cut(f"n{leader}", False)
+        wait_until(lambda: cluster[leader].view()["leader"], "it knows a leader")
+        assert acquired(cluster[leader], "after") > grant.token
+        grant.release()
+        assert_held()
+        cluster.converged()
+
+
+# Scenario F24 of docs/evidence.md.
+def test_ways_that_are_closed_in_one_direction(tmp_path: Path, filters: Network) -> None:
+    with Spaces(tmp_path, filters) as cluster, cluster.client() as client:
+        assert_held = hold_locks(cluster, client)
+        for hears in (True, False):
+            # First the leader hears the others but is not heard by them, then the other way round.
+            leader = cluster.leader()
+            rest = cluster.others(leader)
+            if hears:
+                for i in rest:
+                    filters.filter(f"n{i}", {f"n{leader}": 100})
+            else:
+                filters.filter(f"n{leader}", {f"n{i}": 100 for i in rest})
+            new = cluster.leader(rest)
+            assert new != leader
+            wait_until(
+                lambda leader=leader: cluster[leader].view()["role"] != "leader",
+                "the old one leads no longer",
+            )
+            client.acquire(f"closed-{hears}", timeout=LIMIT).release()
+            filters.heal()
+            wait_until(
+                lambda: len({member.view()["leader"] for member in cluster} - {None}) == 1,
+                "all follow one",
+            )
+            assert_held()
+        cluster.converged()
+
+
+def test_a_majority_that_meets_in_one_member_only_has_a_leader(
+    tmp_path: Path, filters: Network
+) -> None:
+    # The two sides, n0 with n1 and n3 with n4, reach each other only through n2.
+    with Spaces(tmp_path, filters, 5) as cluster, cluster.client() as client:
+        assert_held = hold_locks(cluster, client)
+        wait_until(lambda: cluster[0].transfer_leader("n0") is None, "n0 is to lead")
+        cluster.leader()
+        sides = (["n0", "n1"], ["n3", "n4"])
+        for one, other in (sides, sides[::-1]):
+            for name in one:
+                filters.filter(name, dict.fromkeys(other, 100))
+        # n2 and either side are a majority of three. A client that reaches all members finds its
+        # leader.
+        for i in range(5):
+            client.acquire(f"split-{i}", timeout=LIMIT).release()
+        wait_until(
+            lambda: sum(member.view()["role"] == "leader" for member in cluster) == 1, "one leads"
+        )
+        # The other side takes over when the leader is cut off.
+        leader = cluster.leader()
+        cluster.network.cut(f"n{leader}", True)
+        if leader != 2:
+            client.acquire("after", timeout=LIMIT).release()
+        filters.heal()
+        assert_held()
+        cluster.converged()
+
+
+# Scenario F10 of docs/evidence.md.
+@pytest.mark.parametrize("seed", FAULT_SEEDS)
+def test_cuts_and_losses_lose_nothing(tmp_path: Path, filters: Network, seed: int) -> None:
+    print(f"seed {seed}")
+    chance = random.Random(seed)
+    with (
+        Spaces(tmp_path, filters) as cluster,
+        FencedWorkload(cluster, insecure=True) as workload,
+        cluster.client() as client,
+    ):
+        assert_held = hold_locks(cluster, client)
+        workload.progress("before any fault")
+        faults = ["cut", "one way", "loss"]
+        chance.shuffle(faults)
+        for fault in faults:
+            leader = cluster.leader()
+            victim = leader if chance.random() < 0.6 else chance.choice(cluster.others(leader))
+            name, rest = f"n{victim}", [f"n{i}" for i in cluster.others(victim)]
+            match fault:
+                case "cut":
+                    filters.cut(name, True)
+                case "one way":
+                    filters.filter(name, dict.fromkeys(rest, 100))
+                case _:
+                    for one in (name, *rest):
+                        filters.filter(one, {other: 10 for other in (name, *rest) if other != one})
+            print(f"{fault}: {name}, leader n{leader}")
+            workload.progress(f"with {name}: {fault}")
+            filters.heal()
+            workload.progress("with all members")
+        assert_held()
+        cluster.converged()
+        workload.verdict()

@@ -1,0 +1,288 @@
+"""Clusters on a failing machine: scenarios F06, F08, F28, F32 and F33 of docs/evidence.md.
+
+Each test checks a count that shows that the fault did happen. The tests need root and some
+features of the kernel; otherwise they are skipped with the reason. `make test-faults` runs them.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from concurrent.futures import Future
+from pathlib import Path
+
+import pytest
+
+import tenure
+from cluster import (
+    LONG_TTL,
+    PATIENT,
+    Cluster,
+    Member,
+    acquired,
+    client_process,
+    connected,
+    paused,
+    read_holder,
+    transfer_leadership,
+)
+from faultload import WORKLOAD_TTL, FencedWorkload, hold_locks
+from machine import Power, clock_ahead, clock_of, injected, small_disk, starved
+from waiting import LIMIT, scaled, wait_until
+
+pytestmark = pytest.mark.suite("faults")
+
+DAY = 86_400
+
+
+class Placed(Cluster):
+    """Cluster whose members have given data directories and prefixes of their command lines."""
+
+    def __init__(
+        self,
+        where: Path,
+        places: list[Path],
+        prefixes: list[list[str]] | None = None,
+        **settings: object,
+    ) -> None:
+        super().__init__(where, len(places), **settings)
+        self.places = dict(zip(self.names, places, strict=True))
+        self.prefixes = dict(zip(self.names, prefixes or [[]] * len(places), strict=True))
+
+    def start_member(self, name: str, address: str, **settings: object) -> Member:
+        return super().start_member(
+            name, address, data_dir=str(self.places[name] / name), **settings
+        )
+
+    def prefix(self, name: str) -> list[str]:
+        return self.prefixes.get(name, [])
+
+
+def answered(asked: Future[int]) -> int | None:
+    """Returns the token if the call was answered with one."""
+    if asked.done() and asked.exception() is None:
+        return asked.result()
+    return None
+
+
+# Scenario F28 of docs/evidence.md.
+def test_grants_survive_power_loss_on_all_members(tmp_path: Path) -> None:
+    """I-16, I-20: acknowledged grants survive a power cut of all members.
+
+    The term does not go back.
+    """
+    power = Power(tmp_path / "disk", tmp_path / "mounted", 256)
+    try:
+        with Placed(tmp_path, [power.where] * 3, wal_segment_bytes=1 << 20, **PATIENT) as cluster:
+            grants: dict[str, int] = {}
+            for turn in range(3):
+                term = cluster[cluster.leader()].view()["term"]
+                asked = {
+                    f"k{turn}-{i}": cluster[i % 3].start(
+                        "try_acquire", f"k{turn}-{i}", ttl=LONG_TTL
+                    )
+                    for i in range(300)
+                }
+                # The power is cut in the middle of the work. Every answer given before counts.
+                wait_until(
+                    lambda asked=asked: sum(one.done() for one in asked.values()) >= 20,
+                    "some are answered",
+                )
+                power.cut()
+                for member in cluster:
+                    member.kill()
+                told = {key: answered(one) for key, one in asked.items()}
+                grants |= {key: token for key, token in told.items() if token}
+                power.back()
+                for i in range(3):
+                    cluster.restart(i, wait=False)
+                for member in cluster:
+                    member.wait_ready(LIMIT)
+                later = acquired(cluster[0], f"after-{turn}", ttl=LONG_TTL)
+                assert later > max(grants.values())
+                assert cluster[cluster.leader()].view()["term"] > term
+                for key, token in grants.items():
+                    assert read_holder(cluster[turn], key)["token"] == token, key
+                grants[f"after-{turn}"] = later
+            print(f"{power.cuts} power cuts, {len(grants)} grants kept")
+            assert power.cuts == 3
+    finally:
+        power.off()
+
+
+# Scenario F32 of docs/evidence.md.
+def test_cluster_continues_while_the_leaders_disk_is_full(tmp_path: Path) -> None:
+    """The leader's disk is full, and the other members go on working.
+
+    When there is space again, the member takes part again and nothing is lost.
+    """
+    with contextlib.ExitStack() as ends:
+        disks = [ends.enter_context(small_disk(tmp_path / f"disk{i}", 8)) for i in range(3)]
+        places = [disk.where for disk in disks]
+        cluster = ends.enter_context(
+            Placed(
+                tmp_path,
+                places,
+                wal_segment_bytes=1 << 16,
+                snapshot_bytes=1 << 20,
+                session_ttl=LONG_TTL,
+            )
+        )
+        client = ends.enter_context(connected(cluster))
+        assert_held = hold_locks(cluster, client)
+        victim = cluster.leader()
+        disks[victim].fill()
+        full = disks[victim].filled
+        assert full > 0
+        # This is more than fits into the segments that were already there.
+        for i in range(1000):
+            client.acquire(f"{i}-{'x' * 200}", ttl=LONG_TTL, timeout=LIMIT).release()
+        rest = cluster.others(victim)
+        assert acquired(cluster[rest[0]], "k", ttl=LONG_TTL)
+        said = cluster[victim].alive and cluster[victim].view()["role"]
+        print(f"{full} bytes were taken, 1000 cycles were done, n{victim} led and is now: {said}")
+        disks[victim].free()
+        cluster.converged()
+        assert_held()
+
+
+# Scenario F32 of docs/evidence.md.
+def test_single_member_with_a_full_disk_renews_but_rejects_new_locks(tmp_path: Path) -> None:
+    """With a full disk new work is refused and existing grants are renewed.
+
+    When there is space again, new work is accepted again.
+    """
+    with contextlib.ExitStack() as ends:
+        disk = ends.enter_context(small_disk(tmp_path / "disk", 8))
+        cluster = ends.enter_context(
+            Placed(
+                tmp_path,
+                [disk.where],
+                wal_segment_bytes=1 << 16,
+                snapshot_bytes=1 << 20,
+                session_ttl=LONG_TTL,
+            )
+        )
+        client = ends.enter_context(connected(cluster))
+        held = client.acquire("held", ttl=LONG_TTL)
+        given = client.acquire("given back", ttl=LONG_TTL)
+        disk.fill()
+
+        def refused() -> bool:
+            try:
+                client.acquire(f"new-{'x' * 200}", ttl=LONG_TTL, timeout=LIMIT).release()
+            except tenure.LimitError as error:
+                return "kept up" in str(error)
+            return False
+
+        wait_until(refused, "nothing new is taken on")
+
+        def attention() -> list[str]:
+            return [item["id"] for item in client.execute("SHOW ATTENTION").dicts()]
+
+        wait_until(lambda: "disk_full" in attention(), "operators see it")
+        given.release()
+        # This is more than the log can hold unless it reuses its own space.
+        for _ in range(1500):
+            held.renew()
+        assert cluster[0].alive
+        disk.free()
+        wait_until(lambda: not refused(), "new work is taken on again")
+        wait_until(lambda: "disk_full" not in attention(), "nobody is needed any more")
+        assert client.holder("held").token == held.token
+
+
+# Invariant I-35 of docs/testing.md.
+# Scenario F33 of docs/evidence.md.
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_member_stops_serving_after_a_failed_sync(tmp_path: Path, role: str) -> None:
+    """I-18: a member whose sync has failed answers nobody any more. The others go on without it."""
+    with Cluster(tmp_path) as cluster, connected(cluster) as client:
+        assert_held = hold_locks(cluster, client)
+        leader = cluster.leader()
+        victim = leader if role == "leader" else cluster.others(leader)[0]
+        rest = cluster.others(victim)
+        with injected(
+            cluster[victim].process.pid, "fdatasync,fsync", "error=EIO", tmp_path / "strace"
+        ) as fault:
+            wait_until(
+                lambda: client.acquire("k", timeout=LIMIT).release() or fault.count,
+                "work goes on, and a sync fails",
+            )
+            wait_until(lambda: has_ended(cluster[victim]), "it has ended")
+            count = fault.count
+        assert count >= 1
+        leader = cluster.leader(rest)
+        client.acquire("k", timeout=LIMIT).release()
+        # The failed member's disk works again, but the member stays silent. So there is no
+        # majority when one of the others is stopped.
+        with (
+            paused(cluster[next(i for i in rest if i != leader)]),
+            pytest.raises(tenure.UnavailableError),
+        ):
+            cluster[leader].start("try_acquire", "silent").result(LIMIT)
+        print(f"{count} syncs failed, n{leader} leads")
+        cluster.kill(victim)
+        cluster.restart(victim)
+        cluster.converged()
+        assert_held()
+
+
+def has_ended(member: Member) -> bool:
+    try:
+        member.try_acquire("ended")
+    except tenure.PoisonedError:
+        return True
+    except tenure.UnavailableError:
+        return False
+    return False
+
+
+# Scenario F06 of docs/evidence.md.
+def test_clock_offsets_neither_shorten_nor_extend_leases(tmp_path: Path) -> None:
+    """I-04: the members' clocks are days apart, and they change when a member restarts."""
+    ttl = scaled(6.0)
+    prefixes = [clock_ahead(DAY), clock_ahead(10 * DAY), []]
+    with (
+        Placed(tmp_path, [tmp_path] * 3, prefixes, **PATIENT) as cluster,
+        connected(cluster) as client,
+        client_process(cluster, "holder") as holder,
+        client_process(cluster, "waiter") as waiter,
+    ):
+        assert [clock_of(member.process.pid) for member in cluster] == [DAY, 10 * DAY, 0]
+        assert_held = hold_locks(cluster, client, count=10)
+        requested = time.monotonic()
+        token = acquired(holder, "k", ttl=ttl, renew="manual")
+        holder.kill()
+        regranted: list[float] = []
+        wait = waiter.start("acquire", "k", timeout=3 * LIMIT)
+        wait.add_done_callback(lambda _: regranted.append(time.monotonic()))
+        for i in range(3):
+            # The next leader's clocks are days away from this one's. The old leader comes
+            # back with clocks that are behind or ahead.
+            old = cluster.leader()
+            cluster.kill(old)
+            cluster[old].prefix = clock_ahead((20 + i) * DAY) if old == 2 else []
+            cluster.restart(old)
+        transfer_leadership(cluster)
+        assert wait.result(LIMIT) > token
+        assert wait_until(lambda: regranted)[0] - requested >= 0.98 * ttl
+        assert_held()
+
+
+# Scenario F08 of docs/evidence.md.
+@pytest.mark.parametrize("who", ["leader", "worker"])
+def test_cpu_starvation_loses_nothing(tmp_path: Path, who: str) -> None:
+    """I-01, I-02: a process gets only half a percent of one processor.
+
+    A leader is replaced then. A holder's lease ends first in its own view.
+    """
+    with Cluster(tmp_path) as cluster, FencedWorkload(cluster, clients=2) as workload:
+        workload.progress("before")
+        victim = cluster[cluster.leader()] if who == "leader" else workload.workers[0]
+        with starved(victim.process.pid, 0.5) as fault:
+            # The quota period is one second, so this outlasts several lease TTLs.
+            wait_until(lambda: fault.count >= 4 * WORKLOAD_TTL, f"{victim.name} is throttled")
+            workload.progress(f"while {victim.name} is starved")
+        workload.progress("with all")
+        workload.verdict()

@@ -1,0 +1,162 @@
+"""The way back after a majority of the data directories was lost, as docs/recover.md has it."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import shutil
+import threading
+from pathlib import Path
+
+import pytest
+
+import tenure
+from cluster import (
+    Cluster,
+    Member,
+    acquired,
+    wait_for_members,
+    wait_for_rejection,
+)
+from shell import tenure_command, values
+from tenure import recovery
+from waiting import LIMIT, scaled, scaled_ms, wait_until
+
+pytestmark = pytest.mark.suite("integration")
+
+STEP = 1 << 32
+"""Tokens that a recovery leaves out."""
+
+
+class Writer:
+    """Writes a fenced table, under a new fencing token each time, until it is stopped."""
+
+    def __init__(self, addresses: list[str], table: Path) -> None:
+        tenure.EpochFence.create(table)
+        self.client = tenure.connect(
+            addresses, session_ttl=scaled(4.0), request_timeout=scaled(5.0)
+        )
+        self.fence = tenure.EpochFence(table)
+        self.tokens: list[int] = []
+        self.fenced = 0
+        self._stopped = threading.Event()
+        self._thread = threading.Thread(target=self._run)
+        self._thread.start()
+
+    def _run(self) -> None:
+        while not self._stopped.wait(0.005):
+            try:
+                grant = self.client.try_acquire("table")
+                if grant is None:
+                    continue
+                with grant, self.fence.enter(grant.token):
+                    self.tokens.append(grant.token)
+            except tenure.FencedError:
+                self.fenced += 1
+            except tenure.Error:
+                # There is no majority, or the lock was lost with it.
+                continue
+
+    def goes_on(self) -> None:
+        """Waits until the table has taken further writes."""
+        enough = len(self.tokens) + 20
+        wait_until(lambda: len(self.tokens) >= enough, "the table is written")
+
+    def stop(self) -> None:
+        self._stopped.set()
+        self._thread.join(LIMIT)
+        self.fence.close()
+        # Without a cluster the end of the session is not recorded.
+        with contextlib.suppress(tenure.LockTimeout):
+            self.client.close()
+
+
+def directories(cluster: Cluster, name: str) -> list[Path]:
+    """Returns a member's data directory and the marker beside it."""
+    return [cluster.where / name, cluster.where / f".{name}.tenure"]
+
+
+def says_what_to_do(waiting: Member) -> None:
+    """Waits until a member that was started with ``peers`` says that it needs ``seeds``."""
+
+    def reason() -> str:
+        with pytest.raises(tenure.LockTimeout) as unready:
+            waiting.wait_ready(0.01)
+        return str(unready.value)
+
+    wait_until(lambda: "Start with `seeds` instead" in reason(), "it says what to do")
+
+
+# Invariants I-05, I-06 and I-33 of docs/testing.md.
+def test_recovery_from_quorum_loss_keeps_tokens_increasing(tmp_path):
+    with Cluster(tmp_path / "cluster", session_ttl=scaled(4.0)) as cluster:
+        writer = Writer(cluster.addresses, tmp_path / "table")
+        try:
+            writer.goes_on()
+            with pytest.raises(tenure.DataLockedError):
+                recovery.inspect(cluster.where / "n0")
+            survivor = str(cluster.where / "n0")
+            cluster.kill(1)
+            cluster.kill(0)
+            early = tenure_command("recover", "--data-dir", survivor)
+            assert (early.returncode, "member n2 answers at" in early.stderr) == (1, True)
+            cluster.kill(2)
+            # One disk is gone. Somebody has kept the other one, and will try it later.
+            cluster.wipe("n1")
+            (tmp_path / "kept").mkdir()
+            for place in directories(cluster, "n2"):
+                shutil.move(place, tmp_path / "kept")
+
+            seen = tenure_command("recover", "--data-dir", survivor, "--inspect", "--json")
+            before = values(seen.stdout)[0]
+            assert (before["node"], sorted(before["members"])) == ("n0", ["n0", "n1", "n2"])
+            done = tenure_command("recover", "--data-dir", survivor)
+            assert done.returncode == 0, done.stderr
+            again = tenure_command("recover", "--data-dir", survivor)
+            assert (again.returncode, "needs no recovery" in again.stderr) == (1, True)
+
+            # Nobody touches the table or the client.
+            cluster.restart(0)
+            writer.goes_on()
+            tokens = writer.tokens[:]
+            steps = [b - a for a, b in itertools.pairwise(tokens)]
+            assert min(steps) > 0, "no token is given twice"
+            assert sum(step > STEP // 2 for step in steps) == 1
+            assert (tokens[-1] > before["last_token"] + STEP, writer.fenced) == (True, 0)
+
+            at = [
+                "--connect",
+                cluster.addresses[0],
+                "--set",
+                f"request_timeout_ms={scaled_ms(30_000)}",
+            ]
+            with writer.client.shards() as shards:
+                wait_until(
+                    lambda: any("frozen" in why["reason"] for why in shards.why()), "it is said"
+                )
+                assert tenure_command("shards", "confirm", *at).returncode == 0
+                wait_until(lambda: not shards.why(), "nothing waits")
+
+            for place in (tmp_path / "kept").iterdir():
+                shutil.move(place, cluster.where)
+            old = cluster.restart(2, wait=False)
+            assert "empty directory" in wait_for_rejection(old)
+            old.kill()
+            cluster.wipe("n2")
+            says_what_to_do(cluster.restart(2, wait=False))
+            cluster.kill(2)
+            cluster.restart(2, peers=None, seeds=[cluster.addresses[0]])
+            wait_for_members(cluster[0], "n0", "n2")
+            assert acquired(cluster[2], "other") > tokens[-1]
+            writer.goes_on()
+        finally:
+            writer.stop()
+
+
+def test_a_new_cluster_goes_on_above_the_last_known_token(tmp_path):
+    with Cluster(tmp_path, 1, first_token=5_000) as cluster:
+        token = acquired(cluster[0], "k")
+        assert token > 5_000 + STEP
+        cluster.kill(0)
+        cluster.restart(0)
+        assert token < acquired(cluster[0], "other") < 5_000 + 2 * STEP

@@ -1,0 +1,81 @@
+"""Three members go from an older release to this one under load, one by one, and back.
+
+``make test-upgrade OLD=REVISION`` builds the older package, keeps it, and runs this.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+
+import tenure
+from cluster import (
+    Cluster,
+    connected,
+)
+from faultload import FencedWorkload, hold_locks
+from waiting import scaled, wait_until
+from workload import check, history
+
+OLD = os.environ.get("TENURE_OLD_PACKAGE", "")
+"""Folder with the older package, for PYTHONPATH."""
+NEW = str(Path(tenure.__file__).parents[1])
+
+pytestmark = [
+    pytest.mark.suite("upgrade"),
+    pytest.mark.skipif(
+        not OLD, reason="no older revision given; run make test-upgrade OLD=REVISION"
+    ),
+]
+
+
+class Mixed(Cluster):
+    """Cluster whose processes run the package of this release or the older one."""
+
+    def prefix(self, name: str) -> list[str]:
+        # One of the clients is upgraded before all members.
+        return under(NEW if name == "w1" else OLD)
+
+    def replace(self, i: int, package: str) -> None:
+        """Ends a member in good order, and starts it again with another package."""
+        self.members[i].work_stop()
+        self.members[i].end()
+        self.members[i].prefix = under(package)
+        self.restart(i)
+
+
+def under(package: str) -> list[str]:
+    return ["env", f"PYTHONPATH={package}"]
+
+
+def releases(cluster: Cluster) -> list[int | None]:
+    """Returns the feature level that each member says it has."""
+    return [member.status().get("level") for member in cluster]
+
+
+def test_rolling_upgrade_and_rollback_under_load(tmp_path: Path) -> None:
+    with (
+        Mixed(tmp_path, session_ttl=scaled(60.0)) as cluster,
+        connected(cluster, node_id="keeper") as client,
+        FencedWorkload(cluster, session_ttl=scaled(60.0)) as workload,
+    ):
+        assert_held = hold_locks(cluster, client)
+        workload.progress("before the upgrade")
+        for package in (NEW, OLD):
+            for i in range(len(cluster)):
+                cluster.replace(i, package)
+                workload.work(cluster[i])
+                done = {worker.name: worker.work_done() for worker in workload.workers}
+                wait_until(
+                    lambda done=done: all(w.work_done() > done[w.name] for w in workload.workers),
+                    f"each client goes on without n{i} as it was",
+                )
+                assert_held()
+                print(f"n{i} runs {Path(package).name}: {releases(cluster)}")
+        for process in [*workload.workers, *cluster]:
+            process.work_stop()
+        counts = check(history(tmp_path), workload.resource.values)
+        print(counts)
+        assert counts["added"] >= 20

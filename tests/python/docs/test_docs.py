@@ -1,0 +1,183 @@
+"""The code in the documentation compiles and runs."""
+
+from __future__ import annotations
+
+import doctest
+import re
+
+import pytest
+
+import native
+import tenure
+from paths import ROOT
+from waiting import scaled
+
+pytestmark = pytest.mark.suite("integration")
+
+SNIPPETS = [
+    pytest.param(text, id=f"{path.name}-{n}")
+    for path in [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
+    for n, text in enumerate(
+        re.findall(r"^```python\n(.*?)^```", path.read_text(), re.MULTILINE | re.DOTALL)
+    )
+]
+
+
+@pytest.mark.parametrize("text", SNIPPETS)
+def test_a_snippet_runs(program, text, tmp_path):
+    # A busy machine may stall for longer than a lease of 3 s or a gate's leash.
+    text = text.replace("ttl=3.0", f"ttl={scaled(30.0)}")
+    text = text.replace('gate("writes")', 'gate("writes", leash=10)')
+    ended = program(text, cwd=tmp_path)
+    assert (ended.returncode, ended.stderr) == (0, "")
+
+
+@pytest.mark.parametrize(
+    ("page", "language"),
+    [("README.md", "c"), ("README.md", "cpp"), ("docs/c-api.md", "c"), ("docs/catalog.md", "cpp")],
+)
+def test_the_programs_of_a_page_compile_and_run(prefix, tmp_path, monkeypatch, page, language):
+    compiler, standard = {"c": ("cc", "-std=c11"), "cpp": ("c++", "-std=c++17")}[language]
+    programs = re.findall(
+        rf"^```{language}\n(.*?)^```", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL
+    )
+    assert programs
+    monkeypatch.chdir(tmp_path)
+    for number, text in enumerate(programs):
+        source = tmp_path / f"{number}.{language}"
+        source.write_text(text)
+        program = native.compile_program(
+            prefix, [str(source)], tmp_path / f"program{number}", standard, compiler=compiler
+        )
+        native.run([program])
+
+
+GUIDED = """
+#include <functional>
+#include <vector>
+
+struct Batch {};
+struct Status {
+  std::string error;
+  bool ok() const { return error.empty(); }
+  std::string ToString() const { return error; }
+};
+struct Database {
+  std::vector<uint64_t> written;
+  std::function<void()> meanwhile;
+  Status next;
+  Status write(const Batch&, uint64_t epoch) {
+    written.push_back(epoch);
+    if (meanwhile) meanwhile();
+    return next;
+  }
+};
+int main(int, char** argv) {
+  auto server = Server::start(argv[1], "a");
+  if (!server) return 1;
+  Database db;
+  const auto command = [&] {
+    return execute(server->gate, [&] {
+      return store(server->gate, db, Batch{}), store(server->gate, db, Batch{});
+    });
+  };
+  // In log-only mode all writes pass, without an epoch.
+  if (command() != "+OK" || db.written != std::vector<uint64_t>{0, 0}) return 2;
+  if (server->gate.state().value().passed != 1) return 2;
+  const std::string never_granted = "-MASTERLEASE master lease never_granted";
+  if (!server->gate.set_mode("block-write") || command() != never_granted) return 3;
+  if (store(server->gate, db, Batch{}) != never_granted || db.written.size() != 2) return 4;
+  tenure::Heartbeat beat{7, std::chrono::minutes(1), server->gate.next_nonce().value()};
+  if (heartbeat(*server, false, beat)->accepted || server->gate.check()) return 5;
+  if (!heartbeat(*server, true, beat)->accepted) return 6;
+  if (command() != "+OK" || db.written.back() != 7) return 6;
+  // A write that the database refuses is not acknowledged.
+  db.next = {"Aborted: epoch fenced"};
+  if (command() != "-ERR Aborted: epoch fenced") return 9;
+  db.next = {};
+  // The lease ends before the first write of a command: a clean refusal.
+  db.written.clear();
+  const auto late = [&] {
+    (void)server->gate.observe(8, "another");
+    return store(server->gate, db, Batch{});
+  };
+  if (execute(server->gate, late) != "-MASTERLEASE master lease superseded") return 10;
+  if (!db.written.empty()) return 12;
+  beat = {9, std::chrono::minutes(1), server->gate.next_nonce().value()};
+  if (!heartbeat(*server, true, beat)->accepted) return 11;
+  // The lease ends between the two writes of one command: both are done, none is acknowledged.
+  db.written.clear();
+  db.meanwhile = [&] { (void)server->gate.observe(10, "another"); };
+  if (command().rfind("-UNCERTAIN", 0) != 0 || db.written != std::vector<uint64_t>{9, 9}) return 7;
+  return command() == "-MASTERLEASE master lease superseded" ? 0 : 8;
+}
+"""
+
+
+def test_the_guide_begins_with_a_program_that_works_and_its_write_path_refuses(prefix, tmp_path):
+    """The guide's first C++ program has at most 15 lines. Its other parts also form a program.
+
+    With a small database that program serves writes, refuses them and reports uncertain ones, as
+    the guide says.
+    """
+    text = (ROOT / "docs/gate-your-database.md").read_text()
+    first, *rest = re.findall(r"^```cpp\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
+    assert text.index("```cpp") < 400
+    assert len([line for line in first.splitlines() if line]) <= 15
+    # A slow disk or a busy machine may stall a gate for longer than its leash.
+    leash = '{"gate.leash_ms", "10000"}'
+    first = first.replace('gate("writes")', f'gate("writes", {{{leash}}})')
+    mode = '{"gate.mode", "log-only"}'
+    rest = [part.replace(mode, f"{mode}, {leash}") for part in rest]
+    for name, source in (("first", first), ("rest", "".join(rest) + GUIDED)):
+        (tmp_path / f"{name}.cpp").write_text(source)
+        program = native.compile_program(
+            prefix, [str(tmp_path / f"{name}.cpp")], tmp_path / name, "-std=c++17", compiler="c++"
+        )
+        said = native.run([program, tmp_path]).stdout
+        assert name != "first" or said.splitlines()[-1] == "acknowledged"
+
+
+SCHEDULED = """
+#include "check.h"
+int main() {
+  auto node = tenure::Node::open();
+  if (!node) return 1;
+  {
+    tenure::DatabaseMaintenanceOrchestrator themis(*node);
+    if (!themis.start() || !share_lock(themis, *node, "a")) return 5;
+  }
+  auto orch = tenure::Orchestrator::open(*node, {R"({"ramp_up_ms": 0})"});
+  if (!orch) return 2;
+  auto run = compact_nightly(*orch);
+  if (!run) return 3;
+  WAIT_UNTIL(orch->run(*run).value().find("\\"succeeded\\"") != std::string::npos);
+}
+"""
+
+
+def test_the_orchestrators_cpp_compiles_and_runs(prefix, tmp_path):
+    blocks = re.findall(
+        r"^```cpp\n(.*?)^```", (ROOT / "docs/orchestrator.md").read_text(), re.MULTILINE | re.DOTALL
+    )
+    source = tmp_path / "orchestrator.cpp"
+    source.write_text("".join(blocks) + SCHEDULED)
+    program = native.compile_program(
+        prefix,
+        [str(source)],
+        tmp_path / "orchestrator",
+        "-std=c++17",
+        f"-I{ROOT}/tests/c",
+        compiler="c++",
+    )
+    native.run([program])
+
+
+def test_there_are_snippets():
+    assert any(param.id.startswith("README") for param in SNIPPETS)
+    assert any(param.id.startswith("python.md") for param in SNIPPETS)
+
+
+def test_the_package_shows_what_it_does():
+    result = doctest.testmod(tenure, raise_on_error=True)
+    assert result.attempted >= 2

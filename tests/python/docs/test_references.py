@@ -1,0 +1,64 @@
+"""The documentation and the Makefile refer only to tests that exist."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+
+from paths import ROOT
+from suites import SUITES
+
+NUMBERED_TABLES = [
+    ("testing.md", r"I-(\d+)", 38),
+    ("evidence.md", r"F(\d+)", 62),
+    ("evidence.md", r"P(\d+)", 14),
+    ("evidence.md", r"DL-(\d+)", 9),
+    ("guarantees.md", r"(\d+)", 17),
+    ("guarantees.md", r"C(\d+)", 30),
+]
+"""Page, pattern of the first column, and number of rows. The last column names the tests."""
+
+
+def functions_by_file() -> dict[str, set[str]]:
+    """Returns the names of the Rust and Python functions in each source file, by file name."""
+    functions = defaultdict(set)
+    for folder in ("src", "tests"):
+        for path in (ROOT / folder).rglob("*"):
+            if path.suffix in (".rs", ".py", ".c", ".cpp"):
+                functions[path.name].update(re.findall(r"\b(?:fn|def) (\w+)", path.read_text()))
+    return dict(functions)
+
+
+def test_tests_named_in_the_docs_exist() -> None:
+    functions = functions_by_file()
+    every_function = set().union(*functions.values())
+    pages = {path.name: path.read_text() for path in (ROOT / "docs").glob("*.md")}
+    problems = [
+        f"{page}: {file}::{name} does not exist"
+        for page, text in pages.items()
+        for file, name in re.findall(r"`(\w+\.(?:rs|py))::(\w+)`", text)
+        if name not in functions.get(file, ())
+    ]
+    problems += [
+        f"evidence.md: {file} does not exist"
+        for file in re.findall(r"`(\w+\.(?:c|cpp))`", pages["evidence.md"])
+        if file not in functions
+    ]
+    for page, label, count in NUMBERED_TABLES:
+        rows = re.findall(rf"^\| {label} \| .* \| ([^|]+) \|$", pages[page], re.MULTILINE)
+        assert [int(number) for number, _ in rows] == list(range(1, count + 1)), (page, label)
+        for number, tests in rows:
+            if "`" not in tests:
+                problems.append(f"{page}: row {number} of {label} names no test")
+            problems += [
+                f"{page}: {name} does not exist"
+                for name in re.findall(r"`(\w+)`", tests)
+                if name not in every_function
+            ]
+    assert problems == []
+
+
+def test_every_suite_is_run_by_a_make_target() -> None:
+    recipes = (ROOT / "Makefile").read_text() + (ROOT / "scripts/asan.sh").read_text()
+    selected = re.findall(r"""pytest.* --suite "?([a-z,]+)""", recipes, re.IGNORECASE)
+    assert {name for names in selected for name in names.split(",") if name} == SUITES.keys()

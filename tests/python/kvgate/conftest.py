@@ -1,0 +1,36 @@
+"""Fixtures for the tests of the kvgate server."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+
+import pytest
+from kvgate import BINARY, Server
+
+StartServer = Callable[..., Server]
+
+
+@pytest.fixture
+def start_server(tmp_path: Path) -> Iterator[StartServer]:
+    """Starts servers, each with a directory of its own, and ends them after the test."""
+    if not BINARY.exists():
+        pytest.fail(f"{BINARY} is missing: `make server` builds it")
+    started: list[Server] = []
+
+    def start(name: str = "a", tenure: Sequence[str] = (), **settings: str) -> Server:
+        # A busy machine may run no thread of the process for a second.
+        member = ["gate.leash_ms=10000", *tenure]
+        server = Server(tmp_path / name, name, member, **settings)
+        started.append(server)
+        return server.start()
+
+    yield start
+    ended = [(server.name, server.stop(), server.log_text()) for server in started]
+    assert all(status == 0 for _, status, _ in ended), ended
+
+
+@pytest.fixture
+def server(start_server: StartServer) -> Server:
+    """A clustered master in block-write mode that holds no lease yet."""
+    return start_server()

@@ -1,0 +1,67 @@
+"""Random split-brain faults on real servers. ``make test-faults`` runs many more."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+from faults import WRITES_PER_FAULT, Run
+from history import Write, check
+from kvgate import BINARY
+
+# TENURE_SEED selects another seed.
+SEED = int(os.environ.get("TENURE_SEED", "1"))
+BASIC_FAULTS = ["cut_from_controller", "stopped_with_heartbeat_queued", "killed"]
+
+
+@pytest.fixture
+def binary() -> None:
+    if not BINARY.exists():
+        pytest.fail(f"{BINARY} is missing: `make server` builds it")
+
+
+def test_the_checker_finds_what_it_is_to_find() -> None:
+    one = Write("a", 1, "k1", 1.0, 1.1)
+    two = Write("b", 2, "k2", 2.0, 2.1)
+    assert check([one, two], {"k1", "k2"}).by_two == []
+    overlapping = Write(
+        "a", 1, "k3", 2.05, 2.2
+    )  # sent before the first acknowledgement under 2: nobody can tell
+    late = Write("a", 1, "k4", 2.15, 2.2)
+    again = Write("a", 3, "k5", 3.0, 3.1)
+    verdict = check([one, two, overlapping, late, again], {"k1", "k2", "k4", "k5"})
+    assert verdict.by_two == [late]
+    assert verdict.lost == [overlapping]
+
+
+# Invariants I-01 and I-02 of docs/testing.md.
+@pytest.mark.usefixtures("binary")
+@pytest.mark.parametrize(
+    ("seed", "privileged"),
+    [
+        pytest.param(SEED, False, marks=pytest.mark.suite("integration")),
+        pytest.param(SEED, True, marks=pytest.mark.suite("faults")),
+        pytest.param(SEED + 1, True, marks=pytest.mark.suite("faults")),
+    ],
+)
+def test_no_write_by_two_masters_and_none_lost(tmp_path: Path, seed: int, privileged: bool) -> None:
+    with Run(seed, tmp_path, gated=True, privileged=privileged) as run:
+        faults = run.plan(5) if privileged else BASIC_FAULTS
+        verdict = run.play(faults)
+        report = run.describe(verdict)
+    assert not verdict.by_two, report
+    assert not verdict.lost, report
+    # A run without faults and writes proves nothing.
+    assert sum(run.injected.values()) == len(faults), report
+    assert len(run.history) >= WRITES_PER_FAULT * len(faults), report
+    assert len({write.epoch for write in run.history}) >= 2, report
+
+
+@pytest.mark.suite("slow")
+@pytest.mark.usefixtures("binary")
+def test_without_the_gate_the_checker_finds_violations(tmp_path: Path) -> None:
+    with Run(SEED, tmp_path, gated=False, privileged=False) as run:
+        verdict = run.play(["cut_from_controller", "stopped", "killed"])
+        report = run.describe(verdict)
+    assert verdict.by_two, report

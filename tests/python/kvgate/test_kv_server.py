@@ -1,0 +1,534 @@
+"""The master's lease of the kvgate server: Kvrocks's specification, and additions of the gate."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+
+import pytest
+import redis
+from elastic import asked, stalled
+from kvgate import BLOCKED, UNCERTAIN, Server, node_id
+
+from waiting import LIMIT, scaled_ms, wait_until
+
+pytestmark = pytest.mark.suite("integration")
+
+StartServer = Callable[..., Server]
+
+LONG_TTL_MS = scaled_ms(600_000)
+"""TTL of a lease that outlasts the test."""
+SHORT_TTL_MS = scaled_ms(400)
+"""TTL of a lease that is meant to expire."""
+DRAIN_TIMEOUT_MS = scaled_ms(30_000)
+
+
+def is_blocked(client: redis.Redis, key: str = "probe") -> bool:
+    """Returns whether a write is refused for lack of the lease. Other errors are raised."""
+    try:
+        client.set(key, "1")
+    except redis.ResponseError as error:
+        if BLOCKED in str(error):
+            return True
+        raise
+    return False
+
+
+def heartbeat_request(*arguments: object) -> bytes:
+    """Returns a heartbeat request in the wire format."""
+    words = [str(argument).encode() for argument in ("CLUSTERX", "HEARTBEAT", *arguments)]
+    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(w), w) for w in words)
+
+
+def hold_briefly(server: Server, client: redis.Redis) -> float:
+    """Grants a short lease until a write passes under it. Returns a time after its nonce."""
+
+    def granted() -> float:
+        nonce = server.nonce()
+        issued = time.monotonic()
+        server.heartbeat(epoch=1, ttl_ms=SHORT_TTL_MS, nonce=nonce)
+        with contextlib.suppress(redis.ResponseError):
+            client.set("probe", "1")
+            return issued
+        return 0.0
+
+    return float(wait_until(granted, "a write under the lease"))
+
+
+def run_past_lease_expiry(server: Server, client: redis.Redis, *command: object) -> object:
+    """Runs a write command that is admitted under a lease and stalls until the lease expires."""
+    hold_briefly(server, client)  # persists the epoch before the stall
+    with ThreadPoolExecutor(1) as pool:
+
+        def admitted() -> Future[object] | None:
+            server.heartbeat(epoch=1, ttl_ms=SHORT_TTL_MS)
+            write = pool.submit(client.execute_command, *command)
+            # The gate closes shortly before the expiry, while admitted writes may still finish.
+            # The TTL is reported as 0 only once the lease is gone.
+            wait_until(lambda: server.lease()["lease_ttl_ms"] == 0, "the expiry")
+            wait_until(lambda: write.done() or server.lease()["lease_in_flight"], "the write")
+            # A write that arrived after the expiry was rejected, and is sent again.
+            return None if write.done() else write
+
+        with stalled(server):
+            write = wait_until(admitted, "a write in flight")
+        return write.result(LIMIT)
+
+
+# -- Specified by Kvrocks
+# ----------------------------------------------------------------------------
+
+
+def test_cold_start_is_closed(server: Server) -> None:
+    with server.client() as client:
+        with pytest.raises(redis.ResponseError, match=f"{BLOCKED}.*never") as refused:
+            client.set("key", "value")
+        assert "\n" not in str(refused.value)
+        assert client.get("key") is None
+    lease = server.lease()
+    assert lease["master_lease_mode"] == "block-write"
+    assert lease["lease_phase"] == "closed"
+    assert lease["lease_reason"] == "never_granted"
+    assert lease["lease_epoch"] == 0
+    assert lease["lease_grants"] == 0
+    assert lease["lease_refused_never_granted"] == 1
+
+
+def test_valid_lease_admits_writes(server: Server) -> None:
+    beat = server.heartbeat(epoch=1, ttl_ms=LONG_TTL_MS)
+    assert beat.accepted
+    assert beat.epoch == 1
+    assert 0 < beat.remaining_ms <= LONG_TTL_MS
+    with server.client() as client:
+        assert client.set("key", "value")
+        assert client.get("key") == b"value"
+    lease = server.lease()
+    assert lease["lease_phase"] == "open"
+    assert lease["lease_epoch"] == 1
+    assert 0 < lease["lease_remaining_ms"] <= LONG_TTL_MS
+
+
+def test_writes_stop_when_the_lease_ends(server: Server) -> None:
+    with server.client() as client:
+        expiry = hold_briefly(server, client) + SHORT_TTL_MS / 1000
+        # The write during which the lease ends is uncertain. The next one is blocked.
+        with contextlib.suppress(redis.ResponseError):
+            while True:
+                sent = time.monotonic()
+                client.set("probe", "1")
+                assert sent < expiry, "a write sent after the expiry was acknowledged"
+        wait_until(lambda: server.lease()["lease_reason"] == "expired", "the reason")
+        with pytest.raises(redis.ResponseError, match=f"{BLOCKED}.*expired"):
+            client.set("late", "1")
+        assert client.get("late") is None
+
+
+def test_renewed_lease_stays_open(server: Server) -> None:
+    beat = server.heartbeat(epoch=3, ttl_ms=SHORT_TTL_MS)
+    first_expiry = time.monotonic() + SHORT_TTL_MS / 1000
+    with server.client() as client:
+
+        def renew_and_write() -> bool:
+            nonlocal beat
+            outlasted = time.monotonic() > first_expiry
+            assert not is_blocked(client)
+            beat = server.heartbeat(epoch=3, ttl_ms=LONG_TTL_MS, nonce=beat.next_nonce)
+            assert beat.accepted
+            return outlasted
+
+        beat = server.heartbeat(epoch=3, ttl_ms=LONG_TTL_MS, nonce=beat.next_nonce)
+        wait_until(renew_and_write, "the expiry of the first grant")
+    assert server.lease()["lease_epoch"] == 3
+
+
+def test_log_only_admits_and_counts(start_server: StartServer) -> None:
+    server = start_server(master_lease_mode="log-only")
+    with server.client() as client:
+        assert client.set("key", "1")
+        assert client.get("key") == b"1"
+    assert server.lease()["lease_passed"] == 1
+
+
+def test_disabled_ignores_the_lease(start_server: StartServer) -> None:
+    server = start_server(master_lease_mode="disabled")
+    with server.client() as client:
+        assert client.set("key", "1")
+
+
+def test_mode_changes_at_run_time(server: Server) -> None:
+    with server.client() as client:
+        assert is_blocked(client)
+        for mode, blocked in (
+            ("disabled", False),
+            ("block-write", True),
+            ("log-only", False),
+            ("block-write", True),
+        ):
+            client.config_set("master-lease-mode", mode)
+            assert client.config_get("master-lease-mode") == {"master-lease-mode": mode}
+            assert is_blocked(client) is blocked, mode
+        with pytest.raises(redis.ResponseError, match="not acceptable"):
+            client.config_set("master-lease-mode", "half-open")
+        assert is_blocked(client)
+
+
+def test_stale_version_is_an_error_and_changes_nothing(server: Server) -> None:
+    assert server.heartbeat(epoch=5, ttl_ms=LONG_TTL_MS).accepted
+    before = server.lease()["lease_remaining_ms"]
+    with server.client() as client:
+        for arguments in (
+            (server.id, LONG_TTL_MS, 4),
+            (4, LONG_TTL_MS),
+            (server.id, LONG_TTL_MS, 4, "NONCE", server.nonce()),
+        ):
+            with pytest.raises(
+                redis.ResponseError, match=r"^election version mismatch: local=5, received=4$"
+            ):
+                client.execute_command("CLUSTERX", "HEARTBEAT", *arguments)
+        assert not is_blocked(client)
+    after = server.lease()
+    assert after["lease_epoch"] == 5
+    assert after["lease_remaining_ms"] <= before
+
+
+def test_heartbeat_for_another_node_renews_nothing(server: Server) -> None:
+    answer = server.command("CLUSTERX", "HEARTBEAT", node_id("b"), LONG_TTL_MS, 0)
+    assert b"accepted:0" in answer
+    assert b"role:master" in answer
+    with server.client() as client:
+        assert is_blocked(client)
+
+
+def test_higher_version_is_taken_over(server: Server) -> None:
+    assert server.heartbeat(epoch=5, ttl_ms=10_000).accepted
+    assert server.heartbeat(epoch=7, ttl_ms=10_000).accepted
+    assert server.lease()["lease_epoch"] == 7
+
+
+def test_shorter_heartbeat_does_not_shorten_the_lease(server: Server) -> None:
+    assert server.heartbeat(epoch=1, ttl_ms=LONG_TTL_MS).accepted
+    assert server.heartbeat(epoch=1, ttl_ms=5_000).accepted
+    assert server.lease()["lease_remaining_ms"] > 10_000
+
+
+def test_slaveof_resets_the_lease_and_replication_applies_again(
+    start_server: StartServer,
+) -> None:
+    master = start_server("m")
+    replica = start_server("r")
+    assert replica.heartbeat(epoch=1, ttl_ms=LONG_TTL_MS).accepted
+    assert master.heartbeat(epoch=2, ttl_ms=LONG_TTL_MS).accepted
+    with master.client() as client:
+        client.set("key", "from the master")
+
+    replica.command("SLAVEOF", "127.0.0.1", master.port)
+    with replica.client() as client:
+        wait_until(lambda: client.get("key") == b"from the master", "replication")
+        assert client.info("replication")["role"] == "slave"
+        with pytest.raises(redis.ResponseError, match="write against a read only replica"):
+            client.set("key", "1")
+        beat = replica.heartbeat(epoch=2, ttl_ms=LONG_TTL_MS)
+        assert not beat.accepted
+
+        client.execute_command("SLAVEOF", "NO", "ONE")
+        assert client.info("replication")["role"] == "master"
+        assert is_blocked(client)
+        # A heartbeat is refused while a batch of the former master is still being applied.
+        wait_until(lambda: replica.heartbeat(epoch=3, ttl_ms=LONG_TTL_MS).accepted, "the office")
+        assert not is_blocked(client)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "error"),
+    [
+        (("ID", 0, 1), r"^invalid lease_ms: must be greater than 0$"),
+        ((1, 0), r"^invalid lease_ms: must be greater than 0$"),
+        (("ID", "soon", 1), r"lease_ms is not an integer or out of range$"),
+        (("ID", -5, 1), r"lease_ms is not an integer or out of range$"),
+        (("ID", "18446744073709551616", 1), r"lease_ms is not an integer or out of range$"),
+        (("ID", 1000, "first"), r"election_version is not an integer or out of range$"),
+        (("ID", 1000, -1), r"election_version is not an integer or out of range$"),
+        (("first", 1000), r"election_version is not an integer or out of range$"),
+        ((1, "soon"), r"ttl_ms is not an integer or out of range$"),
+        ((1, 1000, "NONCE", "x"), r"nonce is not an integer or out of range$"),
+        ((), r"^wrong number of arguments"),
+        ((1,), r"^wrong number of arguments"),
+        (("ID", 1, 2, 3), r"^wrong number of arguments"),
+        (("ID", 1, 2, "NONCE", 4, 5), r"^wrong number of arguments"),
+    ],
+)
+def test_bad_arguments(server: Server, arguments: tuple[object, ...], error: str) -> None:
+    arguments = tuple(server.id if argument == "ID" else argument for argument in arguments)
+    with server.client() as client:
+        with pytest.raises(redis.ResponseError, match=error):
+            client.execute_command("CLUSTERX", "HEARTBEAT", *arguments)
+        assert is_blocked(client)
+    assert server.lease()["lease_epoch"] == 0
+
+
+def test_absurd_lease_and_version_do_not_lock_the_node(server: Server) -> None:
+    with server.client() as client:
+        beat = server.heartbeat(epoch=1, ttl_ms=2**64 - 1)
+        assert beat.remaining_ms < 2**40
+        with pytest.raises(redis.ResponseError, match="epoch"):
+            server.heartbeat(epoch=2**64 - 1, ttl_ms=10_000)
+        assert server.heartbeat(epoch=2, ttl_ms=LONG_TTL_MS).accepted
+        assert not is_blocked(client)
+
+
+def test_cluster_mode_off(start_server: StartServer) -> None:
+    server = start_server(cluster_enabled="no")
+    for command in (
+        ("CLUSTERX", "HEARTBEAT", 1, 1000),
+        ("CLUSTERX", "NONCE"),
+        ("CLUSTERX", "VERSION"),
+        ("CLUSTER", "NODES"),
+    ):
+        with pytest.raises(redis.ResponseError, match="Cluster mode is not enabled"):
+            server.command(*command)
+
+
+def test_prefix_of_the_error_is_configurable(server: Server) -> None:
+    with server.client() as client:
+        client.config_set("master-lease-error-prefix", "LEASEEXPIRED")
+        with pytest.raises(redis.ResponseError, match=f"^LEASEEXPIRED {BLOCKED}"):
+            client.set("key", "1")
+
+
+# -- Added by the gate
+# -------------------------------------------------------------------------------
+
+
+def test_nonce_form_answers_and_counts_from_the_nonce(server: Server) -> None:
+    nonce = server.nonce()
+    issued = time.monotonic()
+    wait_until(lambda: time.monotonic() - issued > 0.3, "time to pass")
+    beat = server.heartbeat(epoch=4, ttl_ms=LONG_TTL_MS, nonce=nonce)
+    assert beat.accepted
+    assert beat.epoch == 4
+    assert beat.remaining_ms <= LONG_TTL_MS - 300
+    assert beat.next_nonce != nonce
+    # A nonce counts from the moment it was issued, however often it is sent.
+    assert (
+        server.heartbeat(epoch=4, ttl_ms=LONG_TTL_MS, nonce=nonce).remaining_ms <= LONG_TTL_MS - 300
+    )
+    never_issued = server.heartbeat(epoch=4, ttl_ms=LONG_TTL_MS, nonce=nonce + 10**9)
+    assert not never_issued.accepted
+    assert "nonce" in never_issued.reason
+
+
+def test_heartbeat_without_nonce_opens_nothing(server: Server) -> None:
+    for arguments in ((server.id, LONG_TTL_MS, 1), (1, LONG_TTL_MS)):
+        answer = server.command("CLUSTERX", "HEARTBEAT", *arguments)
+        assert b"accepted:0" in answer
+        assert b"nonce" in answer.split(b"reason:")[1]
+    with server.client() as client:
+        assert is_blocked(client)
+
+
+def test_trust_receipt_is_the_named_weaker_mode(start_server: StartServer) -> None:
+    server = start_server(master_lease_trust_receipt="yes")
+    assert server.lease()["lease_trust_receipt"] == 1
+    with server.client() as client:
+        for arguments in ((server.id, LONG_TTL_MS, 1), (2, LONG_TTL_MS)):
+            answer = client.execute_command("CLUSTERX", "HEARTBEAT", *arguments)
+            assert b"accepted:1" in answer
+        assert not is_blocked(client)
+
+
+@pytest.mark.parametrize("trust_receipt", ["no", "yes"])
+def test_heartbeat_queued_in_a_stopped_process(
+    start_server: StartServer, trust_receipt: str
+) -> None:
+    """A heartbeat waits in the socket of a stopped process until its lease is over."""
+    server = start_server(master_lease_trust_receipt=trust_receipt)
+    with server.client() as client, socket.create_connection(("127.0.0.1", server.port)) as queued:
+        hold_briefly(server, client)
+        next_nonce = server.nonce()
+        server.freeze()
+        frozen = time.monotonic()
+        if trust_receipt == "yes":
+            queued.sendall(heartbeat_request(server.id, LONG_TTL_MS, 1))
+        else:
+            queued.sendall(heartbeat_request(server.id, SHORT_TTL_MS, 1, "NONCE", next_nonce))
+        wait_until(lambda: time.monotonic() > frozen + 2 * SHORT_TTL_MS / 1000, "the lease's end")
+        server.thaw()
+        queued.settimeout(LIMIT)
+        answer = queued.recv(4096)
+        assert answer
+        # The late heartbeat opens the gate only in the mode that trusts the receipt.
+        assert is_blocked(client) is (trust_receipt == "no"), answer
+
+
+def test_restart_comes_up_closed_with_the_epoch_remembered(server: Server) -> None:
+    assert server.heartbeat(epoch=9, ttl_ms=LONG_TTL_MS).accepted
+    with server.client() as client:
+        client.set("key", "kept")
+    server.kill()
+    server.start()
+    with server.client() as client:
+        assert is_blocked(client)
+        assert client.get("key") == b"kept"
+        with pytest.raises(redis.ResponseError, match="local=9, received=8"):
+            client.execute_command("CLUSTERX", "HEARTBEAT", server.id, LONG_TTL_MS, 8)
+        assert is_blocked(client)
+        assert server.heartbeat(epoch=9, ttl_ms=LONG_TTL_MS).accepted
+        assert not is_blocked(client)
+
+
+def test_higher_epoch_of_another_node_closes_at_once(server: Server) -> None:
+    assert server.heartbeat(epoch=1, ttl_ms=LONG_TTL_MS).accepted
+    with server.client() as client:
+        assert not is_blocked(client)
+        client.execute_command("CLUSTERX", "HEARTBEAT", node_id("b"), LONG_TTL_MS, 2)
+        with pytest.raises(redis.ResponseError, match=f"{BLOCKED}.*superseded"):
+            client.set("key", "1")
+        with pytest.raises(redis.ResponseError, match="local=2, received=1"):
+            client.execute_command("CLUSTERX", "HEARTBEAT", server.id, LONG_TTL_MS, 1)
+
+
+def test_heartbeats_do_not_wait_for_a_write_stall(start_server: StartServer) -> None:
+    server = start_server(workers="2")
+    assert server.heartbeat(epoch=1, ttl_ms=LONG_TTL_MS).accepted
+    writers = [threading.Thread(target=server.command, args=("SET", f"k{i}", i)) for i in range(4)]
+    with stalled(server):
+        for thread in writers:
+            thread.start()
+        wait_until(lambda: server.lease()["lease_in_flight"], "a stalled write")
+        during = [server.heartbeat(epoch=1, ttl_ms=LONG_TTL_MS) for _ in range(6)]
+    assert all(beat.accepted and beat.remaining_ms > 0 for beat in during)
+    for thread in writers:
+        thread.join(LIMIT)
+        assert not thread.is_alive()
+    with server.client() as client:
+        assert not is_blocked(client)
+
+
+# Invariant I-02 of docs/testing.md, scenario F02 of docs/evidence.md.
+def test_write_that_outlives_its_lease_is_not_acknowledged(start_server: StartServer) -> None:
+    server = start_server(workers="16")
+    with server.client() as client:
+        with pytest.raises(redis.ResponseError, match=rf"^{UNCERTAIN} .* not acknowledged"):
+            run_past_lease_expiry(server, client, "SET", "key", "written all the same")
+        assert client.get("key") == b"written all the same"
+    assert server.lease()["lease_uncertain"] >= 1
+
+
+def test_a_script_that_outlives_its_lease_is_not_acknowledged(server: Server) -> None:
+    script = ["EVALWRITES", 2, 3, "SET", "{s}a", "1", 3, "SET", "{s}b", "2"]
+    with (
+        server.client() as client,
+        pytest.raises(redis.ResponseError, match=f"^{UNCERTAIN} .*lease ended"),
+    ):
+        run_past_lease_expiry(server, client, *script)
+
+
+def _stalls(server: Server) -> bool:
+    """Returns whether writes hang: a test write gets no answer at once."""
+    try:
+        with server.client(socket_timeout=0.2) as client:
+            client.set("probe", "1")
+    except redis.TimeoutError:
+        return True
+    return False
+
+
+def test_own_lease_of_the_library(start_server: StartServer) -> None:
+    server = start_server(master_lease_key="office/kv", master_lease_ttl_ms=str(LONG_TTL_MS))
+    with server.client() as client:
+        wait_until(lambda: not is_blocked(client), "the office")
+        lease = client.info("lease")
+        assert lease["lease_source"] == "own"
+        assert lease["lease_epoch"] > 0
+        epoch = lease["lease_epoch"]
+        client.execute_command("CLUSTERX", "DRAIN", DRAIN_TIMEOUT_MS)
+        assert is_blocked(client)
+        client.execute_command("SLAVEOF", "127.0.0.1", 1)
+        client.execute_command("SLAVEOF", "NO", "ONE")
+        wait_until(lambda: not is_blocked(client), "the office again")
+        assert client.info("lease")["lease_epoch"] > epoch
+    assert not server.heartbeat(epoch=epoch + 10, ttl_ms=LONG_TTL_MS).accepted
+
+
+# -- Drain -----------------------------------------------------------------------------------------
+
+
+def test_drain_is_exact_under_load(start_server: StartServer) -> None:
+    server = start_server(workers="4")
+    assert server.heartbeat(epoch=1, ttl_ms=LONG_TTL_MS).accepted
+    acknowledged: list[list[int]] = [[] for _ in range(4)]
+    unclear: list[int] = []
+
+    def write(writer: int) -> None:
+        with server.client() as client:
+            for number in range(1_000_000):
+                try:
+                    client.set(f"w{writer}:{number}", number)
+                except redis.ResponseError as error:
+                    if BLOCKED not in str(error):
+                        unclear.append(writer)
+                    return
+                acknowledged[writer].append(number)
+
+    writers = [threading.Thread(target=write, args=(i,)) for i in range(4)]
+    for thread in writers:
+        thread.start()
+    wait_until(lambda: all(len(numbers) > 50 for numbers in acknowledged), "load")
+    server.command("CLUSTERX", "DRAIN", DRAIN_TIMEOUT_MS)
+    after_drain = server.sequence()
+    for thread in writers:
+        thread.join(LIMIT)
+        assert not thread.is_alive()
+    assert server.sequence() == after_drain
+    # The log has one write for each acknowledged one, the first one of every database, and the
+    # record of the epoch.
+    assert not unclear
+    assert after_drain == sum(len(numbers) for numbers in acknowledged) + 2
+    lease = server.lease()
+    assert lease["lease_phase"] == "closed"
+    assert lease["lease_reason"] == "draining"
+    assert lease["lease_drains"] == 1
+    assert lease["lease_in_flight"] == 0
+    # The office was given up, so only a new heartbeat opens the gate again.
+    assert server.heartbeat(epoch=2, ttl_ms=LONG_TTL_MS).accepted
+    with server.client() as client:
+        assert not is_blocked(client)
+
+
+def test_drain_is_not_kept_waiting_by_busy_workers(start_server: StartServer) -> None:
+    server = start_server(workers="1")
+    assert server.heartbeat(epoch=1, ttl_ms=LONG_TTL_MS).accepted
+    with asked(server, "DEBUG", "SLEEP", 3_600):
+        try:
+            wait_until(lambda: _stalls(server), "the only worker to sleep")
+            assert server.command("CLUSTERX", "DRAIN", DRAIN_TIMEOUT_MS) == b"OK"
+        finally:
+            server.kill()  # a graceful shutdown would wait for the worker
+
+
+# Scenario F50 of docs/evidence.md.
+def test_drain_waits_for_the_write_in_flight(start_server: StartServer) -> None:
+    server = start_server(workers="16")
+    server.take_office(epoch=1)
+    with ThreadPoolExecutor(2) as pool:
+        with stalled(server):
+            in_flight = server.lease()["lease_in_flight"]
+            write = pool.submit(server.command, "SET", "in", "flight")
+            wait_until(lambda: server.lease()["lease_in_flight"] > in_flight, "a write in flight")
+            with pytest.raises(redis.ResponseError, match="not drained"):
+                server.command("CLUSTERX", "DRAIN", 50)
+            assert server.command("CLUSTERX", "DRAIN", "CANCEL") == b"OK"
+            assert server.lease()["lease_phase"] == "open"
+            drain = pool.submit(server.command, "CLUSTERX", "DRAIN", DRAIN_TIMEOUT_MS)
+            wait_until(lambda: server.lease()["lease_phase"] != "open", "the drain to start")
+            assert not drain.done()
+        assert drain.result(LIMIT) == b"OK"
+        sequence = server.sequence()
+        assert write.result(LIMIT) is True
+    assert server.sequence() == sequence
+    with server.client() as client:
+        assert is_blocked(client)

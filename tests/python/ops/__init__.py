@@ -1,1 +1,0 @@
-"""Operations: the status page in a browser."""

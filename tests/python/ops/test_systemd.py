@@ -1,0 +1,62 @@
+"""The unit ``deploy/tenure@.service``, and what a member tells systemd."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from collections import Counter
+
+import pytest
+
+from cluster import free_address
+from paths import ROOT
+from waiting import LIMIT
+
+UNIT = ROOT / "deploy/tenure@.service"
+
+
+@pytest.mark.suite("slow")
+@pytest.mark.skipif(
+    shutil.which("systemd-analyze") is None,
+    reason="cannot find systemd-analyze; install the Debian package systemd",
+)
+def test_systemd_unit_is_valid_and_hardened():
+    def analyze(*words):
+        command = ["systemd-analyze", *words, UNIT]
+        return subprocess.run(command, capture_output=True, text=True, timeout=LIMIT, check=False)
+
+    said = analyze("verify").stderr.splitlines()
+    assert [line for line in said if "tenure is not executable" not in line] == []
+    exposure = re.search(
+        r"exposure level .*: (\d+\.\d+)", analyze("security", "--offline=true").stdout
+    )
+    assert exposure is not None
+    assert float(exposure[1]) <= 3.0
+
+
+@pytest.mark.suite("integration")
+def test_member_notifies_systemd_of_readiness_liveness_and_shutdown(tmp_path):
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(str(tmp_path / "notify"))
+        manager.settimeout(LIMIT)
+        environment = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "1000000"}
+        node = [sys.executable, "-m", "tenure", "node", "--dev", "--listen", free_address()]
+        with subprocess.Popen(node, env={**os.environ, **environment}) as process:
+            try:
+                told: Counter[bytes] = Counter()
+                while not told[b"READY=1"] or told[b"WATCHDOG=1"] < 3:
+                    told[manager.recv(100)] += 1
+                assert told.keys() == {b"READY=1", b"WATCHDOG=1"}
+                assert told[b"READY=1"] == 1
+                process.send_signal(signal.SIGTERM)
+                while (last := manager.recv(100)) == b"WATCHDOG=1":
+                    pass
+                assert last == b"STOPPING=1"
+                assert process.wait(LIMIT) == 0
+            finally:
+                process.kill()

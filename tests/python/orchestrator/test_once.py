@@ -1,0 +1,164 @@
+"""Jobs whose ticks are started once in the cluster: ``node.once`` and ``tenure once``."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+from datetime import datetime, timedelta, timezone
+
+import pytest
+
+import tenure
+import tenure.aio
+from cluster import Cluster
+from shell import tenure_command, values
+from tenure.cli import main
+from waiting import LIMIT, scaled, wait_until
+
+HOUR = 3600
+TICKS = int(os.environ.get("TENURE_TICKS", "60"))
+"""Number of ticks in the longest test."""
+TICK = datetime(2026, 3, 1, 3, tzinfo=timezone.utc)
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("cluster"), 1) as cluster:
+        yield cluster
+
+
+def client(cluster, **options) -> tenure.Node:
+    return tenure.connect(cluster.addresses, **{"request_timeout": LIMIT, **options})
+
+
+def test_a_tick_is_an_instant(node):
+    first = node.once("report", TICK)
+    assert (first.job, first.tick, first.node) == (b"report", TICK, "n1")
+    assert node.once(b"report", TICK.timestamp()) is None
+    assert node.once("report", TICK.astimezone(timezone(timedelta(hours=5)))) is None
+    assert node.once("report", TICK - timedelta(hours=1)) is None
+    later = node.once("report", TICK.timestamp() + 0.001)
+    assert later.token > first.token
+    assert [(tick.tick, tick.token) for tick in node.job_ticks("rep")] == [
+        (TICK + timedelta(milliseconds=1), later.token)
+    ]
+    assert node.job_ticks("other") == []
+    with pytest.raises(tenure.InvalidArgumentError, match="no time zone"):
+        node.once("report", datetime(2026, 3, 1))
+    with pytest.raises(tenure.InvalidArgumentError, match="ahead of this node's clock"):
+        node.once("report", 1000 * TICK.timestamp())
+    with pytest.raises(tenure.InvalidArgumentError, match="no time in seconds"):
+        node.once("report", float("nan"))
+    with pytest.raises(TypeError, match="tick"):
+        node.once("report", "now")
+
+
+def test_the_due_tick_of_a_timetable():
+    second = timedelta(seconds=1)
+    assert tenure.due(HOUR, now=TICK + 1799 * second) == TICK
+    assert tenure.due(timedelta(hours=1), now=TICK - 30 * second) == TICK
+    assert tenure.due(cron="0 4 * * *", zone="Europe/Berlin", now=TICK - second) == TICK
+    assert abs(tenure.due(1) - datetime.now(timezone.utc)) < timedelta(seconds=LIMIT)
+    for wrong in ({}, {"every": 1, "cron": "* * * * *"}, {"every": 0}, {"cron": "* *"}):
+        with pytest.raises(tenure.InvalidArgumentError):
+            tenure.due(**wrong)
+
+
+# A lock does not do: the job is over before the last host has asked.
+@pytest.mark.suite("integration")
+def test_hosts_with_skewed_clocks_run_each_tick_once(cluster):
+    rng, runs = random.Random(1), []
+    hosts = [client(cluster) for _ in range(3)]
+    ticks = [TICK + number * timedelta(hours=1) for number in range(TICKS)]
+    for tick in ticks:
+        for node in rng.sample(hosts, 3):
+            clock = tick + timedelta(seconds=rng.uniform(-0.05, 0.05))
+            claimed = node.once("skewed", tenure.due(HOUR, now=clock))
+            if claimed:
+                runs.append(claimed)
+    for node in hosts:
+        node.close()
+    assert [run.tick for run in runs] == ticks
+    assert sorted({run.token for run in runs}) == [run.token for run in runs]
+
+
+@pytest.mark.suite("integration")
+def test_once_command_runs_a_program_on_one_host_per_tick(cluster):
+    at = ["--connect", cluster.addresses[0], "-w", LIMIT]
+    show = ["sh", "-c", 'echo "$TENURE_JOB $TENURE_TICK $TENURE_TOKEN $1"; exit 3', "-", "--"]
+    missing = tenure_command("once", "job", "--every", "1h", *at, "--", "no-such-program")
+    assert (missing.returncode, missing.stdout) == (127, "")
+    assert "no-such-program: not found" in missing.stderr
+    tick = TICK.isoformat()
+    first = tenure_command("once", "job", "--tick", tick, *at, "--", *show)
+    assert first.returncode == 3, first.stderr
+    job, at_tick, token, argument = first.stdout.split()
+    assert (job, at_tick, int(token) > 0, argument) == ("job", tick, True, "--")
+    second = tenure_command("once", *at, "--tick", tick, "job", "--", *show)
+    assert (second.returncode, second.stdout, second.stderr) == (0, "", "")
+    third = tenure_command("once", *at, "-v", "-E", "9", "--tick", tick, "job", "true")
+    assert (third.returncode, "another host had it" in third.stderr) == (9, True)
+    assert tenure_command("once", "job", "--cron", "* * * * *", *at, "--", "true").returncode == 0
+    (row,) = values(tenure_command("jobs", "job", "--json", "--connect", at[1]).stdout)
+    assert int(row["token"]) > int(token)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "says"),
+    [
+        (["job", "--", "true"], "--every"),
+        (["job", "--every", "1h", "--cron", "* * * * *", "--", "true"], "--every"),
+        (["job", "--every", "1h"], "expected --"),
+        (["--every", "1h", "job"], "no command"),
+        (["job", "--every", "1x", "--", "true"], "--every"),
+        (["job", "--cron", "* *", "--", "true"], "cron"),
+    ],
+)
+def test_a_wrong_command_line_is_refused(arguments, says, capsys):
+    try:
+        status = main(["once", "--connect", "127.0.0.1:1", *arguments])
+    except SystemExit as end:
+        status = end.code
+    assert status == 64
+    assert says in capsys.readouterr().err
+
+
+# The call that fails may have claimed the tick. The next one on its node finds out.
+@pytest.mark.suite("integration")
+def test_quorum_loss_runs_nothing_and_loses_no_tick(tmp_path):
+    with Cluster(tmp_path, 3) as cluster, client(cluster) as other:
+        node = client(cluster, request_timeout=scaled(1.0))
+        wait_until(lambda: node.once("job", TICK), "a first tick")
+        followers = cluster.others(cluster.leader())
+        for i in followers:
+            cluster.stop(i)
+        tick = TICK + timedelta(hours=1)
+        with pytest.raises(tenure.UnavailableError):
+            node.once("job", tick)
+        ended = tenure_command(
+            *("once", "other", "--connect", ",".join(cluster.addresses), "-w", scaled(1.0)),
+            *("--tick", tick.isoformat(), "--", "echo", "it runs"),
+        )
+        assert (ended.returncode, ended.stdout) == (69, "")
+        assert "other is not started here" in ended.stderr
+        for i in followers:
+            cluster.cont(i)
+        # The leader had written the claim down, and goes on with it unless it was replaced.
+        theirs = wait_until(lambda: [other.once("job", tick)], "the cluster answers")[0]
+        ours = wait_until(lambda: [node.once("job", tick)], "the cluster answers")[0]
+        assert (theirs is None) == (ours is not None)
+        node.close()
+
+
+async def test_a_cancelled_call_loses_no_tick():
+    async with tenure.aio.Node() as node:
+        call = asyncio.create_task(node.once("job", TICK))
+        await asyncio.sleep(0)
+        call.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await call
+        claimed = await node.once("job", TICK)
+        assert claimed is not None
+        assert await node.once("job", TICK) is None
+        assert [tick.token for tick in await node.job_ticks()] == [claimed.token]

@@ -1,0 +1,261 @@
+"""ThemisDB's lock around each run, tested with two nodes; and the weaknesses of a lock without
+claims.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import threading
+import time
+from collections import Counter
+
+import pytest
+
+import tenure
+from cluster import TIMING, free_address
+from locktable import Plain, Table
+from waiting import LIMIT, scaled, scaled_ms, wait_until
+
+pytestmark = pytest.mark.suite("integration")
+
+SETTINGS = {**TIMING, "request_timeout": LIMIT}
+
+
+def closed(node):
+    """Closes a node. The last ones have no majority that could record the end of their sessions."""
+    with contextlib.suppress(tenure.LockTimeout):
+        node.close(0.2)
+
+
+@pytest.fixture
+def pair(tmp_path, caplog):
+    """Two nodes of one cluster in this process, with all log records."""
+    caplog.set_level(logging.DEBUG, "tenure")
+    addresses = {name: free_address() for name in ("node-a", "node-b")}
+    peers = ",".join(f"{name}={address}" for name, address in addresses.items())
+    nodes = []
+    try:
+        for name, address in addresses.items():
+            nodes.append(
+                tenure.Node(
+                    node_id=name,
+                    data_dir=str(tmp_path / name),
+                    listen=address,
+                    peers=peers,
+                    **SETTINGS,
+                )
+            )
+        for node in nodes:
+            node.wait_ready(LIMIT)
+        yield nodes
+    finally:
+        for node in nodes:
+            closed(node)
+
+
+def entry(schedule_id, **fields):
+    return {"id": schedule_id, "name": "N", "tasks": ["compact"], "enforce_window": False, **fields}
+
+
+def ended(orch, run):
+    busy = ("pending", "running")
+    return wait_until(
+        lambda: (
+            (orch.themis_job(run) or {}).get("state", "pending") not in busy
+            and orch.themis_job(run)
+        ),
+        "the job ends",
+    )
+
+
+def test_a_job_whose_lock_a_peer_holds_is_skipped_and_names_it(pair, caplog):
+    a, b = pair
+    ran = []
+    with a.orchestrator(ramp_up=0) as orch:
+        orch.task("compact")(lambda task: ran.append(task.run))
+        orch.set_distributed_lock(a)
+        orch.put_themis(entry("s"))
+        held = b.acquire("s", LIMIT)
+        run = orch.run_now("s", force=True)
+        job = ended(orch, run)
+        assert (job["state"], "node-b" in job["error_message"], ran) == ("skipped", True, [])
+        wait_until(
+            lambda: (
+                "schedule s skipped — lock held by peer node-b"
+                in [r.getMessage() for r in caplog.records]
+            ),
+            "the line",
+        )
+        # After the peer's release the next job runs, and its lock is free when the job has ended.
+        held.release()
+        again = orch.run_now("s", force=True)
+        assert ended(orch, again)["state"] == "succeeded"
+        assert ran == [again]
+        assert b.holder("s") is None
+
+
+def test_the_lock_is_this_nodes_while_a_job_runs_and_free_after_every_end(pair):
+    a, b = pair
+    with a.orchestrator(ramp_up=0) as orch:
+        seen, go_on = [], threading.Event()
+
+        @orch.task("compact")
+        def compact(task):
+            seen.append(b.holder("s").node)
+            task.wait_cancelled(LIMIT)
+            go_on.wait(LIMIT)
+            raise RuntimeError("stopped")
+
+        orch.set_distributed_lock(a)
+        orch.put_themis(entry("s"))
+        run = orch.run_now("s", force=True)
+        wait_until(lambda: seen, "the job runs")
+        orch.cancel(run)
+        assert b.try_acquire("s") is None
+        go_on.set()
+        assert ended(orch, run)["state"] == "cancelled"
+        assert seen == ["node-a"]
+        with b.acquire("s", LIMIT):
+            pass
+
+
+def test_a_lock_whose_ttl_is_over_is_the_peers_to_take(pair):
+    """The lock's ttl counts from the start of the job.
+
+    A job that runs for longer goes on without the lock. That is why ticks are claimed as well.
+    """
+    a, b = pair
+    with a.orchestrator(ramp_up=0) as orch:
+        started, go_on = threading.Event(), threading.Event()
+        orch.task("compact")(lambda task: (started.set(), go_on.wait(2 * LIMIT)))
+        orch.set_distributed_lock(a)
+        orch.put_themis(entry("s", lock_ttl_ms=scaled_ms(2000)))
+        run = orch.run_now("s", force=True)
+        assert started.wait(LIMIT)
+        wait_until(lambda: b.holder("s") is None, "its time is over")
+        with b.acquire("s", LIMIT):
+            go_on.set()
+            assert ended(orch, run)["state"] == "succeeded"
+            # The late release of the first holder does not free the peer's lock.
+            assert b.holder("s").node == "node-b"
+
+
+def test_nobody_runs_what_nobody_can_tell_of():
+    class Broken:
+        node_id = "n"
+
+        def try_acquire(self, key, ttl, timeout):
+            raise ConnectionError("no route")
+
+        def release(self, key, token, timeout):
+            raise ConnectionError("no route")
+
+        def holder(self, key, timeout):
+            raise ConnectionError("no route")
+
+    ran = []
+    with tenure.Node() as node, node.orchestrator(ramp_up=0) as orch:
+        orch.task("compact")(lambda task: ran.append(task.run))
+        orch.put_themis(entry("s"))
+        orch.set_distributed_lock(Broken())
+        run = orch.run_now("s", force=True)
+        # The run waits. It has neither failed nor been skipped, because no answer is not a refusal.
+
+        def put_off():
+            line = orch.run(run)
+            return "no route" in line["reason"] and line["state"] == "due"
+
+        wait_until(put_off, "it is put off")
+        assert ran == []
+        orch.set_distributed_lock(None)
+        assert ended(orch, run)["state"] == "succeeded"
+
+
+def ticks_and_runs(make, done):
+    """Counts the runs of each tick of a 10 ms job until ``done(counts)`` is true.
+
+    It is due every second on three nodes whose clocks are 50 ms apart.
+    """
+    runs: Counter = Counter()
+    orchestrators = []
+    try:
+        for i in range(3):
+            orch = make(i, (i - 1) * 0.05)
+            orchestrators.append(orch)
+
+            @orch.task("compact")
+            def compact(task):
+                runs[task.tick] += 1
+                time.sleep(0.01)
+
+        for orch in orchestrators:
+            orch.schedule("s", "compact", every=1, scope="singleton")
+        wait_until(lambda: done(list(runs.values())), "enough runs")
+    finally:
+        for orch in orchestrators:
+            orch.close()
+    return runs
+
+
+def test_a_lock_alone_runs_ticks_several_times_and_says_that_it_is_weak():
+    table = Table()
+    nodes = [tenure.Node(node_id=f"n{i}") for i in range(3)]
+    try:
+
+        def lock_only(i, offset):
+            orch = nodes[i].orchestrator(ramp_up=0, lock_only=True, wall_offset=offset)
+            orch.set_distributed_lock(Plain(table, f"n{i}"))
+            assert any("lock_only" in mode for mode in orch.status()["weaker_modes"])
+            assert orch.health()["status"] == "degraded"
+            return orch
+
+        ticks_and_runs(lock_only, lambda counts: sum(counts) > len(counts))
+    finally:
+        for node in nodes:
+            node.close()
+
+
+def test_with_claims_the_same_ticks_run_once(tmp_path):
+    with contextlib.ExitStack() as stack:
+        addresses = {f"n{i}": free_address() for i in range(3)}
+        peers = ",".join(f"{name}={address}" for name, address in addresses.items())
+        nodes = [
+            tenure.Node(
+                node_id=name, data_dir=str(tmp_path / name), listen=address, peers=peers, **SETTINGS
+            )
+            for name, address in addresses.items()
+        ]
+        for node in nodes:
+            stack.callback(closed, node)
+        for node in nodes:
+            node.wait_ready(LIMIT)
+        runs = ticks_and_runs(
+            lambda i, offset: nodes[i].orchestrator(ramp_up=0, wall_offset=offset),
+            lambda counts: len(counts) > 3,
+        )
+        assert max(runs.values()) == 1, runs
+
+
+def test_a_node_has_one_orchestrator():
+    """A node has one orchestrator at a time, because two would each begin the node's runs.
+
+    A run that one orchestrator had begun is not begun again by the next one.
+    """
+    with tenure.Node() as node:
+        begun, go_on, orch = [], threading.Event(), node.orchestrator(ramp_up=0)
+        with pytest.raises(tenure.MisuseError):
+            node.orchestrator()
+        orch.task("t")(
+            lambda task: (begun.append(task.attempt), task.wait_cancelled(LIMIT), go_on.wait(LIMIT))
+        )
+        orch.schedule("s", "t", scope="singleton", lease=scaled(4.0), lost_retries=1)
+        run = orch.run_now("s")
+        wait_until(lambda: begun, "it runs")
+        with pytest.raises(tenure.LockTimeout):
+            orch.close(0.05)
+        go_on.set()
+        with node.orchestrator(ramp_up=0) as later:
+            later.task("t")(lambda task: begun.append(task.attempt))
+            wait_until(lambda: later.run(run)["state"] == "succeeded", "the lease ends")
+        assert begun == [1, 2]

@@ -1,0 +1,190 @@
+"""While a call waits for another process or thread, the rest of the program runs.
+
+In these tests the interpreter never switches threads by itself (``setswitchinterval``). The call
+can end only after another thread has run, and that thread runs only if the call releases the
+interpreter's lock.
+"""
+
+from __future__ import annotations
+
+import inspect
+import signal
+import sys
+import threading
+
+import pytest
+
+import tenure
+from cluster import state_of
+from waiting import LIMIT, scaled, wait_until
+
+SETTINGS = {"request_timeout": scaled(30.0), "session_ttl": 600.0}
+
+
+class Held:
+    """Objects whose methods are tested."""
+
+    def __init__(self, node: tenure.Node) -> None:
+        self.node = node
+        self.session = node.session("other")
+        self.grant = node.acquire("held", ttl=600)
+        self.manual = node.acquire("manual", ttl=600, renew="manual")
+        self.gate = node.gate("gate")
+        self.orchestrator = node.orchestrator()
+        self.orchestrator.schedule("s", "t", every=3600, scope="singleton")
+        self.granter = node.granter("granter", ttl=600)
+
+
+def change_catalog(held: Held) -> None:
+    with (
+        held.node.catalog(kinds=["collection"], apply=lambda batch: None) as catalog,
+        catalog.change() as change,
+    ):
+        change.create("collection", "orders", if_not_exists=True)
+
+
+# All methods that may ask another process. `test_every_verb_is_here` finds missing ones.
+VERBS = {
+    "try_acquire": lambda h: h.node.try_acquire("a").release(),
+    "acquire": lambda h: h.node.acquire("a").release(),
+    "acquire_all": lambda h: h.node.acquire_all(["a", "b"]).release(),
+    "lock": lambda h: h.node.lock("a").__enter__().release(),
+    "holder": lambda h: h.node.holder("held"),
+    "contenders": lambda h: h.node.contenders("held"),
+    "locks": lambda h: h.node.locks(),
+    "revoke": lambda h: h.session.revoke("nobody"),
+    "force_release": lambda h: h.node.force_release("nobody"),
+    "release_all": lambda h: h.session.release_all(),
+    "session": lambda h: h.node.session("more").close(),
+    "take_over": lambda h: (
+        old := h.node.session("taken"),
+        h.node.take_over("taken", old.secret).close(),
+    ),
+    "promises": lambda h: h.node.promises(),
+    "once": lambda h: h.node.once("job", 1),
+    "job_ticks": lambda h: h.node.job_ticks(),
+    "granter": lambda h: h.node.granter("another").resign(),
+    "orchestrator": lambda h: h.node.orchestrator(drive=False).close(),
+    "catalog": change_catalog,
+    "members": lambda h: h.node.members(),
+    "join_token_create": lambda h: h.node.join_token_create("new"),
+    "rights": lambda h: h.node.rights(),
+    "set_rights": lambda h: h.node.set_rights(""),
+    "client_usage": lambda h: h.node.client_usage(),
+    "gossip_key": lambda h: h.node.gossip_key("rotate"),
+    "execute": lambda h: h.node.execute("SHOW LOCKS"),
+    "gates": lambda h: h.node.gates(),
+    "grant.renew": lambda h: h.manual.renew(600),
+    "grant.annotate": lambda h: h.grant.annotate("m"),
+    "granter.promise": lambda h: h.granter.promise("office"),
+    "granter.promote": lambda h: h.granter.promote("office", "holder"),
+    "orchestrator.schedule": lambda h: h.orchestrator.schedule(
+        "s", "t", every=3600, scope="singleton"
+    ),
+    "orchestrator.get": lambda h: h.orchestrator.get("s"),
+    "orchestrator.pause": lambda h: h.orchestrator.pause("s"),
+    "orchestrator.health": lambda h: h.orchestrator.health(),
+}
+ASKS_NOBODY = {
+    "watch",
+    "watch_peers",
+    "watch_prefix",
+    "peers",
+    "election",
+    "gate",
+    "shards",
+    "holder_local",
+    "inherited",
+    "status",
+    "on_event",
+    "statements",
+}
+WAITS_BY_ITSELF = {
+    "wait_ready",
+    "close",
+    "transfer_leader",
+    "remove_member",
+    "ops",
+    "switchover",
+}
+
+
+def test_every_verb_is_here():
+    """Every public method of a node is in one of the three lists."""
+    verbs = {
+        name
+        for name, _ in inspect.getmembers(tenure.Node, inspect.isfunction)
+        if not name.startswith("_")
+    }
+    assert verbs == {name for name in VERBS if "." not in name} | ASKS_NOBODY | WAITS_BY_ITSELF
+
+
+@pytest.fixture
+def no_switching():
+    """Stops the interpreter from switching threads by itself."""
+    before = sys.getswitchinterval()
+    sys.setswitchinterval(3600)
+    yield
+    sys.setswitchinterval(before)
+
+
+def alone(verb, held, member):
+    """Calls a method while the member is stopped.
+
+    Only another thread of this program lets the member go on.
+    """
+    member.signal(signal.SIGSTOP)
+    wait_until(lambda: state_of(member.process.pid) == "T", "it is stopped")
+    begun = threading.Event()
+
+    def go_on():
+        begun.wait()
+        member.signal(signal.SIGCONT)
+
+    other = threading.Thread(target=go_on)
+    other.start()
+    try:
+        begun.set()
+        VERBS[verb](held)
+    finally:
+        member.signal(signal.SIGCONT)
+        other.join()
+
+
+def test_a_client_that_waits_stops_nobody(service, no_switching):
+    """Other threads run while a client waits for the cluster."""
+    with tenure.connect(service.address, **SETTINGS) as client:
+        client.wait_ready(LIMIT)
+        held = Held(client)
+        for verb in VERBS:
+            alone(verb, held, service.cluster[0])
+
+
+class Slow:
+    """Lock service in Python. It can answer only if its threads may run."""
+
+    node_id = "n"
+    capabilities = tenure.Capabilities(fencing=True, renew=True)
+
+    def __init__(self):
+        self.tokens = iter(range(1, 10**9))
+        self.held = {}
+
+    def try_acquire(self, key, ttl, timeout):
+        return None if key in self.held else self.held.setdefault(key, next(self.tokens))
+
+    def renew(self, key, token, ttl, timeout):
+        return self.held.get(key) == token
+
+    def release(self, key, token, timeout):
+        return self.held.pop(key, None) == token
+
+    def holder(self, key, timeout):
+        return "n" if key in self.held else None
+
+
+def test_a_service_of_the_hosts_may_answer(no_switching):
+    """A lock service in Python can answer while the caller waits for it."""
+    with tenure.Node(lock_service=Slow(), request_timeout=scaled(30.0)) as node:
+        for verb in ("try_acquire", "acquire", "lock", "holder"):
+            VERBS[verb](type("Held", (), {"node": node}))

@@ -1,0 +1,39 @@
+"""One client's wrong clock does not affect the cluster's schedules."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from pathlib import Path
+
+import pytest
+
+import tenure
+from cluster import (
+    PATIENT,
+    free_address,
+)
+from waiting import LIMIT, wait_until
+
+pytestmark = pytest.mark.suite("integration")
+
+DAY = 86_400.0
+
+
+def test_client_clock_skew_does_not_shift_schedules(tmp_path: Path) -> None:
+    """Schedules go on after a client whose clock is a day ahead has requested a run."""
+    address, ran = free_address(), list[datetime]()
+    with (
+        tenure.Node(
+            node_id="a", data_dir=tmp_path, listen=address, peers={"a": address}, **PATIENT
+        ) as member,
+        tenure.connect(address, **PATIENT) as client,
+        member.orchestrator(ramp_up=0) as works,
+        client.orchestrator(wall_offset=DAY) as asks,
+    ):
+        client.wait_ready(LIMIT)
+        works.task("t")(lambda task: ran.append(task.tick))
+        wait_until(lambda: works.status()["clocks"], "the member has said what its clock shows")
+        asks.schedule("s", "t", every=1.0, scope="singleton")
+        asks.run_now("s", force=True)
+        wait_until(lambda: len(ran) >= 4, "its ticks go on")
+        assert max(ran) - min(ran) < timedelta(hours=12)

@@ -1,0 +1,301 @@
+"""Access to members: sessions belong to their clients, and only members give orders."""
+
+from __future__ import annotations
+
+import itertools
+import resource
+import socket
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import pytest
+import rawwire as wire
+
+import tenure
+from certs import Authority
+from cluster import (
+    FAIL_FAST,
+    LONG_TTL,
+    PATIENT,
+    Cluster,
+    free_address,
+)
+from waiting import LIMIT, wait_until
+
+pytestmark = pytest.mark.suite("integration")
+
+
+def test_client_cannot_use_another_clients_session(tmp_path: Path) -> None:
+    """Another client cannot close a session, release its locks or renew it by its number."""
+    with (
+        Cluster(tmp_path, 1, **PATIENT) as cluster,
+        tenure.connect(cluster[0].address, node_id="owner", **PATIENT) as owner,
+    ):
+        owner.wait_ready(LIMIT)
+        grant = owner.acquire("k", timeout=LIMIT)
+        with wire.Raw(cluster[0].address, "mallory") as mallory:
+            session = mallory.sessions()["owner"]
+            for op in (wire.close_session(), wire.release("k", grant.token), wire.acquire("other")):
+                assert b"belongs to another client" in mallory.call(
+                    wire.ask_run(wire.request(session, op))
+                )
+            # A wrong secret gives no access and leaves nothing behind.
+            mallory.call(wire.ask_attach((session, 1), (session + (1 << 40), 2)))
+            assert b"belongs to another client" in mallory.call(
+                wire.ask_run(wire.request(session, wire.close_session()))
+            )
+        assert grant.held
+        holder = owner.holder("k")
+        assert holder is not None
+        assert holder.token == grant.token
+        grant.release()
+
+
+def test_client_keeps_its_session_after_failover(tmp_path: Path) -> None:
+    """The owner proves its session to the next member with the secret, and goes on."""
+    with (
+        Cluster(tmp_path, 3, **PATIENT) as cluster,
+        tenure.connect([m.address for m in cluster], node_id="owner", **PATIENT) as owner,
+    ):
+        owner.wait_ready(LIMIT)
+        grant = owner.acquire("k", ttl=LONG_TTL, timeout=LIMIT)
+        for _ in range(2):
+            asked = wait_until(
+                lambda: owner.status()["cluster"]["connected_to"], "it has a connection"
+            )
+            leaves = next(i for i in range(3) if cluster[i].name == asked)
+            cluster.kill(leaves)
+            wait_until(
+                lambda left=asked: owner.status()["cluster"]["connected_to"] not in (None, left),
+                "another member answers",
+            )
+            assert grant.held
+            owner.acquire("more", timeout=LIMIT).release()
+            cluster.restart(leaves)
+        grant.release()
+
+
+def test_non_member_may_only_request_to_join(tmp_path: Path) -> None:
+    """Orders, votes and operations of a node that is no member are refused and counted."""
+    with Cluster(tmp_path, 1, **PATIENT) as cluster:
+        before = cluster[0].view()
+        ballot = wire.number(1 << 60) + wire.number(9) + b"\0"
+        questions = {
+            "remove a member": wire.number(10) + wire.number(1) + wire.text("n0"),
+            "make a token": wire.number(10)
+            + wire.number(2)
+            + b"x" * 32
+            + wire.text("mallory")
+            + wire.number(60_000),
+            "run an operation": wire.number(6)
+            + wire.sequence([wire.request(0, wire.open_session(5, "m"))])
+            + b"\1\0"
+            + wire.number(1000),
+            "read": wire.number(7),
+            "vote": wire.number(1) + ballot + wire.option(None) + b"\0" + b"\0",
+            "append": wire.number(0) + ballot + wire.option(None) + wire.option(None),
+        }
+        with wire.Raw(cluster[0].address, "mallory", node=77, lane=wire.CONTROL) as mallory:
+            for what, question in questions.items():
+                assert b"no member" in mallory.call_as_node(question), what
+            assert b"no member" not in mallory.call_as_node(wire.number(8)), (
+                "who are you, anybody may ask"
+            )
+        after = cluster[0].view()
+        assert (after["term"], after["leader"], len(after["members"])) == (
+            before["term"],
+            before["leader"],
+            1,
+        )
+        assert after["net"]["refused"]["not_member"] >= len(questions)
+        cluster[0].acquire("k", timeout=LIMIT)
+
+
+def test_names_of_the_library_are_reserved(tmp_path: Path) -> None:
+    """Callers cannot take the locks by which the library elects its own leaders."""
+    with tenure.Node() as node:
+        for take in (node.try_acquire, node.acquire, node.lock):
+            with pytest.raises(tenure.InvalidArgumentError, match="tenure/"):
+                take("tenure/orchestrator/driver").__enter__()
+        with pytest.raises(tenure.InvalidArgumentError, match="tenure/"):
+            node.gate("g").hold("tenure/shards/7", 1)
+    with (
+        Cluster(tmp_path, 1, **PATIENT) as cluster,
+        wire.Raw(cluster[0].address, "mallory") as mallory,
+    ):
+        mallory.call(wire.ask_run(wire.request(0, wire.open_session(5, "m"))))
+        session = mallory.sessions()["m"]
+        assert b"keeps for itself" in mallory.call(
+            wire.ask_run(wire.request(session, wire.acquire("tenure/x")))
+        )
+
+
+def test_clients_have_a_door_of_their_own(tmp_path: Path) -> None:
+    """With ``listen_clients``, members and clients each have an address of their own."""
+    clients = free_address()
+    with Cluster(tmp_path, 1, listen_clients=clients, **PATIENT) as cluster:
+        with tenure.connect(clients, **PATIENT) as client:
+            client.wait_ready(LIMIT)
+            client.acquire("k", timeout=LIMIT).release()
+            # The client asks for the members in the background.
+            members = wait_until(lambda: client.status()["cluster"]["members"], "it knows them")
+            assert [m["address"] for m in members] == [clients]
+        with pytest.raises(wire.Refused, match="only nodes come in here"):
+            wire.Raw(cluster[0].address, "client")
+        with pytest.raises(wire.Refused, match="only clients come in here"):
+            wire.Raw(clients, "b", node=5, lane=wire.CONTROL)
+
+
+def test_a_secret_keeps_the_machines_other_users_out(tmp_path: Path) -> None:
+    """Without the secret nobody can talk to a member over plain text on loopback."""
+    secret, other = tmp_path / "secret", tmp_path / "other"
+    secret.write_text("a long enough secret\n")
+    other.write_text("another long secret\n")
+    secret.chmod(0o600)
+    other.chmod(0o600)
+    with Cluster(tmp_path, 2, secret_file=str(secret), **PATIENT) as cluster:
+        with tenure.connect(cluster[0].address, secret_file=str(secret), **PATIENT) as client:
+            client.wait_ready(LIMIT)
+            client.acquire("k", timeout=LIMIT).release()
+        for settings in ({}, {"secret_file": str(other)}):
+            given: dict[str, Any] = settings
+            with (
+                tenure.connect(cluster[0].address, request_timeout=1, **given) as stranger,
+                pytest.raises(tenure.UnavailableError),
+            ):
+                stranger.acquire("k", timeout=1)
+        with tenure.connect(cluster[0].address, secret_file=str(other)):
+            wait_until(
+                lambda: cluster[0].view()["net"]["refused"].get("Secret", 0) > 0,
+                "another secret is refused",
+            )
+    other.chmod(0o644)
+    with pytest.raises(tenure.RefusedError, match="chmod 600"):
+        tenure.connect("127.0.0.1:1", secret_file=str(other))
+
+
+def test_a_revoked_certificate_counts_no_more(tmp_path: Path) -> None:
+    """A revoked certificate is refused, also on a connection that is already open."""
+    authority = Authority(tmp_path / "ca")
+    revoked = tmp_path / "revoked"
+    revoked.write_text("# none yet\n")
+    own = authority.member("n0")
+    with Cluster(tmp_path, 1, **own, tls_revoked=str(revoked), **PATIENT) as cluster:
+        files = authority.client("web")
+        with tenure.connect(cluster[0].address, node_id="web", **FAIL_FAST, **files) as client:
+            client.wait_ready(LIMIT)
+            wait_until(lambda: client.acquire("k", timeout=LIMIT).release() is None)
+            shown = fingerprint(files["tls_cert"])
+            # The list counts although the member's own certificate is being replaced.
+            Path(own["tls_cert"]).write_text("half of it")
+            revoked.write_text(f"{shown}  # web, lost its laptop\n")
+
+            def is_out() -> bool:
+                try:
+                    client.acquire("k", timeout=1).release()
+                except (tenure.UnavailableError, tenure.LockTimeout):
+                    return cluster[0].view()["net"]["refused"].get("Certificate", 0) > 0
+                return False
+
+            wait_until(is_out, "the client is refused")
+            # Nobody answers the end of its session.
+            client.close(LIMIT)
+
+
+def fingerprint(certificate: str) -> str:
+    words = ("openssl", "x509", "-noout", "-fingerprint", "-sha256", "-in", certificate)
+    return (
+        subprocess.run(words, check=True, capture_output=True, text=True)
+        .stdout.strip()
+        .split("=", 1)[1]
+    )
+
+
+def test_connections_cannot_exhaust_file_descriptors(tmp_path: Path) -> None:
+    """Idle connections of nodes cannot use up the member's file descriptors.
+
+    The member refuses some of them and goes on writing its log.
+    """
+    limit = 512
+    with Cluster(tmp_path, 1, wal_segment_bytes=65_536, **PATIENT) as cluster:
+        resource.prlimit(cluster[0].process.pid, resource.RLIMIT_NOFILE, (limit, limit))
+        idle: list[wire.Raw] = []
+        with pytest.raises(wire.Refused, match="file descriptors"):
+            while len(idle) < limit:
+                idle.append(
+                    wire.Raw(
+                        cluster[0].address,
+                        f"idle-{len(idle)}",
+                        node=len(idle) + 1,
+                        lane=wire.CONTROL,
+                    )
+                )
+        with pytest.raises(wire.Refused, match="file descriptors"):
+            wire.Raw(cluster[0].address, "client")
+        assert len(idle) > limit / 4
+        for i in range(150):  # This fills several log files.
+            token = cluster[0].acquire(f"{i}" + "x" * 200, metadata="y" * 900, timeout=LIMIT)
+            cluster[0].release(token)
+        assert cluster[0].status()["state"] == "running"
+        for raw in idle:
+            raw.socket.close()
+        with tenure.connect(cluster[0].address, **PATIENT) as client:
+            client.wait_ready(LIMIT)
+
+
+def test_idle_sockets_do_not_block_new_connections(tmp_path: Path) -> None:
+    """Silent connections cannot block new ones: a new one replaces the oldest that has sent
+    nothing.
+    """
+    with Cluster(tmp_path, 1, **PATIENT) as cluster:
+        host, port = cluster[0].address.rsplit(":", 1)
+        silent = [socket.create_connection((host, int(port))) for _ in range(200)]
+        for i in range(5):
+            with tenure.connect(cluster[0].address, node_id=f"new-{i}", **PATIENT) as client:
+                client.wait_ready(LIMIT)
+                client.acquire("k", timeout=LIMIT).release()
+        for one in silent:
+            one.close()
+
+
+@pytest.mark.suite("slow")
+def test_unread_responses_are_bounded_across_clients(tmp_path: Path) -> None:
+    """The client with the most unread answers is disconnected when they exceed the limit.
+
+    The other clients notice nothing.
+    """
+    with (
+        Cluster(tmp_path, 1, net_bytes=4 << 20, **PATIENT) as cluster,
+        tenure.connect(cluster[0].address, **PATIENT) as other,
+    ):
+        other.wait_ready(LIMIT)
+        kept = [
+            other.acquire(f"lock-{i}", ttl=LONG_TTL, metadata=b"m" * 900, timeout=LIMIT)
+            for i in range(200)
+        ]
+        before = memory(cluster[0].process.pid)
+        greedy = [wire.Raw(cluster[0].address, f"greedy-{i}") for i in range(10)]
+        for raw in greedy:
+            raw.socket.settimeout(1)
+            try:
+                for _ in range(200):  # About 40 MB for each connection.
+                    raw.send(wire.ask_locks("lock-"))
+            except OSError:
+                continue
+        wait_until(
+            lambda: cluster[0].view()["net"]["refused"].get("Busy", 0) > 0,
+            "some of them are closed",
+        )
+        assert memory(cluster[0].process.pid) < before + 100_000_000
+        assert all(grant.held for grant in kept)
+        # A busy machine may forget a request before it is repeated.
+        names = map("k{}".format, itertools.count())
+        wait_until(lambda: other.acquire(next(names), timeout=LIMIT), "another client goes on")
+        for raw in greedy:
+            raw.socket.close()
+
+
+def memory(pid: int) -> int:
+    """Returns the resident memory of a process in bytes."""
+    return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * resource.getpagesize()

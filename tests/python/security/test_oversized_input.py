@@ -1,0 +1,119 @@
+"""No message of a client or member can end a member, and members can read all that they store."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+import rawwire as wire
+
+import tenure
+from cluster import (
+    PATIENT,
+    Cluster,
+    acquired,
+)
+from waiting import LIMIT, wait_until
+
+pytestmark = pytest.mark.suite("integration")
+
+
+def token_order(node: str) -> bytes:
+    """Returns a client's request for a join token for a node of this name."""
+    return wire.number(5) + wire.number(2) + bytes(32) + wire.text(node) + wire.number(60_000)
+
+
+def numbers(*of_them: int) -> bytes:
+    return b"".join(map(wire.number, of_them))
+
+
+def snapshot_header(claimed: int) -> bytes:
+    """Returns the header of a ledger's snapshot that claims this many sessions, keys and
+    records.
+    """
+    params = numbers(2_000, 4_096, 128, 1 << 24, 1 << 16, 1_024, 1_024, 256, 100, 86_400_000)
+    applied, clock, counters = numbers(1, 1), numbers(0, 0, 0, 0, 0), numbers(0, 0, 0)
+    return wire.seal(2, params + applied + clock + counters + numbers(claimed, claimed, claimed))
+
+
+def snapshot_messages(transfer: int, piece: bytes) -> list[bytes]:
+    """Returns the messages by which a leader sends a snapshot with this piece of a ledger."""
+    place, members, roster = numbers(1, 1, 1), numbers(0, 0, 0), numbers(0, 0, 0, 0, 0)
+    begin = (
+        wire.number(3) + wire.number(transfer) + wire.text(wire.seal(5, place + members + roster))
+    )
+    return [
+        begin,
+        wire.number(4) + numbers(transfer, 0) + wire.text(piece),
+        wire.number(5) + numbers(transfer, 1, 1, 1) + b"\1",
+    ]
+
+
+def resident(cluster: Cluster, i: int) -> int:
+    """Returns the resident memory of a member in MB."""
+    status = Path(f"/proc/{cluster[i].process.pid}/status").read_text()
+    return int(status.split("VmRSS:")[1].split()[0]) >> 10
+
+
+def test_join_token_for_an_oversized_name_is_rejected(tmp_path):
+    """A request with a name that is too long is refused before it gets into the log.
+
+    Otherwise no member could apply the entry, and all would end for good.
+    """
+    with Cluster(tmp_path, **PATIENT) as cluster:
+        held = cluster[0].try_acquire("k", ttl=600)
+        for address in cluster.addresses:
+            with wire.Raw(address, "mallory") as client:
+                with pytest.raises(
+                    wire.Refused, match=r"node_id: length 70000 is not in 1\.\.=64 bytes"
+                ):
+                    client.call(token_order("n" * 70_000))
+                client.call(token_order("n" * 64))
+        assert acquired(cluster[1], "after") > held
+        cluster.restart_all()
+        assert cluster[2].holder("k")["token"] == held
+        assert all(member.status()["skipped_entries"] == 0 for member in cluster)
+
+
+@pytest.mark.suite("slow")
+def test_snapshot_holds_many_schedules_of_maximum_size(tmp_path):
+    """Snapshots can hold many schedules of the largest size, and can be read back."""
+    tasks = [{"name": f"t{n}", "kind": "work", "params": "p" * 15_000} for n in range(63)]
+    settings = {**PATIENT, "request_timeout": LIMIT}
+    with (
+        Cluster(tmp_path, 1, snapshot_bytes=1 << 20, **settings) as cluster,
+        tenure.connect(cluster.addresses, **settings) as client,
+    ):
+        orch = client.orchestrator()
+        for n in range(36):
+            orch.schedule(f"s{n}", tasks, scope="singleton", enabled=False)
+        # The entries that are replayed are enough for another snapshot of everything.
+        cluster.restart_all()
+        wait_until(
+            lambda: (tmp_path / "n0" / "state.redb").stat().st_size > 36 * 954_000,
+            "all is in a snapshot",
+        )
+        cluster.restart_all()
+        assert (
+            wait_until(lambda: orch.get("s35"), "it answers")["definition"]["tasks"][62]["name"]
+            == "t62"
+        )
+        with pytest.raises(tenure.InvalidArgumentError, match="at most 1000000"):
+            orch.schedule(
+                "more", [{**task, "params": "p" * 16_000} for task in tasks], scope="singleton"
+            )
+        orch.close()
+
+
+def test_snapshot_header_cannot_force_a_large_allocation(tmp_path):
+    """Memory is not reserved for what a snapshot's header claims."""
+    with Cluster(tmp_path, 1) as cluster:
+        before = resident(cluster, 0)
+        with wire.Raw(cluster.addresses[0], "x", node=7, lane=wire.SNAPSHOT) as node:
+            for transfer in range(20):
+                for said in snapshot_messages(transfer, snapshot_header(1 << 24)):
+                    node.call_as_node(said)
+        after = resident(cluster, 0)
+        print(f"{before} MB before, {after} MB after")
+        assert after < before + 100
+        assert acquired(cluster[0], "k")

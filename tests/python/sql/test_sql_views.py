@@ -1,0 +1,187 @@
+"""The tables of a cluster inside PostgreSQL, as docs/sql.md has them."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import signal
+import subprocess
+from pathlib import Path
+
+import pytest
+
+import tenure
+from certs import Sealed
+from paths import ROOT
+from shell import LONG_TIMEOUTS, start, tenure_command
+from tenure import sql
+from waiting import LIMIT, wait_until
+
+pytestmark = pytest.mark.suite("sql")
+
+needs_postgresql = pytest.mark.skipif(
+    not list(Path("/usr/lib/postgresql").glob("*/lib/plpython3.so")),
+    reason="no PL/Python: Debian's postgresql-plpython3 is missing",
+)
+GUIDE = ROOT / "docs/sql.md"
+NOWHERE = "127.0.0.1:1"
+"""Address of no cluster."""
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    with Sealed(tmp_path, 1, request_timeout=LIMIT) as cluster:
+        yield cluster
+
+
+@pytest.mark.suite("unit")
+def test_the_script_has_every_table():
+    text = sql.script({"connect": "it's:1"})
+    assert "('connect', 'it''s:1')" in text
+    for table in ("locks", "members", "ranges", "waiters"):
+        assert f"CREATE OR REPLACE VIEW tenure.{table} AS" in text
+
+
+@needs_postgresql
+def test_tenure_sql_in_postgresql(cluster):
+    """Reads and acts by SQL. Every view answers, to a user with the grants of the guide.
+
+    The client has a key that the server's user cannot read.
+    """
+    admin = {**cluster.authority.client("admin"), "node_id": "admin"}
+    config = cluster.where / "admin.conf"
+    config.write_text("".join(f"{name} = {value}\n" for name, value in admin.items()))
+    with tenure.connect(
+        cluster.addresses, request_timeout=LIMIT, session_ttl=LIMIT, **admin
+    ) as client:
+        grant = client.acquire("orders/it's", ttl=600, timeout=LIMIT)
+        queries = [
+            "SELECT json_agg(l) FROM (SELECT token, key, mode, waiters FROM tenure.locks) l",
+            "SELECT json_agg(count) FROM (SELECT count(*) FROM tenure.locks('orders/%')) c",
+            "SELECT json_agg(count) FROM (SELECT count(*) FROM tenure.locks('other/')) c",
+            "SELECT json_agg(m) FROM (SELECT name, leader FROM tenure.members) m",
+            "SELECT tenure.execute($$RELEASE LOCK 'orders/it''s'$$)",
+            "SELECT json_agg(count) FROM (SELECT count(*) FROM tenure.locks) c",
+        ]
+        views = [
+            f"SELECT json_agg(count) FROM (SELECT count(*) FROM tenure.{view}) c"
+            for view in ("gates", "leases", "migrations", "ranges", "runs", "schedules", "sessions")
+        ]
+        (grants,) = re.findall(r"^```sql\n(.*?)^```", GUIDE.read_text(), re.MULTILINE | re.DOTALL)
+        roles = [
+            "CREATE ROLE grafana",
+            "CREATE ROLE oncall",
+            grants,
+            "SET ROLE grafana",
+            *views,
+            "SET ROLE oncall",
+            "SELECT json_agg(count) FROM (SELECT count(*) FROM tenure.execute('SHOW LOCKS')) c",
+        ]
+        words = [word for query in queries + roles for word in ("-c", query)]
+        at = ("--connect", ",".join(cluster.addresses), "--config", config, *LONG_TIMEOUTS)
+        done = tenure_command(
+            "sql", *at, "-c", r"\pset format unaligned", "-c", r"\pset tuples_only", *words
+        )
+        assert done.returncode == 0, done.stderr
+        rows = [json.loads(line) for line in done.stdout.splitlines() if line[:1] in "[{"]
+        held = {"token": grant.token, "key": "orders/it's", "mode": "exclusive", "waiters": 0}
+        assert rows[:4] == [[held], [1], [0], [{"name": "n0", "leader": True}]]
+        assert (rows[4]["token"], rows[5]) == (grant.token, [0])
+        assert rows[len(queries + views) :] == [[0]]
+    shown = "SELECT execute('SHOW tenure.read_consistency')"
+    queries = ["SET tenure.read_consistency = 'eventual'", shown, "RESET ALL", shown, r"\d"]
+    done = tenure_command("sql", *at, *(word for query in queries for word in ("-c", query)))
+    levels = [json.loads(line) for line in done.stdout.splitlines() if line[:2] == " {"]
+    assert [list(level.values()) for level in levels] == [["eventual"], ["strong"]], done.stderr
+    assert "tenure | locks " in done.stdout, "psql lists the tables"
+    refused = tenure_command("sql", *at, "-c", "SELECT tenure.execute('DRIAN NODE a')")
+    assert refused.returncode != 0
+    assert refused.stderr.startswith("ERROR:  plpy.Error: no statement begins"), refused.stderr
+    assert "Traceback" not in refused.stderr
+
+
+@needs_postgresql
+def test_a_server_without_pl_python_is_named_with_the_package(tmp_path, monkeypatch):
+    refusal = 'ERROR:  extension "plpython3u" is not available'
+    (tmp_path / "psql").write_text(f"#!/bin/sh\necho '{refusal}' >&2\nexit 3\n")
+    (tmp_path / "psql").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    refused = tenure_command("sql", "--connect", NOWHERE)
+    assert refused.returncode == 64
+    assert "Debian: postgresql-plpython3" in refused.stderr
+
+
+@needs_postgresql
+def test_the_script_keeps_grants_and_views(tmp_path):
+    """A second run extends the views of an older release, and replaces the settings."""
+    script = tmp_path / "tenure.sql"
+    script.write_text(sql.script({"connect": "new:1"}))
+    queries = [
+        "DROP FUNCTION tenure.locks",
+        "DROP VIEW tenure.locks",
+        "CREATE VIEW tenure.locks AS SELECT 1::bigint AS token",
+        "CREATE VIEW mine AS SELECT token FROM tenure.locks",
+        "CREATE ROLE oncall",
+        "GRANT SELECT ON tenure.locks TO oncall",
+        "GRANT EXECUTE ON FUNCTION tenure.execute TO oncall",
+        rf"\i {script}",
+        r"\pset format unaligned",
+        r"\pset tuples_only",
+        "SELECT 'kept', to_regclass('mine'),"
+        " has_table_privilege('oncall', 'tenure.locks', 'SELECT'),"
+        " has_function_privilege('oncall', 'tenure.execute(text)', 'EXECUTE')",
+        "SELECT 'new', value FROM tenure_private.settings WHERE name = 'connect'",
+        "SELECT 'columns', count(key) FROM tenure.locks WHERE false",
+    ]
+    words = [word for query in queries for word in ("-c", query)]
+    done = tenure_command("sql", "--connect", NOWHERE, *words)
+    assert (done.returncode, done.stderr) == (0, "")
+    assert done.stdout.splitlines()[-3:] == ["kept|mine|t|t", "new|new:1", "columns|0"]
+
+
+SLEEPS = (
+    *("-c", r"\setenv FOLDER :HOST", "-c", r"\! echo $FOLDER"),
+    *("-c", "SELECT pg_sleep(600)"),
+)
+"""Queries that print the folder of the server, and then last long."""
+
+
+@needs_postgresql
+def test_a_killed_command_leaves_nothing():
+    command = start("sql", "--connect", NOWHERE, *SLEEPS)
+    folder = Path(command.stdout.readline().strip())
+    server = (folder / "data/postmaster.pid").read_text().split()[0]
+    assert _runs(server)
+    command.kill()
+    command.communicate(timeout=LIMIT)
+    wait_until(lambda: not folder.exists(), "the folder is gone")
+    wait_until(lambda: not _runs(server), "the server has ended")
+
+
+def _runs(pid: str) -> bool:
+    """Returns whether a process runs. One that has ended has no command line."""
+    try:
+        return bool(Path(f"/proc/{pid}/cmdline").read_bytes())
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+
+
+@needs_postgresql
+def test_an_interrupt_cancels_the_query():
+    """psql gets it, and ends in its own way."""
+    command = start("sql", "--connect", NOWHERE, *SLEEPS)
+    folder = Path(command.stdout.readline().strip())
+    running = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
+    ask = ["psql", "-X", "-h", folder, "-U", "postgres", "-At", "-c", running]
+    wait_until(lambda: subprocess.check_output(ask, timeout=LIMIT) == b"1\n", "the query runs")
+    command.send_signal(signal.SIGINT)
+    assert "canceling statement due to user request" in command.communicate(timeout=LIMIT)[1]
+    assert (command.returncode, folder.exists()) == (1, False)
+
+
+@pytest.mark.suite("integration")
+def test_json_is_refused():
+    """psql has no such output."""
+    done = tenure_command("sql", "--json", "--connect", NOWHERE, "-c", "SELECT 1")
+    assert (done.returncode, "row_to_json" in json.loads(done.stderr)["message"]) == (64, True)

@@ -1,0 +1,167 @@
+"""Statements as programs and people say them: ``node.execute`` and ``tenure exec``."""
+
+from __future__ import annotations
+
+import io
+import threading
+from concurrent import futures
+
+import pytest
+
+import tenure
+from shell import LONG_TIMEOUTS
+from tenure import _core
+from tenure.cli import main
+from waiting import LIMIT, wait_until
+
+pytestmark = pytest.mark.suite("integration")
+
+
+def run_exec(address, *statements):
+    """Runs ``tenure exec`` in this process and returns its exit status."""
+    return main(["exec", "--connect", address, *LONG_TIMEOUTS, *statements])
+
+
+def test_a_block_belongs_to_one_command(member, capsys):
+    node, address = member
+    create = "CREATE COLLECTION orders AS 'a'"
+    assert run_exec(address, "BEGIN", create) == 1
+    assert "COMMIT is missing" in capsys.readouterr().err
+    assert node.execute("SHOW OBJECTS").rows == ()
+    assert run_exec(address, "BEGIN", create, "COMMIT") == 0
+    error = capsys.readouterr().err
+    assert "no host runs that could tell whether it knows this kind" in error
+    assert [row["name"] for row in node.execute("SHOW OBJECTS").dicts()] == ["orders"]
+    with pytest.raises(tenure.MisuseError, match=r"node.statements\(\)"):
+        node.execute("BEGIN")
+
+
+def test_a_statement_needs_no_quotes(member, capsys):
+    _, address = member
+
+    def show_members():
+        assert run_exec(address, "SHOW", "MEMBERS", "LIMIT", "1") == 0
+        return capsys.readouterr().out
+
+    # A member that responds late is listed as unreachable.
+    wait_until(lambda: "answers" in show_members())
+
+
+def test_the_lines_of_the_input_are_executed_one_after_the_other(member, capsys, monkeypatch):
+    node, address = member
+    create = "-- of the shop\n\nCREATE COLLECTION orders AS 'a;b';\n  -- indexes\n"
+    monkeypatch.setattr(
+        "sys.stdin", io.StringIO(create + "DORP COLLECTION orders;\nSHOW MEMBERS\n")
+    )
+    assert run_exec(address) == 64
+    output = capsys.readouterr()
+    assert output.out == "CREATE\n"
+    assert "nothing after this statement was executed: DORP COLLECTION orders;" in output.err
+    assert [row["payload"] for row in node.execute("SHOW OBJECTS").dicts()] == ["a;b"]
+
+
+def test_a_long_wait_names_the_hosts_that_are_late(member, monkeypatch):
+    node, address = member
+    monkeypatch.setattr("tenure.cli.statements.PATIENCE", 0.05)
+    # Polling capsys would lose output that another thread writes at the same time.
+    stderr = io.StringIO()
+    monkeypatch.setattr("sys.stderr", stderr)
+    blocked = threading.Event()
+
+    def apply(batch):
+        if batch.effects:
+            blocked.wait(LIMIT)
+
+    def create():
+        wait = f"SET tenure.ddl_wait = {LIMIT:.0f}"
+        return run_exec(address, wait, "CREATE COLLECTION orders AS 'a'")
+
+    with node.catalog(kinds=["collection"], apply=apply), futures.ThreadPoolExecutor(1) as pool:
+        created = pool.submit(create)
+        try:
+            told = wait_until(stderr.getvalue, "the late host is named")
+        finally:
+            blocked.set()
+        assert told.startswith("tenure: waits for a to follow a change")
+        assert created.result(LIMIT) == 0
+
+
+def test_every_table_is_shown(member):
+    node, address = member
+    with tenure.connect(address, node_id="b", request_timeout=LIMIT) as client:
+        for process in (node, client):
+            for name, *_ in _core.tables():
+                assert process.execute(f"SHOW {name}").tag == "SHOW"
+        (peer,) = client.execute("SHOW PEERS").dicts()
+    assert (peer["node"], peer["peer"], peer["address"]) == ("b", "a", address)
+
+
+def test_a_host_that_cannot_apply_a_change_is_named_with_its_error(member):
+    node, _ = member
+
+    def apply(batch):
+        if batch.effects:
+            raise ValueError("no definition")
+
+    with node.catalog(kinds=["collection"], apply=apply):
+        statements = node.statements()
+        statements.execute("SET tenure.ddl_wait = 0")
+        statements.execute("CREATE COLLECTION orders AS '?'")
+
+        def refusal():
+            try:
+                statements.execute("ALTER COLLECTION orders AS '!'")
+            except tenure.UnsettledError as error:
+                return "no definition" in str(error) and str(error)
+
+        assert "it cannot apply a change" in wait_until(refusal, "the host has said why")
+
+        def attention():
+            items = node.execute("SHOW ATTENTION").dicts()
+            return [item["text"] for item in items if item["id"] == "host_stalled"]
+
+        assert "no definition" in wait_until(attention, "operators see it")[0]
+
+
+@pytest.mark.parametrize(
+    ("statement", "told"),
+    [
+        ("RELEASE LOCK orders/mastre", 'did you mean "orders/master"?'),
+        ("REVOKE LOCK order/master", 'did you mean "orders/master"?'),
+        ("RELEASE LOCK backup", 'nobody holds the lock "backup" ('),
+        ("PAUSE SCHEDULE nigthly", 'did you mean "nightly"?'),
+        ("RESUME SCHEDULE nightli", 'did you mean "nightly"?'),
+        ("RUN SCHEDULE nightlyy", 'did you mean "nightly"?'),
+        ("DROP SCHEDULE nihtly", 'did you mean "nightly"?'),
+        ("DROP COLLECTION bils", 'did you mean "bills"?'),
+        ("ALTER COLLECTION bill AS 'b'", 'did you mean "bills"?'),
+        ("TRANSFER LEADER TO nobody", "nobody is not a member"),
+        ("DRAIN NODE nobody", "none called nobody"),
+        ("UNDRAIN NODE nobody", "none called nobody"),
+        ("DECOMMISSION NODE nobody", "none called nobody"),
+        ("DECOMMISSION NODE nobody DRY RUN", "none called nobody"),
+        ("MOVE SHARD 1 TO nowhere", 'none called "nowhere"'),
+        ("ABORT MIGRATION 7", "no such move"),
+    ],
+)
+def test_a_name_that_does_not_exist_is_an_error(member, capsys, statement, told):
+    node, address = member
+    run = '{"tasks": [{"kind": "t"}], "every_ms": 60000, "scope": "singleton"}'
+    node.execute("CREATE COLLECTION bills AS 'a'")
+    node.execute(f"CREATE SCHEDULE nightly AS '{run}'")
+    with node.shards() as shards:
+        shards.define(4)
+    with node.lock("orders/master"):
+        assert run_exec(address, statement) in (1, 64)
+        assert told in capsys.readouterr().err
+        assert node.holder("orders/master") is not None
+
+
+def test_what_is_done_already_is_no_error_where_the_statement_says_so(member, capsys):
+    node, address = member
+    for verb in ("RELEASE", "REVOKE"):
+        assert run_exec(address, f"{verb} LOCK IF EXISTS gone") == 0
+        assert "no rows" in capsys.readouterr().out
+    node.execute("CREATE COLLECTION bills AS 'a'")
+    for _ in range(2):
+        assert run_exec(address, "DROP COLLECTION IF EXISTS bills") == 0

@@ -1,0 +1,13 @@
+"""Locations of the repository and of its build output."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[3]
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
+DEV_BUILD = TARGET / "debug"
+"""Output of ``make build``: the development profile and feature set."""
+DIST_BUILD = TARGET / "dist"
+"""Output of ``make test-dist``: the library as it is published."""

@@ -1,0 +1,78 @@
+"""Pytest plugin that assigns each test to exactly one suite, and selects suites with ``--suite``.
+
+A test belongs to the suite that its closest ``@pytest.mark.suite("name")`` names. Without the
+marker it is a ``unit`` test, unless it uses a fixture that starts processes.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Generator
+
+import pytest
+
+SUITES = {
+    "unit": "runs inside the pytest process (make check)",
+    "integration": "starts processes, clusters or compilers (make test)",
+    "slow": "long-running variants of the integration tests (make test-slow)",
+    "faults": "network partitions and machine failures; most need root (make test-faults)",
+    "etcd": "needs an etcd server (make test-etcd)",
+    "sql": "needs PostgreSQL, its drivers or pgbouncer (make test-sql)",
+    "browser": "needs Chromium (make test-browser)",
+    "valgrind": "needs valgrind (make test-valgrind)",
+    "asan": "needs the instrumented build (make test-asan)",
+    "dist": "needs the dist build (make test-dist)",
+    "upgrade": "needs a build of an older revision (make test-upgrade)",
+}
+PROCESS_FIXTURES = {"member", "prefix", "program", "service", "start", "start_server"}
+_PROCESS_EVENTS = {"subprocess.Popen", "os.fork", "os.posix_spawn", "os.system"}
+_process_starts: list[str] = []
+
+
+def suite_of(item: pytest.Item) -> str:
+    """Returns the name of the test's suite."""
+    marker = item.get_closest_marker("suite")
+    if marker is None:
+        uses_processes = PROCESS_FIXTURES.intersection(getattr(item, "fixturenames", ()))
+        return "integration" if uses_processes else "unit"
+    return _validated(marker.args[0])
+
+
+def _validated(name: str) -> str:
+    if name not in SUITES:
+        raise pytest.UsageError(f"unknown suite {name!r}; use one of: {', '.join(SUITES)}")
+    return name
+
+
+def _record_process_start(event: str, _: object) -> None:
+    if event in _PROCESS_EVENTS:
+        _process_starts.append(event)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    described = "; ".join(f"{name}: {text}" for name, text in SUITES.items())
+    parser.addoption("--suite", help=f"comma-separated suites to run (default: all). {described}")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "suite(name): the suite that the test belongs to")
+    sys.addaudithook(_record_process_start)
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    option = config.getoption("suite")
+    wanted = set(map(_validated, option.split(","))) if option else SUITES.keys()
+    config.hook.pytest_deselected(items=[item for item in items if suite_of(item) not in wanted])
+    items[:] = [item for item in items if suite_of(item) in wanted]
+
+
+def pytest_runtest_setup() -> None:
+    _process_starts.clear()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
+    """Fails a unit test that starts a process, so that ``make check`` stays fast."""
+    yield
+    if _process_starts and suite_of(item) == "unit":
+        pytest.fail('a unit test started a process; mark it with @pytest.mark.suite("integration")')
