@@ -1,332 +1,221 @@
-"""Mutation test: plants each mistake of ``planted!("...")`` and checks that the tests find it.
+"""Mutation testing: enables each ``mutant!("name")`` in turn and checks that a test catches it.
 
-Usage: mutants.py [NAME ...]
+One build with the ``mutants`` feature serves all mutants; ``TENURE_MUTANT`` selects one. The Rust
+tests first run without a mutant, which shows that they pass and records the mutants that each one
+reaches. A mutant is then tried only against the tests that reach it, fastest first.
 
-One build with ``--cfg tenure_mutants`` serves all mistakes; the environment selects one. A test
-has found a mistake if it fails with it, in the whole run and again alone, and passes without it.
-The tests near a mistake must find it. Each layer of the tests must also find its own share of
-the mistakes by itself (``SHARES``).
-
-Prints one line for each mistake and layer, and the score. The exit status is 1 if a mistake was
-not found, or if the tests fail without any mistake.
+tests/mutants.toml lists the mutants that each kind of test must catch by itself. The exit status
+is 1 if a mutant survives.
 """
 
 from __future__ import annotations
 
-import contextlib
+import argparse
 import dataclasses
 import functools
 import json
 import os
-import pathlib
 import re
 import shutil
+import signal
 import subprocess
 import sys
+import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
-VENV = ROOT / ".venv"
-TARGET = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "mutants"
-LIMIT = 1800
-"""Most seconds for a run of the tests. A longer one counts as hanging."""
+if sys.version_info >= (3, 11):
+    import tomllib
+else:
+    import tomli as tomllib
+
+ROOT = Path(__file__).resolve().parents[1]
+BUILD = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve() / "sim"
+CARGO_FLAGS = ["--profile", "sim", "--features", "mutants"]
+BASELINE_TIMEOUT = 1800.0
 ATTEMPTS = 3
-"""Most attempts to find a test that fails because of the mistake and not by chance."""
+"""Passes over the candidates: a randomized test does not catch its mutant in every run."""
 
 
 @dataclasses.dataclass(frozen=True)
-class Layer:
-    """Tests of one kind: a filter of cargo nextest with a build profile, or the Python suite.
+class RustTest:
+    """One test of a test binary, with the simulator seeds to use instead of its own."""
 
-    ``told`` has variables for the environment of the tests.
-    """
+    binary: str
+    name: str
+    seeds: str | None = None
 
-    tests: str = ""
-    told: tuple[tuple[str, str], ...] = ()
-    profile: str = "dev"
-    python: bool = False
-
-
-LAYERS = {
-    "models": Layer("test(/^(gate::model_test|ffi::hazard|node::queue_model_test)/)"),
-    "ledger": Layer("binary(/^ledger_/)"),
-    "crash disk": Layer("test(/^(store|engine::durable)/) + binary(durable_crash)"),
-    "simulator": Layer(
-        "test(/^sim::runs::(three_members|a_lone_member)/)",
-        (("TENURE_SEEDS", "0..120"),),
-        profile="sim",
-    ),
-    "shards": Layer("test(/^sim::shards/)", (("TENURE_SEEDS", "0..600"),), profile="sim"),
-    "catalog": Layer("test(/^sim::catalog/)", (("TENURE_SEEDS", "0..20"),), profile="sim"),
-    "members": Layer("test(/^consensus/)"),
-    "conversations": Layer("test(/^(fuzz|engine::conversation)/)"),
-    "virtual time": Layer("binary(/^node_/)"),
-    "orchestrator under faults": Layer("binary(orchestrator_faults)"),
-    "processes": Layer(python=True),
-}
+    def passes(self, timeout: float, **variables: str) -> bool:
+        """Runs the test with these additional environment variables."""
+        # Without this, proptest would save the failing case in the source tree.
+        variables["PROPTEST_DISABLE_FAILURE_PERSISTENCE"] = "1"
+        if self.seeds:
+            variables["TENURE_SEEDS"] = self.seeds
+        return succeeds([self.binary, "--exact", self.name], timeout, variables)
 
 
-def share(names: str) -> dict[str, str]:
-    """Returns a share of mistakes that a layer finds with all its tests."""
-    return dict.fromkeys(names.split(), "")
+@dataclasses.dataclass(frozen=True)
+class Baseline:
+    """Result of a test without a mutant."""
+
+    seconds: float
+    reached: frozenset[str]
 
 
-SHARES: dict[str, dict[str, str]] = {
-    "models": share(
-        "drain-without-barrier finish-ignores-epoch grace-without-first-wait leave-before-verdict "
-        "old-window-under-new-epoch"
-    ),
-    "ledger": share(
-        "clock-step-uncut grant-to-the-dead hand-over-to-anybody lock-delay-forgotten "
-        "promotion-too-early release-by-anybody"
-        " restart-stops-the-clock release-without-token renew-without-token "
-        "replaced-granter-obeyed retry-applied-again session-expires-early "
-        "tokens-forgotten-by-snapshot two-holders wait-without-end"
-    ),
-    "crash disk": share(
-        "acknowledge-before-sync create-on-open damage-taken-for-torn disk-error-survived "
-        "hand-off-before-sync log-without-checksum"
-        " old-copy-accepted state-without-checksum synced-without-mark tokens-forgotten-by-snapshot"
-    ),
-    "simulator": share(
-        "damage-taken-for-torn deadline-from-receipt doubt-forgotten finish-ignores-epoch "
-        "founders-for-ever grant-to-the-dead log-without-checksum"
-        " release-forgotten renew-without-token replica-acknowledges-before-sync "
-        "restart-stops-the-clock retry-applied-again run-without-token-check snapshot-not-stored "
-        "stale-grant-handed-out stale-read tick-from-wall-clock tokens-forgotten-by-snapshot "
-        "two-holders vote-not-stored"
-    ),
-    "shards": share(
-        "admit-unconfirmed bad-row-driven cut-for-former-target former-leader-obeyed "
-        "former-source-copies group-in-use-dissolved late-admission-obeyed lead-by-old-table "
-        "learner-leads member-before-its-time old-attempt-cuts position-before-grace "
-        "shard-moved-twice shards-of-several-groups too-few-in-sync unclean-member-in-sync"
-    ),
-    "catalog": share(
-        "batch-applied-again batch-half-done change-without-wait newcomer-at-its-old-position "
-        "newcomer-not-waited-for old-versions-ignored"
-    ),
-    "members": share(
-        "any-voter-counts commit-held-back elections-without-pause forwarded-twice "
-        "half-changed-voters leader-deposed-by-one learner-for-ever older-snapshot-wins "
-        "read-misses-release replaced-entry-repeated replica-acknowledges-before-sync "
-        "second-release-answered snapshot-not-stored vote-not-stored"
-    ),
-    "conversations": share("field-without-bound"),
-    "virtual time": share(
-        "deadline-from-receipt doubt-forgotten release-forgotten silent-host-renewed "
-        "slow-clock-ignored stale-grant-handed-out suspend-ignored"
-    ),
-    "orchestrator under faults": share(
-        "claim-without-check run-without-token-check tick-from-wall-clock"
-    ),
-    "processes": {
-        "change-not-checked": "test_catalog_checks.py",
-        "damage-taken-for-torn": "test_cluster_lessons.py",
-        "drain-without-waiting": "test_gate.py",
-        "epoch-not-stored": "test_durable.py",
-        "fork-unnoticed": "test_fence.py",
-        "heartbeat-from-receipt": "test_gate.py",
-        "promotion-too-early": "test_granter.py",
-        "release-without-token": "test_lock.py",
-        "replaced-granter-obeyed": "test_granter.py",
-        "restored-machine-ignored": "test_gate.py",
-        "run-without-token-check": "test_orchestrator_frozen.py",
-        "silent-host-renewed": "test_gate.py",
-        "stale-read": "test_cluster_lessons.py",
-        "superseded-ignored": "test_gate.py",
-        "two-holders": "test_lock.py",
-    },
-}
-"""Mistakes that each layer must find by itself, with the file whose tests find it, if there are
-files.
-"""
+@dataclasses.dataclass(frozen=True)
+class Check:
+    """A mutant, and the tests of which one must catch it."""
+
+    mutant: str
+    kind: str
+    rust_tests: tuple[RustTest, ...] = ()
+    python_test: str | None = None
 
 
-def places() -> dict[str, list[str]]:
-    """Returns all mistakes in the source, each with the parts of the library that contain it."""
-    found: dict[str, set[str]] = {}
-    for path in sorted((ROOT / "src").rglob("*.rs")):
-        if path.name == "planted.rs":
-            continue
-        for name in re.findall(r'planted!\("([a-z-]+)"\)', path.read_text()):
-            found.setdefault(name, set()).update(path.relative_to(ROOT / "src").parts[:-1])
-    return {name: sorted(parts) for name, parts in sorted(found.items())}
+def succeeds(command: list[str], timeout: float, variables: dict[str, str]) -> bool:
+    """Runs a command. A timeout is a failure, because a mutant can make a test hang."""
+    with subprocess.Popen(
+        command,
+        cwd=ROOT,
+        env={**os.environ, "RUST_BACKTRACE": "0", **variables},
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+        start_new_session=True,
+    ) as process:
+        try:
+            return process.wait(timeout) == 0
+        except subprocess.TimeoutExpired:
+            os.killpg(process.pid, signal.SIGKILL)
+            return False
 
 
-def environment(mutant: str, layer: Layer | None = None) -> dict[str, str]:
-    """Returns the environment of a build or a run."""
-    flags = f"{os.environ.get('RUSTFLAGS', '')} --cfg tenure_mutants".strip()
-    told = dict(layer.told) if layer else {}
-    if layer and layer.python:
-        told["PYTHONPATH"] = str(TARGET / "python")
-    # proptest must not store failing cases in the tree. The next run would find the mistake by
-    # them.
-    told["PROPTEST_DISABLE_FAILURE_PERSISTENCE"] = "1"
-    return {
-        **os.environ,
-        "RUSTFLAGS": flags,
-        "CARGO_TARGET_DIR": str(TARGET),
-        "TENURE_MUTANT": mutant,
-        **told,
-    }
+def mutants_in_source() -> list[str]:
+    """Returns the names of all mutants."""
+    code = (
+        line
+        for path in (ROOT / "src").rglob("*.rs")
+        for line in path.read_text().splitlines()
+        if not line.lstrip().startswith("//")
+    )
+    return sorted({name for line in code for name in re.findall(r'mutant!\("([^"]+)"\)', line)})
 
 
-def near(parts: list[str]) -> str:
-    """Returns the filter for the tests of these parts of the library."""
+def build() -> list[RustTest]:
+    """Builds the test binaries and the Python package with mutants. Returns the Rust tests."""
+    cargo = [ROOT / "scripts/progress.sh", "cargo"]
+    subprocess.run([*cargo, "test", "--no-run", "--tests", *CARGO_FLAGS], cwd=ROOT, check=True)
+    subprocess.run([*cargo, "build", "--lib", "--examples", *CARGO_FLAGS], cwd=ROOT, check=True)
+    package = BUILD / "python/tenure"
+    shutil.rmtree(package, ignore_errors=True)
+    shutil.copytree(ROOT / "python/tenure", package, ignore=shutil.ignore_patterns("*.so"))
+    shutil.copy(BUILD / "lib_core.so", package / "_core.abi3.so")
+
+    listing = ["cargo", "test", "-q", "--no-run", "--tests", "--message-format=json", *CARGO_FLAGS]
+    messages = map(json.loads, subprocess.check_output(listing, cwd=ROOT).splitlines())
     binaries = [
-        path.stem
-        for path in sorted((ROOT / "tests").glob("*.rs"))
-        if path.stem.startswith(tuple(parts))
+        message["executable"]
+        for message in messages
+        if message.get("executable") and message["target"]["name"] in ("tenure", "integration")
     ]
-    return " + ".join([f"test(/^({'|'.join(parts)})/)", *(f"binary(={name})" for name in binaries)])
+    return [
+        RustTest(binary, line.removesuffix(": test"))
+        for binary in binaries
+        for line in subprocess.check_output([binary, "--list"], text=True).splitlines()
+        if line.endswith(": test")
+    ]
 
 
-def killer(mutant: str, which: str, layer: Layer | None = None) -> str | None:
-    """Runs tests with this mistake. Returns the first one that fails, or ``None``.
-
-    A Python test is named by its file and name.
-    """
-    if layer and layer.python:
-        command = [
-            str(VENV / "bin/python"),
-            "-m",
-            "pytest",
-            "-x",
-            "-q",
-            "-n",
-            "2",
-            "--no-header",
-            "-rfE",
-            *which.split(),
-        ]
-        pattern, directory = r"(?m)^(?:FAILED|ERROR) (\S+)", ROOT / "tests/python"
-    else:
-        built = layer.profile if layer else "dev"
-        told = [
-            "--features",
-            "capi",
-            "--cargo-profile",
-            built,
-            "--profile",
-            "mutants",
-            "--cargo-quiet",
-        ]
-        command = ["cargo", "nextest", "run", *told, "-E", which]
-        pattern, directory = (
-            r"(?:FAIL|TIMEOUT|SIGABRT|ABORT)\s*\[[^\]]*\]\s*(?:\([^)]*\)\s*)?(.+)",
-            ROOT,
+def plan(tests: list[RustTest], *, sample: bool) -> list[Check]:
+    """Returns the checks for tests/mutants.toml and for the mutants that it does not list."""
+    table = tomllib.loads((ROOT / "tests/mutants.toml").read_text())
+    groups = [
+        [Check(mutant, "Python", python_test=test) for mutant, test in table["python"].items()]
+    ]
+    for kind, entry in table["rust"].items():
+        selected = tuple(
+            dataclasses.replace(test, seeds=entry.get("seeds"))
+            for test in tests
+            if re.search(entry["tests"], test.name)
         )
-    run = None
-    with contextlib.suppress(subprocess.TimeoutExpired):
-        run = subprocess.run(
-            command,
-            cwd=directory,
-            env=environment(mutant, layer),
-            capture_output=True,
-            text=True,
-            timeout=LIMIT,
-            check=False,
-        )
-    if run is None:
-        return "(a run that does not end)"
-    if run.returncode == 0:
-        return None
-    said = run.stdout + run.stderr
-    failed = re.search(pattern, said)
-    if failed is None:
-        raise SystemExit(f"the tests could not be run:\n{said}")
-    return failed.group(1).strip()
+        groups.append([Check(mutant, kind, selected) for mutant in entry["mutants"]])
+    if sample:
+        return [group[0] for group in groups]
+    checks = [check for group in groups for check in group]
+    listed = {check.mutant for check in checks if check.rust_tests}
+    unlisted = (mutant for mutant in mutants_in_source() if mutant not in listed)
+    return checks + [Check(mutant, "any", tuple(tests)) for mutant in unlisted]
 
 
 @functools.cache
-def passes(test: str, layer: Layer | None) -> bool:
-    """Returns whether this test passes without any mistake."""
-    return killer("", test, layer) is None
+def baseline(test: RustTest) -> Baseline:
+    """Runs a test without a mutant. Exits if it fails."""
+    with tempfile.NamedTemporaryFile("r") as log:
+        start = time.monotonic()
+        if not test.passes(BASELINE_TIMEOUT, TENURE_MUTANT_LOG=log.name):
+            raise SystemExit(f"cannot test mutants: {test.name} fails without a mutant")
+        return Baseline(time.monotonic() - start, frozenset(log.read().split()))
 
 
-def proven(mutant: str, which: str, layer: Layer | None = None) -> str | None:
-    """Returns the test that finds this mistake, or ``None``.
-
-    The test fails with the mistake, also when it runs alone, and passes without it.
-    """
-    for _ in range(ATTEMPTS):
-        test = killer(mutant, which, layer)
-        if test is None or test.startswith("("):
-            return test
-        binary, _, name = test.partition(" ")
-        alone = test if layer and layer.python else f"binary_id(={binary}) & test(={name})"
-        if killer(mutant, alone, layer) is not None and passes(alone, layer):
-            return test
-        print(f"  {test} failed with {mutant}, but not by it", flush=True)
+def catch_in_rust(check: Check) -> str | None:
+    """Returns the name of a Rust test that catches the mutant."""
+    candidates = [test for test in check.rust_tests if check.mutant in baseline(test).reached]
+    candidates.sort(key=lambda test: baseline(test).seconds)
+    for test in candidates * ATTEMPTS:
+        timeout = 30 + 5 * baseline(test).seconds
+        # A simulation is deterministic. Any other test must fail twice, to rule out chance.
+        runs = 1 if test.seeds else 2
+        if not any(test.passes(timeout, TENURE_MUTANT=check.mutant) for _ in range(runs)):
+            return test.name
     return None
 
 
-def extension() -> None:
-    """Builds the Python extension with the mistakes, and a package around it for the tests of
-    processes.
-    """
-    build = ["cargo", "build", "-q", "-p", "tenure-python"]
-    told = {"PYO3_BUILD_EXTENSION_MODULE": "1", "PYO3_PYTHON": str(VENV / "bin/python")}
-    subprocess.run(build, cwd=ROOT, env={**environment(""), **told}, check=True)
-    package = TARGET / "python" / "tenure"
-    shutil.copytree(
-        ROOT / "python/tenure",
-        package,
-        dirs_exist_ok=True,
-        ignore=shutil.ignore_patterns("*.so", "__pycache__"),
-    )
-    shutil.copy2(TARGET / "debug/lib_core.so", package / "_core.abi3.so")
+def catch_in_python(check: Check) -> str | None:
+    """Returns the Python test if it passes without the mutant and fails with it."""
+    command = [sys.executable, "-m", "pytest", "-x", f"tests/python/{check.python_test}"]
+    variables = {"PYTHONPATH": str(BUILD / "python")}
+    if not succeeds(command, BASELINE_TIMEOUT, variables):
+        raise SystemExit(f"cannot test mutants: {check.python_test} fails without a mutant")
+    variables["TENURE_MUTANT"] = check.mutant
+    for _ in range(ATTEMPTS):
+        if not any(succeeds(command, BASELINE_TIMEOUT, variables) for _ in range(2)):
+            return check.python_test
+    return None
 
 
-def judged(name: str, by: str | None, where: str, started: float) -> bool:
-    """Prints the result for a mistake. Returns whether it was found."""
-    print(
-        (
-            f"{'killed ' if by else 'SURVIVED'} {name:34} {where:26} "
-            f"{time.monotonic() - started:6.1f} s  {by or ''}"
-        ),
-        flush=True,
-    )
-    return by is not None
+def is_caught(check: Check) -> bool:
+    """Runs one check and prints its result."""
+    start = time.monotonic()
+    test = catch_in_python(check) if check.python_test else catch_in_rust(check)
+    result = "caught  " if test else "SURVIVED"
+    seconds = time.monotonic() - start
+    print(f"{result} {check.mutant:34} {check.kind:19} {seconds:5.1f} s  {test or ''}", flush=True)
+    return test is not None
 
 
 def main() -> int:
-    """Runs all mistakes and prints the score."""
-    if shutil.which("cargo-nextest") is None:
-        raise SystemExit(
-            "mutants.py: needs cargo-nextest (cargo install cargo-nextest), which runs each test "
-            "in a process of its own"
-        )
-    known = places()
-    wanted = sys.argv[1:] or list(known)
-    for name in {*wanted, *(name for part in SHARES.values() for name in part)} - known.keys():
-        raise SystemExit(f"mutants.py: no mistake is called {name}; there are {', '.join(known)}")
-    broken = killer("", "all()")
-    if broken is not None:
-        raise SystemExit(f"the tests fail without a planted mistake: {broken}")
-    found = 0
-    for name in wanted:
-        started = time.monotonic()
-        found += judged(
-            name, proven(name, near(known[name])) or proven(name, "all()"), "all", started
-        )
-    layers = {}
-    for title, part in SHARES.items():
-        layer, picked = LAYERS[title], [name for name in part if name in wanted]
-        if layer.python and picked:
-            extension()
-        killed = 0
-        for name in picked:
-            started = time.monotonic()
-            killed += judged(name, proven(name, layer.tests or part[name], layer), title, started)
-        layers[title] = [len(picked), killed]
-    print(json.dumps({"planted": len(wanted), "killed": found, "by layer": layers}))
-    return (
-        0
-        if found == len(wanted) and all(planted == killed for planted, killed in layers.values())
-        else 1
-    )
+    """Runs the selected checks and prints the totals."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("names", nargs="*", help="mutants to check (default: all)")
+    parser.add_argument("--sample", action="store_true", help="one mutant per kind of test")
+    arguments = parser.parse_args()
+    known = set(mutants_in_source())
+    if unknown := set(arguments.names) - known:
+        parser.error(f"unknown mutants: {', '.join(sorted(unknown))}")
+
+    checks = plan(build(), sample=arguments.sample)
+    if unknown := {check.mutant for check in checks} - known:
+        raise SystemExit(f"tests/mutants.toml names unknown mutants: {', '.join(sorted(unknown))}")
+    checks = [check for check in checks if check.mutant in (arguments.names or known)]
+    tests = list(dict.fromkeys(test for check in checks for test in check.rust_tests))
+    with ThreadPoolExecutor(os.cpu_count()) as pool:
+        print(f"running {len(tests)} Rust tests without a mutant", flush=True)
+        list(pool.map(baseline, tests))
+        results = list(pool.map(is_caught, checks))
+    survivors = {check.mutant for check, caught in zip(checks, results, strict=True) if not caught}
+    total = len({check.mutant for check in checks})
+    print(f"{total - len(survivors)} of {total} mutants caught, in {len(checks)} checks")
+    return int(bool(survivors))
 
 
 if __name__ == "__main__":
