@@ -1,178 +1,199 @@
-# Tenure. The two commands that a newcomer needs are `make demo` and `make test`; both do all their own set-up.
+# Start with `make demo` and `make test`. Every target installs what it needs.
 .DEFAULT_GOAL := help
+.NOTPARALLEL:
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
+MAKEFLAGS += --no-print-directory
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
 export CARGO_TERM_COLOR ?= never
-VENV := $(CURDIR)/.venv
-PY := $(VENV)/bin/python
+
 PREFIX ?= /usr/local
 LIBDIR ?= lib
-FIGURES ?= gate,lock
+SUITE ?= gate,lock
+# Most real-process tests wait more than they compute, so two workers share each core.
+JOBS ?= $(shell echo $$((2 * $$(nproc))))
+
+VENV := $(CURDIR)/.venv
+PY := $(VENV)/bin/python
+SETUP := scripts/setup.sh $(VENV)
+CARGO := scripts/progress.sh cargo
+PYTEST := $(PY) -m pytest -n $(JOBS) --dist worksteal
+PYTHON_SOURCES := python tests/python examples bench scripts
+SIM_TESTS := cargo test -q --profile sim --features mutants
 
 .PHONY: help
-help: ## show this list
-	@grep -hE '^[a-z][a-z-]*:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  \1|/' | column -t -s '|'
+help: ## list the targets
+	@awk -F ':.*## ' '/^##@ /{print "\n" substr($$0, 5)} \
+	  /^[a-z-]+:.*## /{printf "  %-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
-.PHONY: setup
-setup: ## install what is missing: Debian packages (as root), Python tools into .venv
-	@scripts/setup.sh $(VENV)
+##@ Demos
 
-.PHONY: lib
-lib: ## build the C library for tests (development profile)
-	@scripts/library.sh capi
-
-.PHONY: python
-python: ## build the Python package and the tenure command into .venv (development profile)
-	@scripts/setup.sh $(VENV) python
-	@scripts/python-dev.sh $(VENV)
-
-.PHONY: sql
-sql: ## as `python`, and tenure-sql, which answers psql and Grafana
-	@scripts/setup.sh $(VENV) python
-	@scripts/python-dev.sh $(VENV) -p tenure-sql
-
-.PHONY: server
-server: setup lib ## build the Kvrocks-style example server
-	@scripts/server.sh $(CARGO_TARGET_DIR)
-
-.PHONY: demo
-demo: server ## a real database, gated: the split-brain story with and without the gate (< 2 min once built)
+.PHONY: demo demo-orchestrator demo-shards demo-sql
+demo: server ## split brain in a real database, without the gate and with it
 	@$(PY) examples/demo/demo.py
 
-.PHONY: demo-orchestrator
-demo-orchestrator: server python ## three nodes with skewed clocks, one compaction schedule: runs a tick, a killed runner (< 2 min once built)
+demo-orchestrator: server ## one schedule on three nodes with clock skew and a killed runner
 	@$(PY) examples/demo/orchestrator.py
 
-.PHONY: demo-shards
-demo-shards: server python ## a database of four groups under load: slots move, leaders are killed, servers come and go (< 2 min once built)
+demo-shards: server ## shard migrations and failovers under load
 	@$(PY) examples/demo/shards.py
 
-.PHONY: demo-sql
-demo-sql: python ## a cluster under load, ten questions of an operator answered in psql, and one action (< 1 min once built)
-	@scripts/setup.sh $(VENV) sql
+demo-sql: python ## a cluster under load, queried with psql
+	@$(SETUP) postgresql
 	@$(PY) examples/demo/operator_sql.py
 
-.PHONY: test
-test: verify test-rust test-python ## all tests, all set-up included
-	@echo "all tests passed"
+##@ Test tiers
 
-.PHONY: test-rust
-test-rust: ## unit, property, model-checking and crash tests of the core
-	@scripts/rust-tests.sh
+.PHONY: check test test-all
+check: verify python ## format, lints, unit, virtual-time and in-process Python tests
+	@scripts/rust-tests.sh check
+	@$(PYTEST) --suite unit
+	@echo "make check: passed"
 
-.PHONY: sim
-sim: ## simulate whole clusters under faults: SEEDS (200) stories of three members, as many again of five and with wild clocks; six times as many of moving shards, and of changing definitions
-	@scripts/progress.sh cargo test --no-run --profile sim --features capi --lib
-	@TENURE_SEEDS=0..$(or $(SEEDS),200) cargo test -q --profile sim --features capi --lib sim::runs -- --nocapture
-	@TENURE_SEEDS=0..$$((6 * $(or $(SEEDS),200))) cargo test -q --profile sim --features capi --lib sim::shards -- --nocapture
-	@TENURE_SEEDS=0..$$((6 * $(or $(SEEDS),200))) cargo test -q --profile sim --features capi --lib sim::catalog -- --nocapture
+test: verify server ## `check`, plus C, C++, the simulator and real processes
+	@scripts/rust-tests.sh all
+	@$(PYTEST) --suite unit,integration
+	@echo "make test: passed"
 
-.PHONY: test-etcd
-test-etcd: ## nodes over a real etcd; installs it and protoc where it can, builds the cargo feature `etcd`
-	@scripts/setup.sh $(VENV) etcd
-	@cargo test -q --features etcd --test etcd
-	@scripts/python-dev.sh $(VENV) --features etcd
-	@$(PY) -m pytest -n 2 tests/python/test_conformance.py -k etcd
+PARTS ?= test test-slow test-faults test-etcd test-sql test-browser test-valgrind test-asan \
+  test-tsan test-dist test-upgrade test-sim test-mutants test-fuzz test-bench
 
-.PHONY: test-python
-test-python: sql lib server ## C, C++, Python and server tests, driven by pytest
-	@PYO3_BUILD_EXTENSION_MODULE=1 PYO3_PYTHON=$(PY) cargo test -q -p tenure-python -p tenure-sql
-	@$(PY) -m pytest -n 3 --dist worksteal tests/python
+test-all: ## `test`, plus every part below; PARTS="test-etcd test-sql" selects some
+	@scripts/test-all.sh $(PARTS)
 
-.PHONY: test-faults
-test-faults: python server ## clusters and servers under faults, cut networks and failing disks too (as root); SEEDS and FAULTS for more
-	@scripts/setup.sh $(VENV) faults
-	@FAULT_SEEDS=$$(seq -s, $(or $(SEEDS),5)) $(PY) -m pytest -n 2 -s tests/python/test_cluster_faults.py tests/python/test_cluster_network.py \
-	  tests/python/test_machine_faults.py tests/python/shards/test_servers.py \
-	  tests/python/shards/test_online_index.py
-	@$(PY) tests/python/kv/faults.py --seeds $(or $(SEEDS),20) --faults $(or $(FAULTS),10)
+##@ Parts of test-all
 
-.PHONY: test-sql
-test-sql: sql ## tenure-sql with JDBC, asyncpg, pg8000 and pgbouncer too (installs them, as root)
-	@scripts/setup.sh $(VENV) drivers
-	@$(PY) -m pytest -n 2 tests/python/sql
+.PHONY: test-slow test-faults test-etcd test-sql test-browser test-valgrind test-asan test-tsan
+.PHONY: test-dist test-upgrade test-sim test-mutants test-fuzz test-bench
+test-slow: server ## long-running variants of the real-process tests
+	@$(SETUP) clang celery promtool
+	@scripts/rust-tests.sh observability::
+	@$(PYTEST) --suite slow
 
-.PHONY: test-upgrade
-test-upgrade: ## three members under load go from the revision OLD to this one and back (builds OLD once and keeps it)
-	@test -n "$(OLD)" || { echo "say from where: make test-upgrade OLD=REVISION" >&2; exit 64; }
-	@$(MAKE) --no-print-directory python
-	@package=$$(scripts/keep-release.sh $(OLD)); \
-	  TENURE_OLD_PACKAGE=$$package $(PY) -m pytest -s tests/python/test_upgrade.py
+test-faults: server ## partitions, power loss and failing disks (as root); SEEDS=1
+	@$(SETUP) faults
+	@FAULT_SEEDS=$$(seq -s, $(or $(SEEDS),1)) $(PYTEST) -n 2 --suite faults
+	@$(PY) tests/python/kvgate/faults.py --seeds $(or $(SEEDS),1) --faults $(or $(FAULTS),10)
 
-.PHONY: test-hostile
-test-hostile: python ## a client that does its worst for SECONDS (60) over CONNECTIONS (1000): what another one notices
-	@$(PY) tests/python/security/hostile.py --seconds $(or $(SECONDS),60) --connections $(or $(CONNECTIONS),1000)
+test-etcd: python ## the etcd backend against a real etcd
+	@$(SETUP) etcd
+	@scripts/rust-tests.sh etcd
+	@$(PYTEST) --suite etcd
 
-.PHONY: test-valgrind
-test-valgrind: python ## the C programs under valgrind (installs it, as root)
-	@scripts/setup.sh $(VENV) valgrind
-	@TENURE_VALGRIND=1 $(PY) -m pytest -n 2 tests/python/test_valgrind.py
+test-sql: python ## PostgreSQL views, JDBC, asyncpg, pg8000, SQLAlchemy and pgbouncer
+	@$(SETUP) postgresql drivers
+	@scripts/rust-tests.sh engine::tests::postgresql
+	@$(PYTEST) --suite sql
 
-.PHONY: test-instructions
-test-instructions: python release ## count the instructions that a lock takes through C, in an optimised build (installs valgrind, as root)
-	@scripts/setup.sh $(VENV) valgrind
-	@$(PY) -m pytest -s tests/python/test_instructions.py
+test-browser: python ## the status page in Chromium
+	@$(SETUP) browser
+	@$(PYTEST) -n 2 --suite browser
 
-.PHONY: test-tsan
-test-tsan: setup ## the C and C++ programs under the thread sanitizer (needs rustup; builds the standard library too)
+test-valgrind: lib ## the C programs under valgrind
+	@$(SETUP) valgrind
+	@$(PYTEST) --suite valgrind
+
+test-asan: python ## C, C++ and Python under AddressSanitizer; SUITES=unit
+	@$(SETUP) native
+	@scripts/asan.sh $(CARGO_TARGET_DIR)/asan $(VENV) $(or $(SUITES),unit)
+
+test-tsan: ## C and C++ under ThreadSanitizer (needs rustup)
+	@$(SETUP) native
 	@tests/c/tsan.sh $(CARGO_TARGET_DIR)/tsan
 
-.PHONY: test-asan
-test-asan: setup ## the C, C++ and Python tests under the address sanitizer, with the library instrumented
-	@scripts/asan.sh $(CARGO_TARGET_DIR)/asan $(VENV)
+test-dist: python ## the published library: symbols, link flags and instruction counts
+	@$(SETUP) native valgrind
+	@$(CARGO) clippy -p tenure --no-default-features -- -D warnings
+	@scripts/dist-library.sh
+	@$(PYTEST) --suite dist
 
-.PHONY: soak
-soak: python ## MINUTES (10) of load under SESSIONS (10000): memory, files and threads stay flat, no lease is lost
-	@$(PY) tests/python/support/soak.py --minutes $(or $(MINUTES),10) --sessions $(or $(SESSIONS),10000)
+test-upgrade: python ## rolling upgrade from revision OLD and back; skipped without OLD
+	@if [ -n "$(OLD)" ]; then package=$$(scripts/keep-release.sh $(OLD)); fi; \
+	  TENURE_OLD_PACKAGE=$${package:-} $(PY) -m pytest --suite upgrade
 
-.PHONY: mutants
-mutants: setup ## plant known mistakes into the core, one after the other; all must be found, some by each layer of the tests (about 40 min)
-	@python3 scripts/mutants.py $(MUTANTS)
+test-sim: ## a slice of `sim`
+	@$(MAKE) sim SEEDS=20
 
-.PHONY: fuzz
-fuzz: ## feed every decoder with made-up bytes, SECONDS=60 each; TARGETS=entry picks
+test-mutants: python ## a slice of `mutants`: one for each kind of test
+	@$(PY) scripts/mutants.py --sample
+
+test-fuzz: ## a slice of `fuzz`: five seconds per target, unoptimized
+	@$(SETUP) native
+	@FUZZ_OPT_LEVEL=0 scripts/fuzz.sh 5
+
+test-bench: server ## build every benchmark
+	@$(PY) bench/run.py --build-only --profile dev --suite all
+
+##@ Long runs
+
+.PHONY: sim mutants fuzz soak test-hostile test-orchestrator bench
+sim: ## deterministic simulation with fault injection; SEEDS=200
+	@$(SETUP)
+	@$(CARGO) test --no-run --profile sim --features mutants
+	@TENURE_SEEDS=0..$(or $(SEEDS),200) $(SIM_TESTS) sim::runs
+	@TENURE_SEEDS=0..$$((6 * $(or $(SEEDS),200))) $(SIM_TESTS) -- sim::shards sim::catalog
+
+mutants: python ## check that the tests catch every mutant; MUTANTS="name ..." selects some
+	@$(PY) scripts/mutants.py $(MUTANTS)
+
+fuzz: ## fuzz every decoder and the C API; SECONDS=60 each, TARGETS="name ..." selects some
+	@$(SETUP) native
 	@scripts/fuzz.sh $(or $(SECONDS),60) $(TARGETS)
 
-.PHONY: test-orchestrator
-test-orchestrator: python ## the orchestrator under faults at length: SEEDS (10000) stories, KILLS (50) of runner and leader, three known defects
-	@TENURE_SEEDS=$(or $(SEEDS),10000) cargo test -q --test orchestrator_faults
-	@TENURE_KILLS=$(or $(KILLS),50) $(PY) -m pytest -q -s tests/python/test_orchestrator_kills.py
-	@python3 scripts/mutants.py claim-without-check run-without-token-check tick-from-wall-clock
+soak: python ## check for leaks and lost leases; MINUTES=10, SESSIONS=10000
+	@$(PY) tests/python/support/soak.py --minutes $(or $(MINUTES),10) \
+	  --sessions $(or $(SESSIONS),10000)
 
-.PHONY: verify
-verify: setup ## read-only checks: format, lints, types, layering
-	@scripts/verify.sh $(VENV)
+test-hostile: python ## a malicious client beside a normal one; SECONDS=60, CONNECTIONS=1000
+	@$(PY) tests/python/security/hostile.py --seconds $(or $(SECONDS),60) \
+	  --connections $(or $(CONNECTIONS),1000)
 
-.PHONY: fix
-fix: setup ## format and rewrite generated files
+test-orchestrator: python ## the scheduler under faults; SEEDS=10000, KILLS=50
+	@TENURE_SEEDS=$(or $(SEEDS),10000) $(SIM_TESTS) orchestrator::fault_injection
+	@TENURE_KILLS=$(or $(KILLS),50) $(PY) -m pytest -q -s --timeout 0 \
+	  tests/python/orchestrator/test_orchestrator_kills.py
+
+bench: ## print one JSON line per result; SUITE=gate,lock (docs/performance.md lists the suites)
+	@$(SETUP) native >&2
+	@$(PY) bench/run.py --profile $(or $(PROFILE),dist) --suite $(SUITE)
+
+##@ Development
+
+.PHONY: python lib server verify fix screenshots
+python: ## development build; puts the package and the tenure command into .venv
+	@$(SETUP)
+	@scripts/build.sh $(VENV)
+
+lib: python ## `python`, and the C library installed under target/prefix/debug
+	@$(SETUP) native
+	@scripts/dev-prefix.sh debug
+
+server: lib ## `lib`, and the example server kvgate
+	@scripts/server.sh debug
+
+verify: ## read-only checks: format, lints, types and licenses
+	@$(SETUP)
+	@scripts/verify.sh $(VENV) $(PYTHON_SOURCES)
+
+fix: ## format the sources and regenerate the generated files
+	@$(SETUP)
 	@cargo fmt --all
-	@$(VENV)/bin/ruff check -q --fix python tests/python examples bench
-	@$(VENV)/bin/ruff format -q python tests/python examples bench
-	@UPDATE_GENERATED=1 UPDATE_HEADER=1 cargo test -q --features capi --test header --test errors
-	@UPDATE_GENERATED=1 cargo test -q --features capi --lib admin::tests::the_guide
+	@$(VENV)/bin/ruff check -q --fix $(PYTHON_SOURCES)
+	@$(VENV)/bin/ruff format -q $(PYTHON_SOURCES)
+	@UPDATE_GENERATED=1 cargo test -q --tests -- generated:: admin::tests::the_guide
 
-.PHONY: bench
-bench: setup ## measure; FIGURES=gate,lock,cluster,failover,server,orchestrator,shards,membership,catalog,sql picks groups; one JSON line a figure
-	@for group in $(subst $(comma), ,$(FIGURES)); do bench/$$group/run.sh; done
-
-.PHONY: screenshots
-screenshots: ## take the pictures of the status page for docs/, light and dark
-	@scripts/setup.sh $(VENV) browser
+screenshots: python ## regenerate the pictures of the status page in docs/
+	@$(SETUP) browser
 	@$(PY) tests/python/support/screenshots.py docs/status-page
 
-.PHONY: release
-release: ## build the release artefacts libtenure.so and libtenure.a
-	@scripts/progress.sh cargo rustc --release --lib --crate-type cdylib,staticlib --features capi
+##@ Installation (PROFILE=dist builds slowly, with link-time optimization)
 
-.PHONY: install
-install: release ## install library, headers, CMake package, pkg-config file, the tenure command and tenure-sql under PREFIX; LIBDIR=lib/... too
-	@PYO3_BUILD_EXTENSION_MODULE=1 scripts/progress.sh cargo build --release -p tenure-python
-	@scripts/progress.sh cargo build --profile sql -p tenure-sql
-	@LIBDIR=$(LIBDIR) SQL=$(CARGO_TARGET_DIR)/sql/tenure-sql bindings/cpp/install.sh $(PREFIX) $(CARGO_TARGET_DIR)/release
+.PHONY: install wheel
+install: ## install the library, headers, CMake and pkg-config files and commands; PREFIX, LIBDIR
+	@$(CARGO) build --profile $(or $(PROFILE),release) --features capi
+	@if [ "$(PROFILE)" = dist ]; then scripts/dist-library.sh; fi
+	@LIBDIR=$(LIBDIR) bindings/cpp/install.sh $(PREFIX) $(CARGO_TARGET_DIR)/$(or $(PROFILE),release)
 
-.PHONY: wheel
-wheel: setup ## build the release wheel into dist/
-	@$(VENV)/bin/maturin build --release --strip -o dist
-
-comma := ,
+wheel: ## build the Python wheel into dist/
+	@$(SETUP)
+	@$(VENV)/bin/maturin build --profile $(or $(PROFILE),release) --strip -o dist

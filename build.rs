@@ -4,7 +4,6 @@ use std::env;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    println!("cargo::rerun-if-changed=include");
     let var = |name: &str| env::var(name).unwrap_or_default();
 
     // The rule that cargo-c applies too: 0.x libraries break at each minor version.
@@ -13,11 +12,10 @@ fn main() {
         major => format!("libtenure.so.{major}"),
     };
     if var("CARGO_CFG_TARGET_OS") == "linux" {
-        // These arguments reach every shared library that is built on this package, the Python
-        // extension among them: it must not answer to the name of the C library, whose symbols it
-        // does not have.
+        // Not `rustc-cdylib-link-arg`: cargo passes that to dependent packages too, and the Python
+        // extension must not have the SONAME of the C library.
         if env::var_os("CARGO_FEATURE_CAPI").is_some() {
-            println!("cargo::rustc-cdylib-link-arg=-Wl,-soname,{soname}");
+            println!("cargo::rustc-link-arg=-Wl,-soname,{soname}");
         }
         // Threads of ours may outlive a dlclose(); their code must not be unmapped under them.
         println!("cargo::rustc-cdylib-link-arg=-Wl,-z,nodelete");

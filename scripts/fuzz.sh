@@ -8,10 +8,10 @@ seconds=$1
 shift
 host=$(rustc -vV | sed -n 's/^host: //p')
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}/fuzz"
-export RUSTFLAGS="--cfg tenure_fuzz -Cdebug-assertions -Copt-level=2 -Ccodegen-units=1 -Cpasses=sancov-module \
+export RUSTFLAGS="--cfg tenure_fuzz -Cdebug-assertions -Copt-level=${FUZZ_OPT_LEVEL:-2} -Ccodegen-units=1 -Cpasses=sancov-module \
 -Cllvm-args=-sanitizer-coverage-level=3 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters \
 -Cllvm-args=-sanitizer-coverage-pc-table -Cllvm-args=-sanitizer-coverage-trace-compares"
-cargo build -q --manifest-path tests/fuzz/Cargo.toml --target "$host"
+scripts/progress.sh cargo build --manifest-path tests/fuzz/Cargo.toml --target "$host"
 program=$CARGO_TARGET_DIR/$host/debug/tenure-fuzz
 targets=("$@")
 if [ ${#targets[@]} = 0 ]; then

@@ -10,12 +10,12 @@ if [ ! -e "$package/tenure/_core.abi3.so" ]; then
   source=$target/kept/source-$commit
   mkdir -p "$source"
   git archive "$commit" | tar -x -C "$source"
-  # In the same target directory, where the dependencies are compiled already.
-  PYO3_BUILD_EXTENSION_MODULE=1 PYO3_PYTHON=$PWD/.venv/bin/python cargo build -q -p tenure-python \
-    --manifest-path "$source/Cargo.toml" --target-dir "$target" >&2
+  # A separate target directory keeps the old revision from overwriting the development build.
+  scripts/progress.sh cargo build -p tenure-python --manifest-path "$source/Cargo.toml" \
+    --target-dir "$target/kept/build"
   mkdir -p "$package"
   cp -r "$source/python/tenure" "$package/"
-  install -m 755 "$target/debug/lib_core.so" "$package/tenure/_core.abi3.so"
+  install -m 755 "$target/kept/build/debug/lib_core.so" "$package/tenure/_core.abi3.so"
   rm -rf "$source"
 fi
 echo "$package"

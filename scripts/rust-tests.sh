@@ -1,10 +1,50 @@
 #!/bin/bash
-# The core's tests. cargo-nextest where it is installed (a process a test), else cargo test.
+# Runs the Rust tests of one tier, or those whose names contain FILTER.
+# Usage: rust-tests.sh check|all|etcd|FILTER
 set -euo pipefail
 cd "$(dirname "$0")/.."
-if command -v cargo-nextest >/dev/null; then
-  scripts/progress.sh cargo nextest run --no-run --features capi "$@"
-  exec cargo nextest run --cargo-quiet --features capi --status-level slow --final-status-level fail "$@"
+
+# `make check` leaves these to `make test`. Each entry is a substring of test names.
+real_time=(
+  client::link_test crash_recovery:: engine::client_test engine::conversation engine::raft_test
+  engine::remote:: gate::inline_header gate::writers locks::in_doubt node::catalog::
+  node::peers::service_test node::shards::hints_test observability:: shards::rebalancing
+  shards::single_node
+)
+sweeps=(
+  consensus::tests::installing engine::durable::poison_test fuzz:: ledger::model_check
+  orchestrator::fault_injection sim::runs sim::shards
+  # The slowest tests of modules that are otherwise fast.
+  a_follower_that_is_far_behind_gets_a_snapshot
+  a_million_missed_ticks_are_one_line_and_the_next_ones_run
+  a_month_of_minutes_has_the_same_journal_everywhere
+  a_tick_of_each_node_halts_after_so_many_failures_and_the_next_one_begins_anew
+  an_old_copy_is_refused_by_a_leader_that_has_just_started
+  members_with_slow_disks_elect_a_leader_that_stays
+  what_was_acknowledged_is_there_after_any_power_cut
+)
+
+filters=()
+case $1 in
+  check) for name in "${real_time[@]}" "${sweeps[@]}"; do filters+=(--skip "$name"); done ;;
+  all) ;;
+  etcd)
+    if ! command -v etcd >/dev/null; then
+      echo "SKIPPED the Rust tests of the etcd backend: etcd is not installed"
+      exit 0
+    fi
+    filters=(--ignored etcd::)
+    ;;
+  *) filters=("$1") ;;
+esac
+
+scripts/progress.sh cargo test --no-run --tests
+if ! command -v cargo-nextest >/dev/null; then
+  echo "SKIPPED per-test timeouts and the report of slow tests: cargo-nextest is not installed"
+  exec cargo test -q --tests -- "${filters[@]}"
 fi
-scripts/progress.sh cargo test --no-run --features capi "$@"
-exec cargo test -q --features capi "$@"
+cargo nextest run --cargo-quiet --tests -- "${filters[@]}"
+# nextest writes this report below the workspace, whatever CARGO_TARGET_DIR says.
+echo "slowest Rust tests:"
+sed -n 's/.*<testcase name="\([^"]*\)".* time="\([0-9.]*\)".*/\2 s  \1/p' \
+  target/nextest/default/junit.xml | sort -rn | sed -n '1,10s/^/  /p'

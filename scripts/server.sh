@@ -1,25 +1,21 @@
 #!/bin/bash
-# Builds the example server as a user of the library would: against an installed copy of it.
-# Usage: server.sh CARGO_TARGET_DIR [PROFILE]
+# Builds the example server against the library that dev-prefix.sh has installed.
+# Usage: server.sh BUILD. The program is target/kvgate/kvgate for the debug build, and
+# target/kvgate-BUILD/kvgate for an optimized one.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-target=$1
-profile=${2:-debug}
-prefix=$target/prefix/$profile
-library=$target/$profile
-[ "$profile" != debug ] || library=$target/native/capi
-stamp=$prefix/.installed
-# Installing anew touches the headers, and so has everything compiled again.
-if [ ! -e "$stamp" ] || [ -n "$(find include bindings/cpp/*.* "$library/libtenure.so" -newer "$stamp" -print -quit)" ]; then
-  STRIP='' COMMAND='' bindings/cpp/install.sh "$prefix" "$library" >/dev/null
-  touch "$stamp"
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+if [ "$1" = debug ]; then
+  build=$target/kvgate type=Debug
+else
+  build=$target/kvgate-$1 type=RelWithDebInfo
 fi
-build=$target/kvgate
-[ "$profile" = debug ] || build=$target/kvgate-$profile
-# A directory that was moved or copied has a cache for the former place, which CMake refuses.
+
+# CMake rejects a cache that was created for another source directory, as after moving the clone.
 source=$(sed -n 's/^CMAKE_HOME_DIRECTORY:INTERNAL=//p' "$build/CMakeCache.txt" 2>/dev/null || true)
 [ -z "$source" ] || [ "$source" -ef examples/kvgate ] || rm -rf "$build"
-cmake -S examples/kvgate -B "$build" -DCMAKE_PREFIX_PATH="$prefix" -DCMAKE_BUILD_TYPE=RelWithDebInfo -DCMAKE_COMPILE_WARNING_AS_ERROR=ON >"$build.log" 2>&1 ||
+
+cmake -S examples/kvgate -B "$build" -DCMAKE_PREFIX_PATH="$target/prefix/$1" \
+  -DCMAKE_BUILD_TYPE=$type -DCMAKE_COMPILE_WARNING_AS_ERROR=ON >"$build.log" 2>&1 ||
   { cat "$build.log" >&2; exit 1; }
-# Without the outer make's flags, which have the inner one name each folder that it enters.
-MAKEFLAGS=--no-print-directory scripts/progress.sh cmake --build "$build" -j2
+MAKEFLAGS=--no-print-directory scripts/progress.sh cmake --build "$build" -j "$(nproc)"

@@ -1,93 +1,128 @@
 #!/bin/bash
-# Installs what is missing: Debian packages when run as root, Python tools into a virtual environment.
-# Usage: setup.sh VENV [python|etcd|faults|valgrind|browser|sql|drivers]: with the word, only what the Python package is built with; or also what the
-# etcd adapter is built and tested with, what cuts networks and breaks disks, valgrind, what shows and checks the status page, PostgreSQL, or its drivers.
+# Installs missing Debian packages (as root) and the Python tools (into VENV).
+# Usage: setup.sh VENV [GROUP ...]
+#
+# The tools for the development build are always installed, and the `native` group is required if
+# it is named. The other groups are optional: without them, tests are skipped with a reason.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 venv=$1
+shift
 
-command -v cargo >/dev/null || { echo "setup: cargo is missing: install the Rust toolchain (1.90 or later)" >&2; exit 1; }
+if ! command -v cargo >/dev/null; then
+  echo "setup: cannot find cargo; install Rust 1.90 or later" >&2
+  exit 1
+fi
 
-need=()
-has_file() { [ -e "$1" ] || need+=("$2"); }
-has_command() { command -v "$1" >/dev/null || need+=("$2"); }
-if [ "${2:-}" = python ]; then
-  has_command cc gcc
-else
-  has_command g++ g++
-  has_command cmake cmake
-  has_command musl-gcc musl-tools
-  has_command pkg-config pkg-config
-  has_command redis-cli redis-tools
-  has_command openssl openssl
-  has_command column bsdextrautils
-  has_file /usr/include/rocksdb/db.h librocksdb-dev
-fi
-if [ "${2:-}" = etcd ]; then
-  has_command protoc protobuf-compiler
-  has_command etcd etcd-server
-fi
-if [ "${2:-}" = faults ] && [ "$(id -u)" = 0 ]; then
-  has_command ip iproute2
-  has_command nft nftables
-  has_command strace strace
-  has_command mkfs.ext4 e2fsprogs
-fi
-[ "${2:-}" != valgrind ] || has_command valgrind valgrind
-if [ "${2:-}" = browser ]; then
-  has_command chromium chromium
-  has_command chromedriver chromium-driver
-  has_command npm npm
-  has_file /usr/share/fonts/truetype/dejavu/DejaVuSans.ttf fonts-dejavu-core
-fi
-if [ "${2:-}" = sql ]; then
-  has_command psql postgresql-client
-  compgen -G '/usr/lib/postgresql/*/lib/plpython3.so' >/dev/null ||
-    need+=("$(apt-cache depends postgresql 2>/dev/null | sed -n 's/.*Depends: postgresql-\([0-9]\+\)$/postgresql-plpython3-\1/p' | head -1)")
-fi
-if [ "${2:-}" = drivers ]; then
-  has_command psql postgresql-client
-  has_command pgbouncer pgbouncer
-  has_command javac default-jdk-headless
-  has_file /usr/share/java/postgresql.jar libpostgresql-jdbc-java
-fi
-python3 -c 'import venv, ensurepip' 2>/dev/null || need+=(python3-venv)
+missing=()
+pip_packages=()
+need_command() { PATH=$PATH:/usr/sbin:/sbin command -v "$1" >/dev/null || missing+=("$2"); }
+need_file() { compgen -G "$1" >/dev/null || missing+=("$2"); }
+can_install() { [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; }
 
-if [ ${#need[@]} -gt 0 ]; then
-  if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then
-    echo "setup: missing: ${need[*]} (Debian's package names); install them, or run this as root on Debian" >&2
-    exit 1
-  fi
-  echo "setup: installing ${need[*]}"
+need_command c++ g++
+need_command protoc protobuf-compiler
+# Debian packages the standard .proto files separately from protoc.
+if command -v dpkg >/dev/null; then
+  need_file /usr/include/google/protobuf/descriptor.proto libprotobuf-dev
+fi
+[ -x "$venv/bin/python" ] || python3 -c 'import venv, ensurepip' 2>/dev/null ||
+  missing+=(python3-venv)
+if [[ " $* " = *" native "* ]]; then
+  need_command cmake cmake
+  need_command musl-gcc musl-tools
+  need_command pkg-config pkg-config
+  need_command redis-cli redis-tools
+  need_command openssl openssl
+  need_file /usr/include/rocksdb/db.h librocksdb-dev
+fi
+if [ ${#missing[@]} -gt 0 ] && ! can_install; then
+  echo "setup: cannot install the Debian packages ${missing[*]}; install them, or run as root" >&2
+  exit 1
+fi
+
+for group in "$@"; do
+  case $group in
+    native) ;;
+    celery) pip_packages+=(celery==5.7.0) ;;
+    clang) need_command clang clang ;;
+    etcd) need_command etcd etcd-server ;;
+    promtool) need_command promtool prometheus ;;
+    valgrind) need_command valgrind valgrind ;;
+    faults)
+      need_command ip iproute2
+      need_command nft nftables
+      need_command strace strace
+      need_command mkfs.ext4 e2fsprogs
+      ;;
+    browser)
+      need_command chromium chromium
+      need_command chromedriver chromium-driver
+      need_command npm npm
+      need_file /usr/share/fonts/truetype/dejavu/DejaVuSans.ttf fonts-dejavu-core
+      pip_packages+=(selenium==4.51.0)
+      ;;
+    postgresql)
+      need_command psql postgresql-client
+      need_file '/usr/lib/postgresql/*/lib/plpython3.so' postgresql-plpython3
+      ;;
+    drivers)
+      need_command psql postgresql-client
+      need_command pgbouncer pgbouncer
+      need_command javac default-jdk-headless
+      need_file /usr/share/java/postgresql.jar libpostgresql-jdbc-java
+      pip_packages+=(asyncpg==0.32.0 pg8000==1.31.8 sqlalchemy==2.1.10)
+      ;;
+    zookeeper)
+      need_command java default-jre-headless
+      need_file /usr/share/java/zookeeper.jar zookeeper
+      ;;
+    *)
+      echo "setup: unknown group '$group'" >&2
+      exit 64
+      ;;
+  esac
+done
+
+apt_install() (
   export DEBIAN_FRONTEND=noninteractive
+  # Tests start their own servers on private ports, so the packages must not start services.
+  policy=/usr/sbin/policy-rc.d
+  if [ ! -e $policy ]; then
+    trap 'rm -f $policy' EXIT
+    printf '#!/bin/sh\nexit 101\n' >$policy
+    chmod +x $policy
+  fi
   apt-get -qq update >/dev/null
-  apt-get -qq -o DPkg::Lock::Timeout=300 install -y --no-install-recommends "${need[@]}" >/dev/null
+  # The name of the PL/Python package includes the distribution's PostgreSQL version.
+  version=$(apt-cache depends postgresql | sed -n 's/.*Depends: postgresql-\([0-9]\+\)$/\1/p')
+  apt-get -qq -o DPkg::Lock::Timeout=300 install -y --no-install-recommends \
+    "${@/postgresql-plpython3/postgresql-plpython3-$version}" >/dev/null
+)
+
+if [ ${#missing[@]} -gt 0 ]; then
+  if can_install; then
+    echo "setup: installing ${missing[*]}"
+    apt_install "${missing[@]}"
+  else
+    echo "SKIPPED the checks that need ${missing[*]}: cannot install Debian packages without root"
+  fi
 fi
 
-stamp=$venv/.requirements
-if ! cmp -s requirements-dev.txt "$stamp"; then
-  echo "setup: Python tools into $(basename "$venv")"
+pip_install() { "$venv/bin/python" -m pip install -q --disable-pip-version-check "$@"; }
+
+if ! cmp -s requirements-dev.txt "$venv/.requirements"; then
+  echo "setup: installing the Python tools into $(basename "$venv")"
   [ -x "$venv/bin/python" ] || python3 -m venv "$venv"
-  "$venv/bin/python" -m pip install -q --disable-pip-version-check -r requirements-dev.txt
-  cp requirements-dev.txt "$stamp"
+  pip_install -r requirements-dev.txt
+  cp requirements-dev.txt "$venv/.requirements"
 fi
+[ ${#pip_packages[@]} = 0 ] || pip_install "${pip_packages[@]}"
 
-drivers="asyncpg==0.32.0 pg8000==1.31.8 sqlalchemy==2.1.10"
-if [ "${2:-}" = drivers ] && ! cmp -s <(echo "$drivers") "$venv/.drivers"; then
-  echo "setup: ${drivers// /, } into $(basename "$venv")"
-  # shellcheck disable=SC2086
-  "$venv/bin/python" -m pip install -q --disable-pip-version-check $drivers
-  echo "$drivers" >"$venv/.drivers"
-fi
-
-# The driver of the browser from PyPI, and axe-core, which checks accessibility, from npm.
-browser="selenium==4.51.0 axe-core@4.14.1"
-if [ "${2:-}" = browser ] && ! cmp -s <(echo "$browser") "$venv/.browser"; then
-  echo "setup: ${browser/ / and } into $(basename "$venv")"
-  "$venv/bin/python" -m pip install -q --disable-pip-version-check "${browser% *}"
+# axe-core checks the accessibility of the status page.
+if [[ " $* " = *" browser "* ]] && [ ! -e "$venv/axe-core.js" ] && command -v npm >/dev/null; then
   folder=$(mktemp -d)
   trap 'rm -rf "$folder"' EXIT
-  (cd "$folder" && npm pack --silent "${browser#* }" >/dev/null && tar -xzf axe-core-*.tgz package/axe.min.js)
+  (cd "$folder" && npm pack --silent axe-core@4.14.1 >/dev/null && tar -xzf axe-core-*.tgz)
   mv "$folder/package/axe.min.js" "$venv/axe-core.js"
-  echo "$browser" >"$venv/.browser"
 fi

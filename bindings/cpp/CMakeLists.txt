@@ -4,7 +4,7 @@ cmake_minimum_required(VERSION 3.16)
 project(tenure LANGUAGES CXX)
 
 option(TENURE_STATIC "Make tenure::tenure the static library" OFF)
-set(TENURE_PROFILE release CACHE STRING "Cargo profile of the library: release or dev")
+set(TENURE_PROFILE release CACHE STRING "Cargo profile of the library: release, dist or dev")
 set(TENURE_LIBRARY_DIR "" CACHE PATH "Folder with libtenure.so and libtenure.a built already; empty: build them")
 
 get_filename_component(_root "${CMAKE_CURRENT_SOURCE_DIR}/../.." ABSOLUTE)
@@ -24,7 +24,7 @@ else()
     set(_lib "${_target}/${TENURE_PROFILE}")
   endif()
   add_custom_target(tenure_cargo
-    COMMAND "${CARGO}" rustc --quiet --lib --crate-type cdylib,staticlib --features capi
+    COMMAND "${CARGO}" rustc --quiet -p tenure --lib --crate-type cdylib,staticlib --features capi
             --profile ${TENURE_PROFILE} --target-dir "${_target}"
     WORKING_DIRECTORY "${_root}"
     BYPRODUCTS "${_lib}/libtenure.so" "${_lib}/libtenure.a"

@@ -1,13 +1,12 @@
 #!/bin/sh
 # Installs the built library and, where it is built too, the `tenure` command: install.sh PREFIX [ARTIFACTS]
 #
-# ARTIFACTS is the folder with libtenure.so and libtenure.a, as `cargo rustc --release --lib --crate-type cdylib,staticlib
-# --features capi` leaves them, and lib_core.so, as `cargo build --release -p tenure-python` does; default: target/release.
+# ARTIFACTS is the output folder of `cargo build --release --features capi`, with libtenure.so,
+# libtenure.a, lib_core.so and tenure-sql; default: target/release.
 # What is installed can be moved as a whole; only tenure.pc has PREFIX in it. From the environment:
 #   LIBDIR   folder of the library, inside PREFIX: lib/x86_64-linux-gnu, say; default: lib
 #   STRIP    what removes debugging information; default: strip; empty: it stays
 #   COMMAND  empty: without the commands
-#   SQL      the program tenure-sql, as `cargo build --profile sql -p tenure-sql` leaves it; default: tenure-sql in ARTIFACTS
 #   DESTDIR  put before PREFIX when files are written, for those who make packages
 set -eu
 
@@ -41,7 +40,8 @@ file 755 "$artifacts/libtenure.so" "$lib/libtenure.so.$version" --strip-unneeded
 file 644 "$artifacts/libtenure.a" "$lib/libtenure.a" --strip-debug
 ln -sf "libtenure.so.$version" "$lib/$soname"
 ln -sf "$soname" "$lib/libtenure.so"
-install -m 644 "$root"/include/*.h "$root"/include/*.hpp "$to/include"
+# -p: unchanged headers keep their timestamps, so that programs are not recompiled.
+install -p -m 644 "$root"/include/*.h "$root"/include/*.hpp "$to/include"
 up=$(echo "$libdir" | sed 's|[^/][^/]*|..|g')
 fill() {
   sed -e "s|@PREFIX@|$prefix|g" -e "s|@LIBDIR@|$libdir|g" -e "s|@UP@|$up|g" -e "s|@VERSION@|$version|g" -e "s|@SONAME@|$soname|g" \
@@ -66,7 +66,7 @@ else
   echo "install.sh: without the tenure command: $artifacts/lib_core.so is not built"
 fi
 
-sql=${SQL:-$artifacts/tenure-sql}
+sql=$artifacts/tenure-sql
 if [ -n "${COMMAND-yes}" ] && [ -e "$sql" ]; then
   install -d "$to/bin"
   file 755 "$sql" "$to/bin/tenure-sql" --strip-all

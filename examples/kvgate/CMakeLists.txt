@@ -53,4 +53,6 @@ add_executable(kvgate
   src/storage.cpp)
 # The library's C++ header asks for neither exceptions nor run-time type information.
 target_compile_options(kvgate PRIVATE -Wall -Wextra -Wpedantic -fno-exceptions -fno-rtti)
+# Parsing these two headers takes most of the time of each translation unit.
+target_precompile_headers(kvgate PRIVATE <rocksdb/db.h> <tenure.hpp>)
 target_link_libraries(kvgate PRIVATE tenure::tenure RocksDB::rocksdb-shared Threads::Threads)

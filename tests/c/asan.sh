@@ -1,23 +1,13 @@
 #!/bin/sh
-# The C and C++ tests with the address and undefined-behaviour sanitizers: asan.sh ARTIFACTS [instrumented]
-#
-# ARTIFACTS holds the library with the feature `inject`. With a plain libtenure.so the allocations of the library are watched; with a
-# libtenure.a that scripts/asan.sh has built also what the library itself does with memory, and a mistake that only this can find is
-# planted.
+# Runs the C and C++ test programs with the address and undefined-behavior sanitizers.
+# Usage: asan.sh LIBRARY, where LIBRARY is the instrumented libtenure.a that scripts/asan.sh builds.
 set -eu
 root=$(cd "$(dirname "$0")/../.." && pwd)
-artifacts=$(cd "${1:?usage: asan.sh ARTIFACTS}" && pwd)
+library=${1:?usage: asan.sh LIBRARY}
 out=$(mktemp -d)
 trap 'rm -rf "$out"' EXIT
 # Each function panics once. A backtrace of each would take minutes.
 export RUST_BACKTRACE=0
-if [ "${2:-}" = instrumented ]; then
-  library=$artifacts/libtenure.a
-else
-  soname=$(readelf -d "$artifacts/libtenure.so" | sed -n 's/.*(SONAME).*\[\(.*\)\]/\1/p')
-  ln -s "$artifacts/libtenure.so" "$out/$soname"
-  library="$out/$soname -Wl,-rpath,$out"
-fi
 
 flags="-g -O0 -fsanitize=address,undefined -fno-sanitize-recover=all -fno-omit-frame-pointer -D_GNU_SOURCE -DTENURE_ENABLE_INJECT -I$root/include"
 system="-lgcc_s -lutil -lrt -lpthread -lm -ldl -lc"
@@ -29,8 +19,7 @@ check() {
   nm "$program" | grep -q __asan_init || { echo "$name: not instrumented" >&2; exit 1; }
   ASAN_OPTIONS=detect_stack_use_after_return=1:strict_string_checks=1 UBSAN_OPTIONS=print_stacktrace=1 "$program" "$@" || { echo "$name failed" >&2; exit 1; }
 }
-if [ "${2:-}" = instrumented ]; then
-  cat > "$out/freed.c" <<'END'
+cat > "$out/freed.c" <<'END'
 #include "common.h"
 int main(void) {
   tenure_error *volatile err = malloc(sizeof *err);
@@ -38,12 +27,11 @@ int main(void) {
   return tenure_config_set((tenure_config){0}, text("ttl_ms"), text("1"), err) == TENURE_OK;
 }
 END
-  cc -std=c11 $flags -I"$root/tests/c" "$out/freed.c" $library -o "$out/freed" $system
-  # The first field, stored by Rust; a library that is not instrumented is found out only where it copies the message.
-  if "$out/freed" 2> "$out/freed.log" || ! grep -q "^WRITE of size 4 " "$out/freed.log" || ! grep -q "src/ffi/error.rs" "$out/freed.log"; then
-    echo "a use after free that was planted is not found in the library" >&2
-    exit 1
-  fi
+cc -std=c11 $flags -I"$root/tests/c" "$out/freed.c" $library -o "$out/freed" $system
+# The first field, stored by Rust; a library that is not instrumented is found out only where it copies the message.
+if "$out/freed" 2> "$out/freed.log" || ! grep -q "^WRITE of size 4 " "$out/freed.log" || ! grep -q "src/ffi/error.rs" "$out/freed.log"; then
+  echo "a use after free that was planted is not found in the library" >&2
+  exit 1
 fi
 with_folder="fence arguments_fence panics_fence"
 for name in arguments verbs gates panics granter arguments_granter panics_granter orchestrator orchestrator_host arguments_orchestrator panics_orchestrator process fuzz $with_folder; do

@@ -8,9 +8,12 @@ root=$(cd "$(dirname "$0")/../.." && pwd)
 target=${1:?usage: tsan.sh TARGET}
 triple=$(rustc -vV | sed -n 's/^host: //p')
 runtime=$(ls "$(rustc --print sysroot)/lib/rustlib/$triple/lib/"librustc-*_rt.tsan.a)
-rustup -q component add rust-src || { echo "tsan.sh: needs rustup, for the source of the standard library" >&2; exit 1; }
+if ! rustup -q component add rust-src; then
+  echo "SKIPPED ThreadSanitizer: cannot install the standard library's source; install rustup"
+  exit 0
+fi
 (cd "$root" && RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Zsanitizer=thread" CARGO_TARGET_DIR="$target" \
-  cargo rustc -q -Zbuild-std --target "$triple" --lib --crate-type staticlib --features inject)
+  scripts/progress.sh cargo rustc -p tenure -Zbuild-std --target "$triple" --lib --crate-type staticlib --features inject)
 library=$target/$triple/debug/libtenure.a
 out=$(mktemp -d)
 trap 'rm -rf "$out"' EXIT

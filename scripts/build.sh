@@ -1,0 +1,28 @@
+#!/bin/bash
+# Builds the C library, the Python extension and tenure-sql in the development profile, and makes
+# the package and the `tenure` command available in VENV.
+# Usage: build.sh VENV
+set -euo pipefail
+cd "$(dirname "$0")/.."
+venv=$(cd "$1" && pwd)
+target=${CARGO_TARGET_DIR:-target}
+
+# Cargo resolves the features of dev-dependencies only if it builds a test or an example. With
+# --examples this build has the same features as `cargo test`, so neither invalidates the other.
+scripts/progress.sh cargo build --lib --bins --examples
+
+site=$("$venv/bin/python" -c 'import sysconfig; print(sysconfig.get_path("purelib"))')
+echo "$PWD/python" >"$site/tenure-dev.pth"
+# Not `python -m tenure`, which would put the current directory on the module path.
+printf '#!%s/bin/python\nfrom tenure.cli import main\nraise SystemExit(main())\n' "$venv" \
+  >"$venv/bin/tenure"
+chmod 755 "$venv/bin/tenure"
+
+extension=python/tenure/_core.abi3.so
+if ! cmp -s "$target/debug/lib_core.so" "$extension"; then
+  # Rename, so that a running process keeps the file that it has mapped.
+  install -m 755 "$target/debug/lib_core.so" "$extension.new"
+  mv -f "$extension.new" "$extension"
+fi
+# The tests compare this timestamp with the sources to detect a stale extension.
+touch "$extension"

@@ -1,0 +1,14 @@
+#!/bin/bash
+# Installs the C library of a build under target/prefix/BUILD, for tests, examples and benchmarks.
+# Usage: dev-prefix.sh BUILD, where BUILD is a folder of the target directory: debug or dist.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+prefix=$target/prefix/$1
+stamp=$prefix/.installed
+
+inputs=(include bindings/cpp/*.* "$target/$1/libtenure.so")
+if [ ! -e "$stamp" ] || [ -n "$(find "${inputs[@]}" -newer "$stamp" -print -quit)" ]; then
+  STRIP='' COMMAND='' bindings/cpp/install.sh "$prefix" "$target/$1" >/dev/null
+  touch "$stamp"
+fi
