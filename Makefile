@@ -1,4 +1,4 @@
-# Start with `make demo` and `make test`. Every target installs what it needs.
+# Start with `make demo` and `make test`. Both install what they need.
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
 SHELL := /bin/bash
@@ -51,6 +51,8 @@ check: verify python ## format, lints, unit, virtual-time and in-process Python 
 	@echo "make check: passed"
 
 test: verify server ## `check`, plus C, C++, the simulator and real processes
+	@echo "test: linting the feature set that make install ships"
+	@$(CARGO) clippy --features capi -- -D warnings
 	@scripts/rust-tests.sh all
 	@$(PYTEST) --suite unit,integration
 	@echo "make test: passed"
@@ -67,7 +69,7 @@ test-all: ## `test`, plus every part below; PARTS="test-etcd test-sql" selects s
 .PHONY: test-dist test-upgrade test-sim test-mutants test-fuzz test-bench
 test-slow: server ## long-running variants of the real-process tests
 	@$(SETUP) clang celery promtool
-	@scripts/rust-tests.sh observability::
+	@scripts/rust-tests.sh promtool
 	@$(PYTEST) --suite slow
 
 test-faults: server ## partitions, power loss and failing disks (as root); SEEDS=1
@@ -82,7 +84,7 @@ test-etcd: python ## the etcd backend against a real etcd
 
 test-sql: python ## PostgreSQL views, JDBC, asyncpg, pg8000, SQLAlchemy and pgbouncer
 	@$(SETUP) postgresql drivers
-	@scripts/rust-tests.sh engine::tests::postgresql
+	@scripts/rust-tests.sh postgresql
 	@$(PYTEST) --suite sql
 
 test-browser: python ## the status page in Chromium
@@ -93,9 +95,9 @@ test-valgrind: lib ## the C programs under valgrind
 	@$(SETUP) valgrind
 	@$(PYTEST) --suite valgrind
 
-test-asan: python ## C, C++ and Python under AddressSanitizer; SUITES=unit
+test-asan: python ## C, C++ and Python under AddressSanitizer
 	@$(SETUP) native
-	@scripts/asan.sh $(CARGO_TARGET_DIR)/asan $(VENV) $(or $(SUITES),unit)
+	@scripts/asan.sh $(CARGO_TARGET_DIR)/asan $(VENV)
 
 test-tsan: ## C and C++ under ThreadSanitizer (needs rustup)
 	@$(SETUP) native
@@ -107,14 +109,14 @@ test-dist: python ## the published library: symbols, link flags and instruction 
 	@scripts/dist-library.sh
 	@$(PYTEST) --suite dist
 
-test-upgrade: python ## rolling upgrade from revision OLD and back; skipped without OLD
+test-upgrade: python ## rolling upgrade and downgrade under load; OLD=REVISION (this one)
 	@if [ -n "$(OLD)" ]; then package=$$(scripts/keep-release.sh $(OLD)); fi; \
 	  TENURE_OLD_PACKAGE=$${package:-} $(PY) -m pytest --suite upgrade
 
 test-sim: ## a slice of `sim`
 	@$(MAKE) sim SEEDS=20
 
-test-mutants: python ## a slice of `mutants`: one for each kind of test
+test-mutants: python ## a slice of `mutants`: one from each test group
 	@$(PY) scripts/mutants.py --sample
 
 test-fuzz: ## a slice of `fuzz`: five seconds per target, unoptimized
@@ -190,10 +192,15 @@ screenshots: python ## regenerate the pictures of the status page in docs/
 
 .PHONY: install wheel
 install: ## install the library, headers, CMake and pkg-config files and commands; PREFIX, LIBDIR
-	@$(CARGO) build --profile $(or $(PROFILE),release) --features capi
-	@if [ "$(PROFILE)" = dist ]; then scripts/dist-library.sh; fi
-	@LIBDIR=$(LIBDIR) bindings/cpp/install.sh $(PREFIX) $(CARGO_TARGET_DIR)/$(or $(PROFILE),release)
+ifeq ($(PROFILE),dist)
+	@$(CARGO) build --profile dist -p tenure-python -p tenure-sql
+	@scripts/dist-library.sh
+	@LIBDIR=$(LIBDIR) bindings/cpp/install.sh $(PREFIX) $(CARGO_TARGET_DIR)/dist
+else
+	@$(CARGO) build --release --features capi
+	@LIBDIR=$(LIBDIR) bindings/cpp/install.sh $(PREFIX) $(CARGO_TARGET_DIR)/release
+endif
 
 wheel: ## build the Python wheel into dist/
-	@$(SETUP)
+	@$(SETUP) wheel
 	@$(VENV)/bin/maturin build --profile $(or $(PROFILE),release) --strip -o dist

@@ -172,7 +172,7 @@ class Build:
 
         self.run_cargo(needs)
         if "libtenure" in needs:
-            # Every cargo build in a profile overwrites libtenure.so, so the published one is last.
+            # Every cargo build replaces libtenure.so, so the LTO library must come last.
             if self.profile == "dist":
                 log("building libtenure with link-time optimization")
                 execute("scripts/dist-library.sh")

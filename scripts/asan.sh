@@ -1,17 +1,16 @@
 #!/bin/bash
 # Runs the C, C++ and Python tests against a library built with AddressSanitizer.
-# Usage: asan.sh TARGET_DIR VENV SUITES
+# Usage: asan.sh TARGET_DIR VENV
 #
 # The standard library is not rebuilt: its generic code is instrumented where it is instantiated,
 # and the runtime intercepts its allocations and copies. The runtime is the C compiler's, because
 # Rust ships none that can be preloaded into Python.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-target=${1:?usage: asan.sh TARGET_DIR VENV SUITES}
+target=${1:?usage: asan.sh TARGET_DIR VENV}
 venv=$(cd "$2" && pwd)
-suites=$3
 # Guards against a run that passes because it selected almost nothing.
-minimum_tests=200
+minimum_tests=550
 triple=$(rustc -vV | sed -n 's/^host: //p')
 runtime=$(cc -print-file-name=libasan.so)
 if [ ! -e "$runtime" ]; then
@@ -38,15 +37,18 @@ install -m 755 "$built/lib_core.so" "$target/python/tenure/_core.abi3.so"
 printf '%s\n' "$target/python" "$(site "$venv")" >"$(site "$target/venv")/asan.pth"
 
 echo "asan: Python"
-# These run compilers or other programs that would inherit the preloaded runtime.
-ignored=(c_api/test_c_api.py docs install kvgate runtime/test_types.py)
+# The tests that exercise the extension itself, rather than other programs or large clusters.
+tests=(
+  backends c_api/test_asan.py catalog cluster/test_client.py gate locks
+  orchestrator/test_orchestrator{,_aio}.py runtime shards/test_shard_api.py storage
+)
 # Leaks do not change the exit status, because the interpreter has its own. asanlog.py finds the
 # extension's by the module name (%M) in each stack frame.
 options="abort_on_error=1:exitcode=0:detect_stack_use_after_return=1:strict_string_checks=1"
 options+=":stack_trace_format='    #%n %p %F %L %M':log_path=$target/reports/log"
 TENURE_ASAN=1 TENURE_TEST_TIME_SCALE=${TENURE_TEST_TIME_SCALE:-2} RUST_BACKTRACE=0 \
   PYTHONMALLOC=malloc LSAN_OPTIONS=max_leaks=0 ASAN_OPTIONS=$options LD_PRELOAD=$runtime \
-  "$target/venv/bin/python" -m pytest --suite "asan,$suites" -q -n 2 -p no:cacheprovider \
-  --junitxml "$target/reports/tests.xml" "${ignored[@]/#/--ignore=tests/python/}" ||
+  "$target/venv/bin/python" -m pytest --suite asan,unit,integration -q -n 3 -p no:cacheprovider \
+  --junitxml "$target/reports/tests.xml" "${tests[@]/#/tests/python/}" ||
   [ -e "$target/reports/tests.xml" ]
 "$venv/bin/python" tests/python/support/asanlog.py "$target/reports" $minimum_tests

@@ -1,6 +1,6 @@
 #!/bin/bash
-# Builds the Python package of a revision, with its command, and keeps it for tests of upgrades (development profile). Prints the
-# folder for PYTHONPATH. Does nothing if the package is there already. Usage: keep-release.sh REVISION
+# Builds the Python package of an older revision for the upgrade test, unless it is cached, and
+# prints its folder for PYTHONPATH. Usage: keep-release.sh REVISION
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
@@ -9,7 +9,7 @@ package=$target/kept/$commit
 if [ ! -e "$package/tenure/_core.abi3.so" ]; then
   source=$target/kept/source-$commit
   mkdir -p "$source"
-  git archive "$commit" | tar -x -C "$source"
+  git archive "$commit" | tar -x --touch -C "$source"
   # A separate target directory keeps the old revision from overwriting the development build.
   scripts/progress.sh cargo build -p tenure-python --manifest-path "$source/Cargo.toml" \
     --target-dir "$target/kept/build"

@@ -4,7 +4,7 @@ One build with the ``mutants`` feature serves all mutants; ``TENURE_MUTANT`` sel
 tests first run without a mutant, which shows that they pass and records the mutants that each one
 reaches. A mutant is then tried only against the tests that reach it, fastest first.
 
-tests/mutants.toml lists the mutants that each kind of test must catch by itself. The exit status
+tests/mutants.toml lists the mutants that each test group must catch on its own. The exit status
 is 1 if a mutant survives.
 """
 
@@ -35,7 +35,7 @@ BUILD = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve() / "s
 CARGO_FLAGS = ["--profile", "sim", "--features", "mutants"]
 BASELINE_TIMEOUT = 1800.0
 ATTEMPTS = 3
-"""Passes over the candidates: a randomized test does not catch its mutant in every run."""
+"""Number of retry rounds. A randomized test does not catch its mutant in every run."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -65,10 +65,10 @@ class Baseline:
 
 @dataclasses.dataclass(frozen=True)
 class Check:
-    """A mutant, and the tests of which one must catch it."""
+    """A mutant and its candidate tests."""
 
     mutant: str
-    kind: str
+    group: str
     rust_tests: tuple[RustTest, ...] = ()
     python_test: str | None = None
 
@@ -132,13 +132,13 @@ def plan(tests: list[RustTest], *, sample: bool) -> list[Check]:
     groups = [
         [Check(mutant, "Python", python_test=test) for mutant, test in table["python"].items()]
     ]
-    for kind, entry in table["rust"].items():
+    for name, entry in table["rust"].items():
         selected = tuple(
             dataclasses.replace(test, seeds=entry.get("seeds"))
             for test in tests
             if re.search(entry["tests"], test.name)
         )
-        groups.append([Check(mutant, kind, selected) for mutant in entry["mutants"]])
+        groups.append([Check(mutant, name, selected) for mutant in entry["mutants"]])
     if sample:
         return [group[0] for group in groups]
     checks = [check for group in groups for check in group]
@@ -189,7 +189,7 @@ def is_caught(check: Check) -> bool:
     test = catch_in_python(check) if check.python_test else catch_in_rust(check)
     result = "caught  " if test else "SURVIVED"
     seconds = time.monotonic() - start
-    print(f"{result} {check.mutant:34} {check.kind:19} {seconds:5.1f} s  {test or ''}", flush=True)
+    print(f"{result} {check.mutant:34} {check.group:19} {seconds:5.1f} s  {test or ''}", flush=True)
     return test is not None
 
 
@@ -197,7 +197,7 @@ def main() -> int:
     """Runs the selected checks and prints the totals."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("names", nargs="*", help="mutants to check (default: all)")
-    parser.add_argument("--sample", action="store_true", help="one mutant per kind of test")
+    parser.add_argument("--sample", action="store_true", help="one mutant per test group")
     arguments = parser.parse_args()
     known = set(mutants_in_source())
     if unknown := set(arguments.names) - known:

@@ -1,6 +1,6 @@
 #!/bin/bash
-# Runs the Rust tests of one tier, or those whose names contain FILTER.
-# Usage: rust-tests.sh check|all|etcd|FILTER
+# Runs the Rust tests of one tier, or those that use an external program.
+# Usage: rust-tests.sh check|all|etcd|postgresql|promtool
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -24,18 +24,33 @@ sweeps=(
   what_was_acknowledged_is_there_after_any_power_cut
 )
 
+skip() {
+  echo "SKIPPED $1"
+  exit 0
+}
+
 filters=()
 case $1 in
   check) for name in "${real_time[@]}" "${sweeps[@]}"; do filters+=(--skip "$name"); done ;;
   all) ;;
   etcd)
-    if ! command -v etcd >/dev/null; then
-      echo "SKIPPED the Rust tests of the etcd backend: etcd is not installed"
-      exit 0
-    fi
+    command -v etcd >/dev/null || skip "the Rust tests of the etcd backend: etcd is not installed"
     filters=(--ignored etcd::)
     ;;
-  *) filters=("$1") ;;
+  postgresql)
+    # `make test` runs the same test against recorded results.
+    [ -e /usr/lib/postgresql/15/bin/initdb ] ||
+      skip "the comparison of tenure-sql with a live server: PostgreSQL 15 is not installed"
+    filters=(engine::tests::postgresql)
+    ;;
+  promtool)
+    command -v promtool >/dev/null || skip "the alert rule tests: promtool is not installed"
+    filters=(observability::)
+    ;;
+  *)
+    echo "rust-tests.sh: unknown selection '$1'" >&2
+    exit 64
+    ;;
 esac
 
 scripts/progress.sh cargo test --no-run --tests

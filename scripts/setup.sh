@@ -2,8 +2,8 @@
 # Installs missing Debian packages (as root) and the Python tools (into VENV).
 # Usage: setup.sh VENV [GROUP ...]
 #
-# The tools for the development build are always installed, and the `native` group is required if
-# it is named. The other groups are optional: without them, tests are skipped with a reason.
+# A package for the build or for the `native` group that cannot be installed is an error. Missing
+# packages of the other groups only cause tests to be skipped.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 venv=$1
@@ -21,10 +21,12 @@ need_file() { compgen -G "$1" >/dev/null || missing+=("$2"); }
 can_install() { [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; }
 
 need_command c++ g++
-need_command protoc protobuf-compiler
-# Debian packages the standard .proto files separately from protoc.
-if command -v dpkg >/dev/null; then
-  need_file /usr/include/google/protobuf/descriptor.proto libprotobuf-dev
+# The development build includes the etcd backend, which needs protoc. The wheel does not.
+if [ "$*" != wheel ]; then
+  need_command protoc protobuf-compiler
+  # Debian packages the standard .proto files separately.
+  ! command -v dpkg >/dev/null ||
+    need_file /usr/include/google/protobuf/descriptor.proto libprotobuf-dev
 fi
 [ -x "$venv/bin/python" ] || python3 -c 'import venv, ensurepip' 2>/dev/null ||
   missing+=(python3-venv)
@@ -43,7 +45,7 @@ fi
 
 for group in "$@"; do
   case $group in
-    native) ;;
+    native | wheel) ;;
     celery) pip_packages+=(celery==5.7.0) ;;
     clang) need_command clang clang ;;
     etcd) need_command etcd etcd-server ;;

@@ -1,19 +1,20 @@
 #!/bin/bash
-# The C tests with the thread sanitizer in them, in the library and in Rust's own: tsan.sh TARGET
+# Runs the C and C++ test programs with ThreadSanitizer. Usage: tsan.sh TARGET_DIR
 #
-# TARGET takes the build. The runtime is the one that comes with the compiler; rustup brings the standard library's source, for what is not
-# instrumented orders nothing that the sanitizer could see.
+# The standard library is rebuilt from source, because the sanitizer cannot see synchronization in
+# code that is not instrumented.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/../.." && pwd)
 target=${1:?usage: tsan.sh TARGET}
 triple=$(rustc -vV | sed -n 's/^host: //p')
-runtime=$(ls "$(rustc --print sysroot)/lib/rustlib/$triple/lib/"librustc-*_rt.tsan.a)
-if ! rustup -q component add rust-src; then
-  echo "SKIPPED ThreadSanitizer: cannot install the standard library's source; install rustup"
+if ! runtime=$(ls "$(rustc --print sysroot)/lib/rustlib/$triple/lib/"librustc-*_rt.tsan.a) ||
+  ! rustup -q component add rust-src; then
+  echo "SKIPPED ThreadSanitizer: its runtime or rust-src is missing; install Rust with rustup"
   exit 0
 fi
 (cd "$root" && RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Zsanitizer=thread" CARGO_TARGET_DIR="$target" \
-  scripts/progress.sh cargo rustc -p tenure -Zbuild-std --target "$triple" --lib --crate-type staticlib --features inject)
+  scripts/progress.sh cargo rustc -p tenure -Zbuild-std --target "$triple" --lib \
+  --crate-type staticlib --features inject)
 library=$target/$triple/debug/libtenure.a
 out=$(mktemp -d)
 trap 'rm -rf "$out"' EXIT

@@ -1,7 +1,6 @@
 """The programs of tests/c under valgrind.
 
 They make no invalid access, use no uninitialised memory, and lose no memory for certain.
-`make test-valgrind` runs these tests. Without it, or without valgrind, they are skipped.
 """
 
 from __future__ import annotations

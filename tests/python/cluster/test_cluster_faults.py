@@ -76,7 +76,7 @@ def test_leader_crash_under_load_loses_nothing(tmp_path: Path) -> None:
 @pytest.mark.suite("faults")
 @pytest.mark.parametrize(
     ("members", "seed"),
-    [(3, seed) for seed in FAULT_SEEDS] + [(5, seed) for seed in FAULT_SEEDS[1:]],
+    [(members, seed) for members in (3, 5) for seed in FAULT_SEEDS],
 )
 def test_killed_and_stopped_members_lose_nothing(tmp_path: Path, members: int, seed: int) -> None:
     print(f"seed {seed}, {members} members")

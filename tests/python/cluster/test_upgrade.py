@@ -1,6 +1,7 @@
 """Three members go from an older release to this one under load, one by one, and back.
 
-``make test-upgrade OLD=REVISION`` builds the older package, keeps it, and runs this.
+``make test-upgrade OLD=REVISION`` builds the older package, keeps it, and runs this. Without
+``OLD`` both versions are the current one, which tests the rolling restart alone.
 """
 
 from __future__ import annotations
@@ -19,16 +20,11 @@ from faultload import FencedWorkload, hold_locks
 from waiting import scaled, wait_until
 from workload import check, history
 
-OLD = os.environ.get("TENURE_OLD_PACKAGE", "")
-"""Folder with the older package, for PYTHONPATH."""
 NEW = str(Path(tenure.__file__).parents[1])
+OLD = os.environ.get("TENURE_OLD_PACKAGE") or NEW
+"""Folder with the older package, for PYTHONPATH."""
 
-pytestmark = [
-    pytest.mark.suite("upgrade"),
-    pytest.mark.skipif(
-        not OLD, reason="no older revision given; run make test-upgrade OLD=REVISION"
-    ),
-]
+pytestmark = pytest.mark.suite("upgrade")
 
 
 class Mixed(Cluster):

@@ -8,6 +8,6 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[3]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 DEV_BUILD = TARGET / "debug"
-"""Output of ``make build``: the development profile and feature set."""
+"""Output of ``make python``: the development profile and feature set."""
 DIST_BUILD = TARGET / "dist"
 """Output of ``make test-dist``: the library as it is published."""
