@@ -37,6 +37,7 @@ install -m 755 "$built/lib_core.so" "$target/python/tenure/_core.abi3.so"
 printf '%s\n' "$target/python" "$(site "$venv")" >"$(site "$target/venv")/asan.pth"
 
 echo "asan: Python"
+echo "SKIPPED gevent and eventlet: greenlet aborts under the preloaded AddressSanitizer runtime"
 # The tests that exercise the extension itself, rather than other programs or large clusters.
 tests=(
   backends c_api/test_asan.py catalog cluster/test_client.py gate locks
@@ -49,6 +50,7 @@ options+=":stack_trace_format='    #%n %p %F %L %M':log_path=$target/reports/log
 TENURE_ASAN=1 TENURE_TEST_TIME_SCALE=${TENURE_TEST_TIME_SCALE:-2} RUST_BACKTRACE=0 \
   PYTHONMALLOC=malloc LSAN_OPTIONS=max_leaks=0 ASAN_OPTIONS=$options LD_PRELOAD=$runtime \
   "$target/venv/bin/python" -m pytest --suite asan,unit,integration -q -n 3 -p no:cacheprovider \
-  --junitxml "$target/reports/tests.xml" "${tests[@]/#/tests/python/}" ||
+  -k "not gevent and not eventlet" --junitxml "$target/reports/tests.xml" \
+  "${tests[@]/#/tests/python/}" ||
   [ -e "$target/reports/tests.xml" ]
 "$venv/bin/python" tests/python/support/asanlog.py "$target/reports" $minimum_tests

@@ -74,20 +74,26 @@ class Check:
 
 
 def succeeds(command: list[str], timeout: float, variables: dict[str, str]) -> bool:
-    """Runs a command. A timeout is a failure, because a mutant can make a test hang."""
+    """Runs a command. A timeout is a failure, because a mutant can make a test hang.
+
+    Prints the end of the output if the command fails without a mutant.
+    """
     with subprocess.Popen(
         command,
         cwd=ROOT,
         env={**os.environ, "RUST_BACKTRACE": "0", **variables},
-        stdout=subprocess.DEVNULL,
-        stderr=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
         start_new_session=True,
     ) as process:
         try:
-            return process.wait(timeout) == 0
+            output, _ = process.communicate(timeout=timeout)
         except subprocess.TimeoutExpired:
             os.killpg(process.pid, signal.SIGKILL)
             return False
+    if process.returncode != 0 and "TENURE_MUTANT" not in variables:
+        print(output[-3000:].decode(errors="replace"), flush=True)
+    return process.returncode == 0
 
 
 def mutants_in_source() -> list[str]:
@@ -161,9 +167,11 @@ def catch_in_rust(check: Check) -> str | None:
     """Returns the name of a Rust test that catches the mutant."""
     candidates = [test for test in check.rust_tests if check.mutant in baseline(test).reached]
     candidates.sort(key=lambda test: baseline(test).seconds)
-    for test in candidates * ATTEMPTS:
+    # A simulation is deterministic, so one run decides. Any other test is retried, and must fail
+    # twice in a row to rule out chance.
+    retries = [test for test in candidates if not test.seeds] * (ATTEMPTS - 1)
+    for test in candidates + retries:
         timeout = 30 + 5 * baseline(test).seconds
-        # A simulation is deterministic. Any other test must fail twice, to rule out chance.
         runs = 1 if test.seeds else 2
         if not any(test.passes(timeout, TENURE_MUTANT=check.mutant) for _ in range(runs)):
             return test.name

@@ -13,6 +13,13 @@ import xml.etree.ElementTree as ET
 from pathlib import Path
 
 EXTENSION = "_core.abi3.so"
+KNOWN_LEAKS = (
+    # PyO3 allocates a class's method table once and never frees it.
+    "create_type_object",
+    # Two 24-byte callbacks for each opened shard service; see "Open defects" in docs/evidence.md.
+    "ShardsCore3news_",
+)
+"""Parts of the function names that identify a known leak in its allocation stack."""
 
 
 def faults(report: str) -> list[str]:
@@ -28,7 +35,7 @@ def faults(report: str) -> list[str]:
         found += [
             leak
             for leak in re.findall(r"^Direct leak .*\n(?: +#.*\n)+", report, flags=re.MULTILINE)
-            if EXTENSION in leak
+            if EXTENSION in leak and not any(known in leak for known in KNOWN_LEAKS)
         ]
     return found
 
