@@ -16,6 +16,8 @@ EXTENSION = "_core.abi3.so"
 KNOWN_LEAKS = (
     # PyO3 allocates a class's method table once and never frees it.
     "create_type_object",
+    # A forked child abandons the inbox of its parent, whose lock may be held.
+    "inbox5reset",
     # Two 24-byte callbacks for each opened shard service; see "Open defects" in docs/evidence.md.
     "ShardsCore3news_",
 )
