@@ -193,7 +193,12 @@ impl RawConnection {
                 }
             }
             let mut bytes = [0; 4096];
-            match self.socket.read(&mut bytes).unwrap() {
+            let received = self.socket.read(&mut bytes);
+            // libFuzzer's watchdog timer sends SIGALRM.
+            if received.as_ref().is_err_and(|e| e.kind() == std::io::ErrorKind::Interrupted) {
+                continue;
+            }
+            match received.unwrap() {
                 0 => panic!("the member has hung up"),
                 n => self.read.extend_from_slice(&bytes[..n]),
             }
