@@ -96,7 +96,9 @@ def test_two_leaves_at_once_second_refused(tmp_path):
         assert "other nodes are leaving" in refused
         leaving = "s2" if answers[0] == refused else "s1"
         shards.wait_node(leaving, LIMIT)
-        assert in_sync(shards, "g1") == {"s1", "s2", "s3"} - {leaving}
+        # The copy of the table on s1 may not have had the other node's command yet.
+        remaining = {"s1", "s2", "s3"} - {leaving}
+        wait_until(lambda: in_sync(shards, "g1") == remaining, "the spare server has taken over")
 
 
 @pytest.mark.suite("slow")
