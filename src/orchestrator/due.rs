@@ -53,10 +53,14 @@ pub fn judge(
         (ms, _) => i64::try_from(ms).unwrap_or(i64::MAX),
     };
     let late = |tick: i64| now_ms - start_of(tick) > deadline;
-    let keep = match schedule.misfire {
+    let limit = match schedule.misfire {
         MisfirePolicy::Skip | MisfirePolicy::RunOnce => 1,
         MisfirePolicy::RunAll(n) => n.max(1) as usize,
     };
+    // After a clock correction, ticks that started early split the backlog into several ranges.
+    // The limit applies to the whole backlog, so the later ranges count against it.
+    let later = std::iter::successors(calendar.latest(now_ms), |tick| before(*tick));
+    let keep = limit - later.take(limit).take_while(|tick| *tick >= end_ms).count();
     let mut at = Some(last);
     while let Some(tick) = at.filter(|t| due.start.len() < keep && !late(*t)) {
         due.start.push(tick);
@@ -129,6 +133,16 @@ mod tests {
             (Some((100 * MIN, 1, SkipReason::Deadline)), vec![])
         );
         assert_eq!(judged(every(MisfirePolicy::RunOnce), 100 * MIN, now).start, Vec::<i64>::new());
+    }
+
+    #[test]
+    fn misfire_limit_spans_ticks_that_started_early() {
+        let schedule = every(MisfirePolicy::RunAll(3));
+        let calendar = Calendar::new(&schedule).unwrap();
+        let starts = |early| judge(&schedule, &calendar, "", 80 * MIN, early, 100 * MIN).start;
+        assert_eq!(starts(90 * MIN), Vec::<i64>::new());
+        assert_eq!(starts(100 * MIN), [98 * MIN, 99 * MIN]);
+        assert_eq!(starts(101 * MIN), [98 * MIN, 99 * MIN, 100 * MIN]);
     }
 
     // F48.

@@ -522,6 +522,12 @@ fn the_promises_hold_under_faults() {
     assert!(!busy.contains(&0) || one.is_some(), "{names}: {busy:?}");
 }
 
+// In this run, repeated clock corrections split the backlog of missed ticks into many ranges.
+#[test]
+fn schedule_catches_up_after_repeated_clock_corrections() {
+    World::new(767).run();
+}
+
 // I-36.
 #[test]
 fn the_same_seed_is_the_same_story() {
