@@ -12,8 +12,8 @@ real_time=(
   shards::single_node
 )
 sweeps=(
-  consensus::tests::installing engine::durable::poison_test fuzz:: ledger::model_check
-  orchestrator::fault_injection sim::runs sim::shards
+  consensus::tests::installing engine::durable::poison_test fuzz:: ledger::cost_test
+  ledger::model_check orchestrator::fault_injection sim::envelope sim::runs sim::shards
   # The slowest tests of modules that are otherwise fast.
   a_follower_that_is_far_behind_gets_a_snapshot
   a_million_missed_ticks_are_one_line_and_the_next_ones_run

@@ -174,6 +174,9 @@ class Locks(Bound):
         read, up to 256 bytes. After ``force_after``, on the ledger's clock, the lock is taken
         away from those that still hold it. A second request can bring that moment forward but
         cannot delay it. With ``token`` only the grant with that token is asked for.
+
+        The lease of a gate is not reassigned until its holder confirms that the gate is closed,
+        or until the lease expires.
         """
         return self._core.revoke(key, why, force_after, token)
 
@@ -203,6 +206,9 @@ class Locks(Bound):
         Nobody is granted the lock for ``delay`` after that. Returns ``False`` if nobody held the
         lock. The former holder is told (``lost`` is set) but may be in the middle of a write:
         use fencing tokens to refuse late writes.
+
+        The lease of a gate is not reassigned until its holder confirms that the gate is closed,
+        or until the lease expires.
         """
         return self._core.force_release(key, delay)
 

@@ -58,8 +58,9 @@ class NodeOptions(TypedDict, total=False):
     """
     election_max: Duration | None
     """A member that has not heard of its leader for this long, and then for a random time
-    between `election_min_ms` and this, stands for election. A leader that is gone is replaced
-    after 1.5 to 2 times this. At least three times `heartbeat_ms`.
+    between `election_min_ms` and this, stands for election. Measured round-trip times are
+    added. On a LAN, a silent leader is replaced after 1.5 to 2 times this. At least three
+    times `heartbeat_ms`.
     """
     election_max_ms: int | None
     election_min: Duration | None
@@ -181,6 +182,10 @@ class NodeOptions(TypedDict, total=False):
     """Address at which a member serves clients. `listen` then takes members only. Without it
     clients come in by `listen` too.
     """
+    max_connections: int | None
+    """Maximum number of connections to one member. The process also needs that many file
+    descriptors (`ulimit -n`).
+    """
     max_locks: int | None
     """Most lock names in use at once."""
     max_sessions: int | None
@@ -256,7 +261,9 @@ class NodeOptions(TypedDict, total=False):
     """What a node with a data directory does with the session that its process before has left
     by a crash, given that it ran with this setting too. `off`: it runs out. `release`: its
     locks are lost at once, and free when their lock-delays are over. `keep`: its locks become
-    this process's, each under a new fencing token, once they are asked for.
+    this process's, each under a new fencing token, once they are asked for. After a reboot,
+    or in a copy of the directory, the old process cannot be proven dead, so its gate leases
+    stay unavailable for one TTL.
     """
     tls_ca: Path | None
     """PEM file: who may sign certificates of this cluster. With `tls_cert` and `tls_key` members

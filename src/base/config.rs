@@ -106,7 +106,7 @@ pub const SETTINGS: &[Setting] = &[
         name: "election_max_ms",
         form: SettingType::Number(50, 60_000),
         default: "260",
-        text: "A member that has not heard of its leader for this long, and then for a random time between `election_min_ms` and this, stands for election. A leader that is gone is replaced after 1.5 to 2 times this. At least three times `heartbeat_ms`.",
+        text: "A member that has not heard of its leader for this long, and then for a random time between `election_min_ms` and this, stands for election. Measured round-trip times are added. On a LAN, a silent leader is replaced after 1.5 to 2 times this. At least three times `heartbeat_ms`.",
     },
     Setting {
         name: "election_min_ms",
@@ -295,6 +295,12 @@ pub const SETTINGS: &[Setting] = &[
         text: "Address at which a member serves clients. `listen` then takes members only. Without it clients come in by `listen` too.",
     },
     Setting {
+        name: "max_connections",
+        form: SettingType::Number(16, 1 << 20),
+        default: "20480",
+        text: "Maximum number of connections to one member. Set the file descriptor limit (`ulimit -n`) to at least this value plus 192.",
+    },
+    Setting {
         name: "max_locks",
         form: SettingType::Number(1, 1 << 32),
         default: "16777216",
@@ -412,7 +418,7 @@ pub const SETTINGS: &[Setting] = &[
         name: "take_over",
         form: SettingType::Choice(&["off", "release", "keep"]),
         default: "off",
-        text: "What a node with a data directory does with the session that its process before has left by a crash, given that it ran with this setting too. `off`: it runs out. `release`: its locks are lost at once, and free when their lock-delays are over. `keep`: its locks become this process's, each under a new fencing token, once they are asked for.",
+        text: "What a node with a data directory does with the session that its process before has left by a crash, given that it ran with this setting too. `off`: it runs out. `release`: its locks are lost at once, and free when their lock-delays are over. `keep`: its locks become this process's, each under a new fencing token, once they are asked for. After a reboot, or in a copy of the directory, the old process cannot be proven dead, so its gate leases stay unavailable for one TTL.",
     },
     Setting {
         name: "tls_ca",

@@ -119,6 +119,7 @@ impl Key {
     /// The name's bytes.
     #[inline]
     pub fn as_bytes(&self) -> &[u8] {
+        super::work::count();
         self.0.bytes()
     }
 }
@@ -215,6 +216,12 @@ fn is_reserved(name: &[u8]) -> bool {
 
 impl AsRef<[u8]> for Key {
     fn as_ref(&self) -> &[u8] {
+        self.as_bytes()
+    }
+}
+
+impl std::borrow::Borrow<[u8]> for Key {
+    fn borrow(&self) -> &[u8] {
         self.as_bytes()
     }
 }

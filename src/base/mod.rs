@@ -20,7 +20,9 @@ pub mod secret_file;
 pub mod status;
 pub mod suggestions;
 pub mod sync;
+pub(crate) mod timekeeping;
 pub mod wire_error;
+pub(crate) mod work;
 pub mod worker_pool;
 
 pub use clock::{Clock, Moment, SystemClock, VirtualClock};

@@ -111,6 +111,13 @@ impl WorkerPool {
         self.changed.notify_all();
     }
 
+    /// Accepts no more jobs, and waits at most `timeout` for the queued ones to finish.
+    pub fn finish(&self, timeout: Duration) {
+        self.lock().stopped = true;
+        self.changed.notify_all();
+        self.wait(timeout);
+    }
+
     /// Waits at most `most` for the threads to end. Threads that hang are left behind.
     pub fn wait(&self, most: Duration) {
         let running = |q: &mut PoolQueue| q.threads > 0;

@@ -2,14 +2,15 @@
 //! answers, and repeats operations with another member.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-use super::targets::MemberTargets;
+use super::hedging::{HedgedCall, Progress};
+use super::targets::{MemberTargets, TargetId};
 use super::wire::{
     self, CALL, ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, MemberInfo,
     SessionEvent,
@@ -21,15 +22,20 @@ use crate::net::{self, Connection, ConnectionClass, Net, Party};
 
 /// Approximate maximum size of the operations in one message, bytes.
 const BATCH_BYTES: usize = 256 << 10;
-/// Maximum number of messages with operations that are under way at once. Meanwhile operations
-/// gather for the next message.
+/// Number of batches that are normally in flight. Meanwhile operations accumulate for the next one.
 pub(super) const UNDER_WAY: usize = 4;
+/// Interval at which further batches are sent while responses are slow. Waiting for a free slot
+/// would add up to a round trip to each operation.
+const BATCH_INTERVAL: Duration = Duration::from_millis(3);
+/// Time that a request waits for an address to connect before it tries the next one. The connection
+/// attempt itself continues in the background.
+const CONNECT_WAIT: Duration = Duration::from_millis(100);
 /// Maximum number of sessions that are attached by one message.
 const SHOWN_AT_ONCE: usize = 16_384;
 /// Pause between two attempts.
 pub(super) const PAUSE: Duration = Duration::from_millis(20);
-/// Minimum time for an attempt.
-const ATTEMPT_MIN: Duration = Duration::from_millis(200);
+/// Minimum time before a request is also sent to another member.
+const HEDGE_DELAY_MIN: Duration = Duration::from_millis(200);
 
 /// Called once with an operation, as it was sent, and its result. Called on the link's thread
 /// or on the thread that submitted the operation. Must not block.
@@ -102,9 +108,30 @@ pub(super) struct RequestDispatcher {
     /// Number of times that sessions were opened over another connection than `ready`.
     pub opened_elsewhere: AtomicU64,
     pub attaching: tokio::sync::Mutex<()>,
+    pub is_reconnecting: AtomicBool,
     pub slots: Arc<Semaphore>,
+    /// Recent peak of the response time. Rises at once and decays slowly.
+    pub latency: Mutex<Duration>,
     /// The term and the members, as a member last reported them.
     pub members: Mutex<(u64, Vec<MemberInfo>)>,
+}
+
+/// A failure to obtain a usable connection.
+pub(super) struct ConnectError {
+    /// The address to leave; `None` if the member may be healthy.
+    pub target: Option<TargetId>,
+    /// `None` if the address is still being connected to.
+    pub cause: Option<Error>,
+}
+
+impl ConnectError {
+    fn at(target: TargetId, cause: Error) -> ConnectError {
+        ConnectError { target: Some(target), cause: Some(cause) }
+    }
+
+    fn transient(cause: &'static str) -> ConnectError {
+        ConnectError { target: None, cause: Some(unavailable(cause)) }
+    }
 }
 
 pub(super) fn now() -> Instant {
@@ -158,47 +185,77 @@ impl RequestDispatcher {
         batch
     }
 
-    /// Returns the time for one attempt, which leaves time for others before the deadline.
-    fn attempt(&self, deadline: Instant) -> Duration {
-        let left = deadline.saturating_duration_since(now());
-        (self.timeout / 3).max(ATTEMPT_MIN).min(left).max(Duration::from_millis(1))
+    /// Returns how long a request waits for one member before it is also sent to the next.
+    pub fn hedge_delay(&self) -> Duration {
+        let measured = (*lock(&self.latency) * 3 / 2).min(self.timeout * 2 / 3);
+        (self.timeout / 3).max(measured).max(HEDGE_DELAY_MIN)
     }
 
-    /// Returns the connection in use, with all sessions attached, and the number of its
-    /// address. An error comes with that number, too.
+    pub fn record_latency(&self, sample: Duration) {
+        let mut latency = lock(&self.latency);
+        *latency = sample.max((*latency * 7 + sample) / 8);
+    }
+
+    /// Returns the connection in use, with all sessions attached, and its address.
     pub async fn connection(
         self: &Arc<RequestDispatcher>,
-        limit: Duration,
-    ) -> std::result::Result<(usize, Connection), (usize, Error)> {
-        let Some(net) = self.net.get() else {
-            return Err((0, unavailable("the client is starting")));
+    ) -> std::result::Result<(TargetId, Connection), ConnectError> {
+        let net =
+            self.net.get().ok_or_else(|| ConnectError::transient("the client is starting"))?;
+        let (target, peer) = self.targets().current(net);
+        let connecting = peer.connection(ConnectionClass::Client, CONNECT_WAIT * 2);
+        let Ok(connected) = tokio::time::timeout(CONNECT_WAIT, connecting).await else {
+            return Err(ConnectError { target: Some(target), cause: None });
         };
-        let (index, peer) = self.targets().current(net);
-        let connection =
-            peer.connection(ConnectionClass::Client, limit).await.map_err(|e| (index, e))?;
+        let connection = connected.map_err(|error| ConnectError::at(target, error))?;
         if self.ready.load(SeqCst) != connection.number() {
-            self.attach(index, &connection, limit).await?;
+            // In a task of its own: the caller stops waiting if an earlier attempt succeeds, and a
+            // half-finished attachment would drop the events of both connections.
+            let (shared, connection) = (self.clone(), connection.clone());
+            let attached = tokio::spawn(async move { shared.attach(target, &connection).await });
+            attached.await.map_err(|_| ConnectError::transient("the client is closing"))??;
         }
-        Ok((index, connection))
+        Ok((target, connection))
     }
 
-    /// Attaches all sessions to the connection to the address with the number `index`.
+    /// Attaches the sessions to some member in the background. A client that sends no requests must
+    /// still learn of its losses.
+    pub fn reconnect(self: &Arc<RequestDispatcher>) {
+        if self.is_reconnecting.swap(true, SeqCst) {
+            return;
+        }
+        let shared = self.clone();
+        drop(tokio::spawn(async move {
+            let is_detached =
+                || shared.attached.load(SeqCst) == 0 || shared.ready.load(SeqCst) == 0;
+            while shared.queue().ended.is_none() && is_detached() {
+                if let Err(failed) = shared.connection().await {
+                    failed.target.into_iter().for_each(|target| shared.targets().leave(target));
+                }
+                if is_detached() {
+                    tokio::time::sleep(PAUSE).await;
+                }
+            }
+            shared.is_reconnecting.store(false, SeqCst);
+        }));
+    }
+
+    /// Attaches all sessions to a connection.
     async fn attach(
         self: &Arc<RequestDispatcher>,
-        index: usize,
+        target: TargetId,
         connection: &Connection,
-        limit: Duration,
-    ) -> std::result::Result<(), (usize, Error)> {
+    ) -> std::result::Result<(), ConnectError> {
+        let limit = self.hedge_delay();
         let Ok(_one) = tokio::time::timeout(limit, self.attaching.lock()).await else {
-            // The member may be well, so it is not left.
-            return Err((usize::MAX, unavailable("another call is still attaching the sessions")));
+            return Err(ConnectError::transient("another call is still attaching the sessions"));
         };
         if self.ready.load(SeqCst) == connection.number() {
             return Ok(());
         }
-        if self.targets().number() != index {
+        if self.targets().current_id() != target {
             // A call that waited for this one has failed there, or has found the leader.
-            return Err((index, unavailable("another member is in use by now")));
+            return Err(ConnectError::transient("another member is in use by now"));
         }
         // Events of the previous connection are not accepted any more. If that connection is
         // used again, the sessions must be attached to it anew.
@@ -210,8 +267,9 @@ impl RequestDispatcher {
             if let Err(error) = self.show(connection, self.listener.sessions(), limit).await {
                 self.attached.store(0, SeqCst);
                 // Before the next call tries the same.
-                self.targets().leave(index);
-                return Err((index, error));
+                self.targets().leave(target);
+                self.reconnect();
+                return Err(ConnectError::at(target, error));
             }
             if self.opened_elsewhere.load(SeqCst) == elsewhere {
                 break;
@@ -252,7 +310,11 @@ impl RequestDispatcher {
                 ..
             }) = answer
             {
-                shared.targets().learn(members.iter().map(|m| m.address.clone()));
+                if !members.is_empty() {
+                    shared
+                        .targets()
+                        .set_members(members.iter().map(|m| m.address.clone()).collect());
+                }
                 *lock(&shared.members) = (term, members);
             }
         }));
@@ -298,85 +360,95 @@ impl RequestDispatcher {
     }
 
     /// Sends operations until all are answered or their deadlines have passed.
-    pub async fn deliver(self: Arc<RequestDispatcher>, mut batch: Vec<PendingOperation>) {
-        let mut last = unavailable("no member was reached");
-        loop {
-            batch = self.fail_late(batch, &last);
-            let Some(deadline) = batch.iter().map(|p| p.deadline).max() else { return };
-            let limit = self.attempt(deadline);
-            let index = match self.connection(limit).await {
-                Err((index, error)) => {
-                    last = error;
-                    index
+    pub async fn deliver(self: Arc<RequestDispatcher>, batch: Vec<PendingOperation>) {
+        // An attempt is tagged with the positions of its operations. Answered ones become `None`.
+        let mut batch: Vec<Option<PendingOperation>> = batch.into_iter().map(Some).collect();
+        let mut call = HedgedCall::<Vec<usize>>::new(self.clone());
+        let mut was_sent = false;
+        while let Some(deadline) = batch.iter().flatten().map(|p| p.deadline).min() {
+            match call.next(deadline).await {
+                Progress::Deadline => {
+                    let error = call.timed_out("; whether it was done is not known");
+                    let now = now();
+                    self.fail_where(&mut batch, &error, |p| p.deadline <= now);
                 }
-                Ok((index, connection)) => {
-                    batch = self.refuse_unreadable(batch, &connection);
-                    if batch.is_empty() {
-                        return;
+                Progress::Connected(connection) => {
+                    self.refuse_unreadable(&mut batch, &connection);
+                    // An operation that is not idempotent keeps waiting for its first attempt.
+                    let selected = batch.iter().enumerate().filter_map(|(position, pending)| {
+                        let pending =
+                            pending.as_ref().filter(|p| !was_sent || p.request.may_repeat())?;
+                        Some((position, pending.request.clone()))
+                    });
+                    let (positions, ops): (Vec<_>, Vec<_>) = selected.unzip();
+                    let last = batch.iter().flatten().map(|p| p.deadline).max();
+                    if let Some(last) = last.filter(|_| !ops.is_empty()) {
+                        let timeout_ms = last.saturating_duration_since(now()).as_millis() as u64;
+                        call.send(
+                            positions,
+                            connection,
+                            ClientRequest::Run { ops, timeout_ms },
+                            last,
+                        );
+                        was_sent = true;
                     }
-                    let ops = batch.iter().map(|p| p.request.clone()).collect();
-                    let ask = ClientRequest::Run { ops, timeout_ms: limit.as_millis() as u64 };
-                    match self.ask(&connection, &ask, limit).await {
-                        Ok(answer) => match self.settle(batch, answer, &connection) {
-                            (left, _) if left.is_empty() => return,
-                            (left, error) => (batch, last) = (left, error),
-                        },
-                        Err(error) => {
-                            // The member may have carried out the operations all the same.
-                            let (again, over): (Vec<_>, Vec<_>) =
-                                batch.into_iter().partition(|p| p.request.may_repeat());
-                            self.answer_all(
-                                over,
-                                &unavailable(format!(
-                                    "{}; whether it was done is not known",
-                                    error.message()
-                                )),
-                            );
-                            (batch, last) = (again, error);
+                }
+                Progress::Finished(positions, connection, response) => {
+                    let response = response.and_then(|response| {
+                        if response.results.len() == positions.len() {
+                            return Ok(response);
                         }
-                    }
-                    index
+                        Err(Error::new(
+                            Status::Internal,
+                            "a member answered less than it was asked",
+                        ))
+                    });
+                    let retry = match response {
+                        Ok(response) => self.settle(&mut batch, &positions, response, &connection),
+                        Err(error) => {
+                            // The member may have executed the operations all the same.
+                            let text =
+                                format!("{}; whether it was done is not known", error.message());
+                            for &position in &positions {
+                                let one = &mut batch[position..=position];
+                                let unknown = unavailable(text.clone());
+                                self.fail_where(one, &unknown, |p| !p.request.may_repeat());
+                            }
+                            Some(error)
+                        }
+                    };
+                    retry.into_iter().for_each(|error| call.failed(error));
                 }
-            };
-            self.targets().leave(index);
-            tokio::time::sleep(PAUSE).await;
+            }
         }
     }
 
-    /// Passes the answers on. Returns the operations that may be repeated with another member,
-    /// and the reason.
+    /// Delivers the results of one attempt. Returns the error of operations that must be retried.
     fn settle(
         self: &Arc<RequestDispatcher>,
-        batch: Vec<PendingOperation>,
-        answer: ClientResponse,
+        batch: &mut [Option<PendingOperation>],
+        positions: &[usize],
+        response: ClientResponse,
         from: &Connection,
-    ) -> (Vec<PendingOperation>, Error) {
-        let mut last = Error::new(Status::Internal, "a member answered less than it was asked");
-        if answer.results.len() != batch.len() {
-            self.answer_all(batch, &last);
-            return (Vec::new(), last);
-        }
-        let (mut left, mut answered) = (Vec::new(), Vec::with_capacity(batch.len()));
-        for (pending, told) in batch.into_iter().zip(answer.results) {
-            match told {
-                // The session knows how to end a wait, and how to release a lock anew.
+    ) -> Option<Error> {
+        let (mut retry, mut answered) = (None, Vec::with_capacity(positions.len()));
+        for (&position, result) in positions.iter().zip(response.results) {
+            // Another attempt may have been faster.
+            let Some(PendingOperation { request, .. }) = &batch[position] else { continue };
+            let result = match result.map_err(Error::from) {
+                // The session knows how to end a wait, and how to release a lock again.
                 Ok(Outcome::Refused(Refusal::Forgotten))
-                    if !may_wait(&pending.request)
-                        && !matches!(pending.request.op, Op::Release { .. }) =>
+                    if !may_wait(request) && !matches!(request.op, Op::Release { .. }) =>
                 {
-                    answered.push((pending, Err(forgotten())));
+                    Err(forgotten())
                 }
-                Ok(outcome) => answered.push((pending, Ok(outcome))),
-                Err(failure) => {
-                    let error = Error::from(failure);
-                    if error.status() == Status::Unavailable && pending.request.may_repeat() {
-                        last = error;
-                        left.push(pending);
-                    } else {
-                        answered.push((pending, Err(error)));
-                    }
+                Err(error) if error.status() == Status::Unavailable && request.may_repeat() => {
+                    retry = Some(error);
+                    continue;
                 }
-            }
+                result => result,
+            };
+            answered.extend(batch[position].take().map(|pending| (pending, result)));
         }
         self.queue().under_way -= answered.len();
         let opens = |outcome: &Outcome| {
@@ -388,69 +460,56 @@ impl RequestDispatcher {
             // Another connection is in use by now, and the new session is not attached to it.
             self.opened_elsewhere.fetch_add(1, SeqCst);
             self.ready.store(0, SeqCst);
+            self.reconnect();
         }
-        if left.is_empty() {
-            self.prefer(answer.leader, from);
+        if retry.is_none() {
+            self.prefer(response.leader, from);
         }
-        (left, last)
+        retry
     }
 
-    fn fail_late(&self, batch: Vec<PendingOperation>, last: &Error) -> Vec<PendingOperation> {
-        let now = now();
-        let (late, left): (Vec<_>, Vec<_>) = batch.into_iter().partition(|p| p.deadline <= now);
-        if !late.is_empty() {
-            let why = format!(
-                "the cluster did not answer in time ({}); whether it was done is not known",
-                last.message()
-            );
-            self.answer_all(late, &unavailable(why));
-        }
-        left
-    }
-
-    /// Answers the operations that the member at the other end cannot read with an error, and
-    /// returns the others. A message with one of them could not be read at all.
-    fn refuse_unreadable(
-        &self,
-        batch: Vec<PendingOperation>,
-        to: &Connection,
-    ) -> Vec<PendingOperation> {
+    /// Fails the operations that the member's release cannot decode. One of them would make it
+    /// reject the whole message.
+    fn refuse_unreadable(&self, batch: &mut [Option<PendingOperation>], to: &Connection) {
         let level = to.remote().hello.level();
-        let newest = batch.iter().map(|p| p.request.op.since()).max();
-        let Some(newest) = newest.filter(|newest| *newest > level) else { return batch };
-        let (readable, newer) = batch.into_iter().partition(|p| p.request.op.since() <= level);
-        self.answer_all(newer, &newest.missing_on(&name_of(to)));
-        readable
+        let newest = batch.iter().flatten().map(|p| p.request.op.since()).max();
+        if let Some(newest) = newest.filter(|newest| *newest > level) {
+            self.fail_where(batch, &newest.missing_on(&name_of(to)), |p| {
+                p.request.op.since() > level
+            });
+        }
     }
 
-    fn answer_all(&self, batch: Vec<PendingOperation>, error: &Error) {
-        self.queue().under_way -= batch.len();
-        batch.into_iter().for_each(|p| p.tell(Err(error.clone())));
+    fn fail_where(
+        &self,
+        batch: &mut [Option<PendingOperation>],
+        error: &Error,
+        has_failed: impl Fn(&PendingOperation) -> bool,
+    ) {
+        for pending in batch.iter_mut().filter_map(|slot| slot.take_if(|p| has_failed(p))) {
+            self.queue().under_way -= 1;
+            pending.tell(Err(error.clone()));
+        }
     }
 
-    /// Sends a request to one member after the other, until one answers or the timeout is over.
+    /// Sends an idempotent request until a member answers it or the request timeout expires.
     pub async fn ask_any(
         self: Arc<RequestDispatcher>,
-        ask: ClientRequest,
+        request: ClientRequest,
     ) -> Result<ClientResponse> {
         let deadline = now() + self.timeout;
+        let mut call = HedgedCall::new(self);
         loop {
-            let limit = self.attempt(deadline);
-            let (index, error) = match self.connection(limit).await {
-                Err(failed) => failed,
-                Ok((index, connection)) => match self.ask(&connection, &ask, limit).await {
-                    Err(error) if error.status() == Status::Unavailable => (index, error),
-                    answer => return answer,
-                },
-            };
-            if now() >= deadline {
-                return Err(unavailable(format!(
-                    "the cluster did not answer in time ({})",
-                    error.message()
-                )));
+            match call.next(deadline).await {
+                Progress::Deadline => return Err(call.timed_out("")),
+                Progress::Connected(connection) => {
+                    call.send((), connection, request.clone(), deadline)
+                }
+                Progress::Finished((), _, Err(error)) if error.status() == Status::Unavailable => {
+                    call.failed(error);
+                }
+                Progress::Finished((), _, response) => return response,
             }
-            self.targets().leave(index);
-            tokio::time::sleep(PAUSE).await;
         }
     }
 
@@ -464,12 +523,9 @@ impl RequestDispatcher {
 
     pub async fn pump(self: Arc<RequestDispatcher>) {
         loop {
-            loop {
-                let Ok(slot) = self.slots.clone().acquire_owned().await else { return };
+            while !self.queue().waiting.is_empty() {
+                let slot = self.next_slot().await;
                 let batch = self.take();
-                if batch.is_empty() {
-                    break;
-                }
                 let shared = self.clone();
                 drop(tokio::spawn(async move {
                     shared.deliver(batch).await;
@@ -477,6 +533,18 @@ impl RequestDispatcher {
                 }));
             }
             self.stirred.notified().await;
+        }
+    }
+
+    /// Waits until the next batch may be sent. Returns its slot, if one became free in time.
+    async fn next_slot(&self) -> Option<OwnedSemaphorePermit> {
+        loop {
+            let interval = BATCH_INTERVAL.max(*lock(&self.latency) / 16);
+            match tokio::time::timeout(interval, self.slots.clone().acquire_owned()).await {
+                Ok(slot) => return slot.ok(),
+                Err(_) if self.queue().under_way < wire::OPERATIONS_MAX => return None,
+                Err(_) => {}
+            }
         }
     }
 

@@ -11,16 +11,17 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, oneshot};
 
 use super::dispatch::{
-    PAUSE, PendingOperation, RequestCallback, RequestDispatcher, SessionListener, UNDER_WAY,
-    name_of, now, unavailable,
+    PendingOperation, RequestCallback, RequestDispatcher, SessionListener, UNDER_WAY, name_of, now,
+    unavailable,
 };
 use super::survey::MemberReport;
 use super::targets::MemberTargets;
 use super::wire::{self, ClientQuery, ClientQueryResult, ClientRequest, MemberInfo, NEWS};
 use crate::base::interrupt::receive;
 use crate::base::sync::lock;
+use crate::base::timekeeping::Timekeeping;
 use crate::base::{Error, Result, Rng, SessionId, Status, process};
-use crate::ledger::Request;
+use crate::ledger::{Op, Request};
 use crate::net::{
     self, Admission, Connection, ConnectionClass, ConnectionHandler, ConnectionRefusal, Hello,
     Method, Net, NetStatus, Party, PartyRole, ResponseFuture, Secret, Transport, TransportSecurity,
@@ -89,19 +90,10 @@ impl ConnectionHandler for EventHandler {
     }
 
     fn closed(&self, connection: &Connection, _why: &Error) {
-        // Connects to a member again at once: a process that sends nothing must learn of its
-        // losses, too.
         let Some(shared) = self.0.upgrade() else { return };
         shared.listener.disconnected(&name_of(connection));
         if shared.attached.compare_exchange(connection.number(), 0, SeqCst, SeqCst).is_ok() {
-            drop(tokio::spawn(async move {
-                while shared.queue().ended.is_none() && shared.attached.load(SeqCst) == 0 {
-                    if let Err((index, _)) = shared.connection(shared.timeout).await {
-                        shared.targets().leave(index);
-                        tokio::time::sleep(PAUSE).await;
-                    }
-                }
-            }));
+            shared.reconnect();
         }
     }
 }
@@ -193,7 +185,9 @@ impl ClusterLink {
             ready: AtomicU64::new(0),
             opened_elsewhere: AtomicU64::new(0),
             attaching: tokio::sync::Mutex::new(()),
+            is_reconnecting: AtomicBool::new(false),
             slots: Arc::new(Semaphore::new(UNDER_WAY)),
+            latency: Mutex::default(),
             members: Mutex::default(),
         });
         let (tell, told) = mpsc::channel();
@@ -215,6 +209,7 @@ impl ClusterLink {
                         drop(inside.net.set(net.clone()));
                         drop(tokio::spawn(inside.clone().pump()));
                         drop(tell.send(Ok(Handle::current())));
+                        let _timekeeping = Timekeeping::enter();
                         // Waits for `ClusterLink::close`, or until the sender is dropped.
                         drop(stopped.await);
                         inside.end(&Status::Closed.into());
@@ -246,23 +241,31 @@ impl ClusterLink {
         let mut queue = self.shared.queue();
         let refused = match &queue.ended {
             Some(error) => error.clone(),
-            None if queue.waiting.len() >= WAITING_MAX => Error::new(
-                Status::Limit,
-                format!("{WAITING_MAX} operations wait already, which is the limit"),
-            ),
+            None if queue.waiting.len() >= WAITING_MAX && request.op != Op::RenewSession => {
+                Error::new(
+                    Status::Limit,
+                    format!("{WAITING_MAX} operations wait already, which is the limit"),
+                )
+            }
             None => {
                 queue.number(&mut request);
-                let is_change = request.catalog_change().is_some();
+                // A host may take long to check a catalog change, so nothing waits behind one.
+                let is_separate = request.catalog_change().is_some();
+                let is_renewal = request.op == Op::RenewSession;
                 let deadline = now() + self.shared.timeout;
                 let pending = PendingOperation { request, deadline, done };
-                if is_change {
-                    // A host may take its time to check it, so nothing else waits behind it.
+                if is_separate {
                     queue.under_way += 1;
                     drop(queue);
                     drop(self.runtime.spawn(self.shared.clone().deliver(vec![pending])));
                     return;
                 }
-                queue.waiting.push_back(pending);
+                if is_renewal {
+                    // A backlog of other work must not make leases expire.
+                    queue.waiting.push_front(pending);
+                } else {
+                    queue.waiting.push_back(pending);
+                }
                 drop(queue);
                 return self.shared.stirred.notify_one();
             }

@@ -5,6 +5,7 @@
 //! sessions, and receives the events of these sessions.
 
 mod dispatch;
+mod hedging;
 mod link;
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]

@@ -1,10 +1,20 @@
-//! [`MemberTargets`]: the addresses of members, and the choice of the one that is asked.
+//! [`MemberTargets`]: the addresses of members, and the choice of the one in use.
 
 use crate::base::Error;
 use crate::net::{Connection, ConnectionClass, LinkState, Net, Peer};
 
+/// Maximum number of addresses. A cluster has few members.
+const TARGETS_MAX: usize = 64;
+
+/// Identifies an address. IDs are not reused, so a stale one affects nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct TargetId(u64);
+
 struct MemberTarget {
+    id: TargetId,
     address: String,
+    /// The address is from the `connect` setting, and is never forgotten.
+    is_configured: bool,
     peer: Option<Peer>,
 }
 
@@ -16,36 +26,37 @@ impl MemberTarget {
 
 /// Known addresses of members, one of which is in use.
 pub(super) struct MemberTargets {
+    /// The configured addresses first. Never empty.
     all: Vec<MemberTarget>,
     current: usize,
+    last_id: u64,
 }
-
-/// Maximum number of addresses that are remembered. A cluster has few members.
-const LEARNED_MAX: usize = 64;
 
 impl MemberTargets {
     pub fn new(addresses: Vec<String>) -> MemberTargets {
-        let mut targets = MemberTargets { all: Vec::new(), current: 0 };
+        let mut targets = MemberTargets { all: Vec::new(), current: 0, last_id: 0 };
         targets.learn(addresses.into_iter());
+        targets.all.iter_mut().for_each(|target| target.is_configured = true);
         targets
     }
 
     fn add(&mut self, address: String) -> usize {
         self.all.iter().position(|t| t.address == address).unwrap_or_else(|| {
-            self.all.push(MemberTarget { address, peer: None });
+            self.last_id += 1;
+            let id = TargetId(self.last_id);
+            self.all.push(MemberTarget { id, address, is_configured: false, peer: None });
             self.all.len() - 1
         })
     }
 
-    /// Returns the number of the address in use, and the peer there.
-    pub fn current(&mut self, net: &Net) -> (usize, Peer) {
-        let at = self.current;
-        (at, self.all[at].peer(net))
+    /// Returns the address in use, and the peer there.
+    pub fn current(&mut self, net: &Net) -> (TargetId, Peer) {
+        let target = &mut self.all[self.current];
+        (target.id, target.peer(net))
     }
 
-    /// Returns the number of the address in use.
-    pub fn number(&self) -> usize {
-        self.current
+    pub fn current_id(&self) -> TargetId {
+        self.all[self.current].id
     }
 
     /// Returns the peer at this address, and remembers the address.
@@ -54,39 +65,46 @@ impl MemberTargets {
         self.all[at].peer(net)
     }
 
-    /// Goes on to the next address, because the member at the address with this number did not
-    /// answer. Has no effect if another address is in use by now.
-    pub fn leave(&mut self, number: usize) {
-        if self.current == number {
-            self.current = (number + 1) % self.all.len();
+    /// Moves to the next address, unless the client has already left `target`.
+    pub fn leave(&mut self, target: TargetId) {
+        if self.current_id() == target {
+            self.current = (self.current + 1) % self.all.len();
         }
     }
 
-    /// Goes on to the next address if this connection is the one in use.
+    /// Moves to the next address if this connection is the one in use.
     pub fn leave_connection(&mut self, net: &Net, connection: &Connection) {
-        let (number, peer) = self.current(net);
+        let (target, peer) = self.current(net);
         if let LinkState::Up(current) = peer.state(ConnectionClass::Client)
             && current.number() == connection.number()
         {
-            self.leave(number);
+            self.leave(target);
         }
     }
 
-    /// Adds addresses, as long as there is room for them.
+    /// Adds addresses, up to the limit.
     pub fn learn(&mut self, addresses: impl Iterator<Item = String>) {
         for address in addresses {
-            if self.all.len() < LEARNED_MAX && !address.is_empty() {
+            if self.all.len() < TARGETS_MAX && !address.is_empty() {
                 self.add(address);
             }
         }
     }
 
-    /// Uses this address from now on, if there is a connection to it. Otherwise starts to
-    /// connect.
+    /// Replaces the learned addresses with those of the current members. The address of a removed
+    /// member may be reassigned to an unrelated process.
+    pub fn set_members(&mut self, addresses: Vec<String>) {
+        let in_use = self.current_id();
+        self.all.retain(|t| t.is_configured || t.id == in_use || addresses.contains(&t.address));
+        self.current = self.all.iter().position(|t| t.id == in_use).unwrap_or(0);
+        self.learn(addresses.into_iter());
+    }
+
+    /// Switches to this address if it is connected. Otherwise starts to connect.
     pub fn prefer(&mut self, net: &Net, address: String) {
         if address.is_empty()
             || self.all[self.current].address == address
-            || self.all.len() >= LEARNED_MAX
+            || self.all.len() >= TARGETS_MAX
         {
             return;
         }
@@ -107,5 +125,19 @@ impl MemberTargets {
 
     pub fn addresses(&self) -> Vec<String> {
         self.all.iter().map(|t| t.address.clone()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn removed_members_are_forgotten_but_configured_addresses_are_kept() {
+        let list = |names: &[&str]| names.iter().map(|name| name.to_string()).collect::<Vec<_>>();
+        let mut targets = MemberTargets::new(list(&["balancer"]));
+        targets.set_members(list(&["a", "b", "c"]));
+        targets.set_members(list(&["a", "c", "d"]));
+        assert_eq!(targets.addresses(), ["balancer", "a", "c", "d"]);
     }
 }

@@ -19,6 +19,7 @@ use super::core::{MemberCore, RaftRole, VouchState};
 use super::encoding::StoredVote;
 use super::errors::unavailable;
 use super::options::ConsensusOptions;
+use super::relay;
 use super::roster::{KNOWN_MAX, NodeRefusal, RosterChange};
 use super::runtime::{now, spawn};
 use super::types::MemberIdentity;
@@ -70,7 +71,21 @@ impl MemberCore {
         // openraft continues for a while after the end, and would stand for election.
         self.check_running()?;
         let body = wire::encode_request(&self.me, ask, records)?;
-        let bytes = self.transport.call(&to.name, &to.address, lane, body, timeout).await?;
+        let sent = now();
+        let bytes = relay::call(self, to, lane, body, timeout).await?;
+        match ask {
+            _ if to.disk == 0 => {}
+            PeerRequest::Append { .. } if lane == MessageLane::Bulk => {
+                self.links.record_append(number_of(to.disk), sent.elapsed());
+            }
+            // Their responses wait for no disk.
+            PeerRequest::Append { .. }
+            | PeerRequest::Keepalive { .. }
+            | PeerRequest::Vote { pre: true, .. } => {
+                self.links.record_round_trip(number_of(to.disk), sent.elapsed());
+            }
+            _ => {}
+        }
         let (sender, answer) = wire::decode_response(bytes)?;
         if !self.is_noted(&sender) {
             self.admit_opening(&sender, true)?;
@@ -80,6 +95,7 @@ impl MemberCore {
             // One member's word is enough: it has this from the log, and nothing undoes it. After a
             // recovery the others may all be former members, who would go on without it.
             let error = Error::from(failure);
+            self.shared.observer.removed(&error);
             self.end(&error);
             return Err(error);
         }
@@ -230,6 +246,7 @@ pub(super) fn check(
     {
         match ask {
             PeerRequest::Append { .. }
+            | PeerRequest::Keepalive { .. }
             | PeerRequest::Vote { .. }
             | PeerRequest::TakeOver { .. } => check_stranger(core, sender)?,
             PeerRequest::SnapshotBegin { .. }

@@ -15,7 +15,9 @@ use tokio::time::Instant;
 use super::change::RaftProposal;
 use super::commit_demand::CommitDemand;
 use super::early_releases::{EarlyRelease, EarlyReleases};
+use super::election::ElectionState;
 use super::errors::{fatal, unavailable};
+use super::links::Links;
 use super::options::ConsensusOptions;
 use super::peer_transport::PeerTransport;
 use super::queue::{Forwarding, OutcomeCallback, ProposalQueue};
@@ -84,12 +86,9 @@ pub(super) struct MemberCore {
     pub commit_demand: CommitDemand,
     pub transport: Arc<dyn PeerTransport>,
     pub stamper: Mutex<Stamper>,
-    /// Set once the ledger's clock includes the time that passed between the previous process
-    /// and this one, as far as that time can be known.
-    pub caught_up: AtomicBool,
     pub raft: OnceLock<Raft>,
-    /// Time at which this member last accepted a message of its leader.
-    led_at: Mutex<Option<Instant>>,
+    pub election: Mutex<ElectionState>,
+    pub links: Links,
     /// Notified when a connection to another member has closed.
     pub connection_lost: Notify,
     /// Time at which this member sends its next heartbeat while it leads.
@@ -141,9 +140,9 @@ impl MemberCore {
             shared,
             transport,
             stamper: Mutex::new(stamper),
-            caught_up: AtomicBool::new(false),
             raft: OnceLock::new(),
-            led_at: Mutex::default(),
+            election: Mutex::default(),
+            links: Links::default(),
             connection_lost: Notify::new(),
             heartbeat_due: Mutex::default(),
             acknowledged: Mutex::default(),
@@ -190,13 +189,23 @@ impl MemberCore {
     /// that no majority answers remains the leader. It accepts nothing more, and may have been
     /// replaced.
     pub fn leads_majority(&self) -> bool {
-        let Ok(raft) = self.raft() else { return false };
-        let metrics = raft.metrics();
+        let timing = self.options.timing;
+        let limit = timing.election_max + timing.heartbeat + self.links.longest_round_trip() * 2;
+        self.quorum_silence().is_some_and(|silence| silence < limit)
+    }
+
+    /// Returns the age of the last request that a quorum has acknowledged; `None` if there is none,
+    /// or this node does not lead.
+    pub fn quorum_silence(&self) -> Option<Duration> {
+        let metrics = self.raft().ok()?.metrics();
         let metrics = metrics.borrow_watched();
-        let lease = self.options.timing.election_max + self.options.timing.heartbeat;
-        metrics.state.is_leader()
-            && (metrics.membership_config.membership().voter_ids().eq([self.number])
-                || metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < lease))
+        if !metrics.state.is_leader() {
+            return None;
+        }
+        if metrics.membership_config.membership().voter_ids().eq([self.number]) {
+            return Some(Duration::ZERO);
+        }
+        metrics.last_quorum_acked.map(|at| at.elapsed())
     }
 
     /// Submits an operation whose caller repeats a release that is lost. A release that frees its
@@ -231,22 +240,6 @@ impl MemberCore {
         let frees = ledger.frees(key, request.session, *token)
             && !ledger.was_asked(request.session, request.seq);
         frees.then_some(release)
-    }
-
-    /// Notes that a message of the leader was accepted.
-    pub fn note_leader(&self) {
-        *lock(&self.led_at) = Some(now());
-    }
-
-    /// Returns whether this member has accepted a message of its leader within `lease`.
-    pub fn is_led(&self, lease: Duration) -> bool {
-        self.led_until(lease).is_some()
-    }
-
-    /// Returns the time at which the leader's last message will be older than `lease`. `None` if it
-    /// is, or if there was none.
-    pub fn led_until(&self, lease: Duration) -> Option<Instant> {
-        lock(&self.led_at).map(|at| at + lease).filter(|until| *until > now())
     }
 
     /// On the leader: notes that a heartbeat was sent. Returns the time of the next one.

@@ -10,10 +10,6 @@ use crate::base::mutant::mutant;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::atomic::{
-    AtomicUsize,
-    Ordering::{Acquire, Relaxed, Release},
-};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
@@ -23,7 +19,7 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
 
-use super::disk_space::{DiskSpace, lacks_room};
+use super::disk_space::DiskSpace;
 use super::encoding::{self, LogPosition, StoredVote};
 use super::journal::{JournalIndex, RecordLocation};
 use super::types::{Entry, RaftEntryId, TypeConfig, Vote};
@@ -46,8 +42,6 @@ const MARK_EVERY: u64 = 64;
 const GROUP: usize = 4096;
 /// Maximum number of bytes that the log adds to a record.
 const RECORD_OVERHEAD: usize = 64;
-/// Maximum size of a write that the consensus thread of a lone member makes itself, bytes.
-const SMALL: usize = 768;
 
 type WriteCallback = Box<dyn FnOnce(&Result<()>) + Send>;
 type ReadCallback = Box<dyn FnOnce(Result<Vec<Bytes>>) + Send>;
@@ -72,20 +66,9 @@ enum LogJob {
 /// Carries out the jobs of the log.
 #[derive(Debug)]
 enum LogWriter {
-    Thread(LogWriterThread),
+    Thread(Sender<LogJob>),
     /// The calling thread carries out each job. For simulations, which have one thread.
     Inline(Box<LogWriterState>),
-}
-
-/// The writer's thread, and the state that it shares with callers that write in its place.
-#[derive(Debug)]
-struct LogWriterThread {
-    jobs: Sender<LogJob>,
-    writing: Arc<Mutex<LogWriterState>>,
-    /// Number of jobs that the thread has not finished.
-    pending: Arc<AtomicUsize>,
-    /// This node is the only member, so the caller may make small writes itself.
-    alone: bool,
 }
 
 impl Debug for LogJob {
@@ -141,16 +124,8 @@ impl RaftLog {
             return Ok((RaftLog::of(index, LogWriter::Inline(Box::new(writing))), None));
         }
         let (jobs, queue) = channel();
-        let (writing, pending) = (Arc::new(Mutex::new(writing)), Arc::new(AtomicUsize::new(0)));
-        let shared = (writing.clone(), pending.clone());
-        let thread = process::spawn("tenure-log", move || run(&shared.0, &shared.1, &queue))?;
-        Ok((
-            RaftLog::of(
-                index,
-                LogWriter::Thread(LogWriterThread { jobs, writing, pending, alone: false }),
-            ),
-            Some(thread),
-        ))
+        let thread = process::spawn("tenure-log", move || run(writing, &queue))?;
+        Ok((RaftLog::of(index, LogWriter::Thread(jobs)), Some(thread)))
     }
 
     fn of(index: JournalIndex, writer: LogWriter) -> RaftLog {
@@ -161,14 +136,6 @@ impl RaftLog {
             #[cfg(test)]
             sync_time: std::time::Duration::ZERO,
         })))
-    }
-
-    /// Sets whether this node is the only member. If it is, the thread that appends makes small
-    /// writes itself, which saves two thread switches.
-    pub fn set_alone(&self, alone: bool) {
-        if let LogWriter::Thread(thread) = &mut self.lock().writer {
-            thread.alone = alone;
-        }
     }
 
     fn lock(&self) -> MutexGuard<'_, RaftLogState> {
@@ -396,33 +363,8 @@ impl LogWriter {
             LogWriter::Inline(writing) => writing.work(vec![job]),
             // A job for a thread that has ended is dropped with its callback. The caller that
             // waits for it then gets an error.
-            LogWriter::Thread(thread) => thread.give(job),
+            LogWriter::Thread(jobs) => drop(jobs.send(job)),
         }
-    }
-}
-
-impl LogWriterThread {
-    fn give(&self, job: LogJob) {
-        // Callers hold the lock of the log. So while no job is pending, none can come before
-        // this one.
-        let mut left = Some(job);
-        if self.alone && self.pending.load(Acquire) == 0 {
-            let mut writing = lock(&self.writing);
-            left = left.and_then(|job| writing.try_small(job));
-            prepare(&mut writing);
-        }
-        if let Some(job) = left {
-            self.pending.fetch_add(1, Relaxed);
-            drop(self.jobs.send(job));
-        }
-    }
-}
-
-impl LogJob {
-    /// Returns whether the job is a write of at most [`SMALL`] bytes that deletes nothing.
-    /// Later jobs hardly have to wait for such a write.
-    fn is_small(&self) -> bool {
-        matches!(self, LogJob::Write { records, give_up: None, .. } if records.iter().map(Bytes::len).sum::<usize>() <= SMALL)
     }
 }
 
@@ -445,7 +387,7 @@ fn prepare(writing: &mut LogWriterState) {
     }
 }
 
-fn run(writing: &Mutex<LogWriterState>, pending: &AtomicUsize, queue: &Receiver<LogJob>) {
+fn run(mut writing: LogWriterState, queue: &Receiver<LogJob>) {
     let mut closed = false;
     while !closed {
         let Ok(first) = queue.recv() else { return };
@@ -456,14 +398,10 @@ fn run(writing: &Mutex<LogWriterState>, pending: &AtomicUsize, queue: &Receiver<
             jobs.push(job);
         }
         closed = jobs.iter().any(|j| matches!(j, LogJob::Close { .. }));
-        let done = jobs.len();
-        let mut writing = lock(writing);
         writing.work(jobs);
         if !closed {
             prepare(&mut writing);
         }
-        drop(writing);
-        pending.fetch_sub(done, Release);
     }
 }
 
@@ -496,23 +434,6 @@ impl LogWriterState {
             }
         }
         self.flush(&mut records, &mut tells, &mut give_up);
-    }
-
-    /// Makes a small write. Gives the job back if it is not small, or if the disk is full: the
-    /// writer's thread then waits for space.
-    fn try_small(&mut self, job: LogJob) -> Option<LogJob> {
-        if !job.is_small() {
-            return Some(job);
-        }
-        let LogJob::Write { records, give_up, tell } = job else { return Some(job) };
-        let done = self.write(&records, None, &DiskSpace::default());
-        if done.as_ref().is_err_and(lacks_room) {
-            return Some(LogJob::Write { records, give_up, tell });
-        }
-        self.note(&done);
-        tell(&done);
-        self.finish_sync();
-        None
     }
 
     fn flush(

@@ -1,6 +1,7 @@
 //! The writer of the log on a disk that fills up.
 #![allow(clippy::unwrap_used)]
 
+use super::super::disk_space::lacks_room;
 use super::*;
 use crate::base::SeededRng;
 use crate::store::Wal;

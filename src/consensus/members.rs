@@ -460,7 +460,8 @@ pub(super) async fn carry_out(core: &Arc<MemberCore>, command: AdminCommand) -> 
 fn answering(core: &MemberCore, voters: &BTreeSet<u64>) -> Result<BTreeSet<u64>> {
     let metrics = core.raft()?.data_metrics();
     let metrics = metrics.borrow_watched();
-    let limit = core.options.timing.election_max * SILENT_AFTER;
+    let limit =
+        core.options.timing.election_max * SILENT_AFTER + core.links.longest_round_trip() * 2;
     let has_answered = |number: &u64| {
         let heard = metrics.heartbeat.as_ref().and_then(|heard| heard.get(number));
         heard.is_some_and(|at| at.as_ref().is_some_and(|at| at.elapsed() < limit))
@@ -536,7 +537,8 @@ async fn hand_over(core: &Arc<MemberCore>, to: Option<u64>, voters: &BTreeSet<u6
     }
     raft.trigger().transfer_leader(to).await.map_err(fatal)?;
     let mut roles = raft.server_metrics();
-    let waited = tokio::time::timeout(core.options.timing.election_max * 5, async {
+    let limit = core.options.timing.election_max * 5 + core.links.append_latency(to) * 3;
+    let waited = tokio::time::timeout(limit, async {
         while matches!(core.role(), RaftRole::Leader { .. }) {
             if roles.changed().await.is_err() {
                 return;

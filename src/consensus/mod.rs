@@ -14,10 +14,12 @@ mod commit_demand;
 mod core;
 mod disk_space;
 mod early_releases;
+mod election;
 mod encoding;
 mod errors;
 mod journal;
 mod levels;
+mod links;
 mod log;
 mod members;
 #[cfg(test)]
@@ -30,6 +32,7 @@ mod peer_transport;
 mod proposer;
 mod queue;
 mod recovery;
+mod relay;
 mod reports;
 mod roster;
 mod runtime;
@@ -45,7 +48,6 @@ mod state_machine;
 mod succession;
 #[cfg(test)]
 mod tests;
-mod ticks;
 mod types;
 mod wire;
 

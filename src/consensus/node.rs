@@ -14,6 +14,7 @@ use super::checks;
 use super::chronicle::ClusterChronicle;
 use super::core::{MemberCore, RaftRole};
 use super::disk_space::DiskSpace;
+use super::election;
 use super::encoding::LogPosition;
 use super::errors::{error_for_peers, fatal, unavailable, unreached};
 use super::log::RaftLog;
@@ -36,6 +37,7 @@ use super::wire::{MessageLane, PeerRequest, PeerResponse};
 use crate::base::interrupt::receive;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
+use crate::base::timekeeping::Timekeeping;
 use crate::base::{Clock, Error, Result, Status as Code, process};
 use crate::ledger::{Ledger, Request};
 use crate::net::AdminCommand;
@@ -198,7 +200,7 @@ impl RunningMember {
         parts.server.bind(&core);
         drop(spawn(watch(core.clone())));
         drop(spawn(super::proposer::run(core.clone())));
-        drop(spawn(super::ticks::run(core.clone())));
+        drop(spawn(election::run(core.clone())));
         drop(spawn(super::succession::run(core.clone())));
         drop(spawn(members::introduce(core.clone())));
         drop(spawn(members::found(core.clone())));
@@ -231,18 +233,15 @@ impl RunningMember {
 
 fn config(options: &ConsensusOptions) -> Result<Arc<openraft::Config>> {
     let ms = |d: Duration| d.as_millis() as u64;
-    let timing = options.timing;
+    let lease = ms(election::leader_lease(options.timing));
     let config = openraft::Config {
         cluster_name: "tenure".to_owned(),
-        // The members send heartbeats themselves (see `ticks`). For openraft this is the time after
-        // which an answer to one no longer counts. Without answers the leader accepts nothing.
-        heartbeat_interval: ms(timing.election_min) - 1,
-        election_timeout_min: ms(timing.election_min),
-        election_timeout_max: ms(timing.election_max),
-        enable_pre_vote: Some(true),
-        // Longer than the lease and an election together. So the followers can elect a new
-        // leader before a leader without a majority sends heartbeats again.
-        quorum_loss_probe_interval: Some(2 * ms(timing.election_max) + ms(timing.heartbeat)),
+        // `election` sends the heartbeats and starts the elections. Of these three values only the
+        // last has an effect, as the leader lease; openraft requires them to be in this order.
+        enable_tick: false,
+        heartbeat_interval: lease - 2,
+        election_timeout_min: lease - 1,
+        election_timeout_max: lease,
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: options.keep,
         purge_batch_size: (options.keep / 2).max(1),
@@ -266,7 +265,7 @@ async fn watch(core: Arc<MemberCore>) {
     let (mut last_leader, mut chronicle) = (None, ClusterChronicle::default());
     loop {
         core.is_founded();
-        let (alone, changes) = {
+        let changes = {
             let metrics = metrics.borrow_watched();
             if let Some(leader) = metrics.current_leader
                 && last_leader.replace(leader) != Some(leader)
@@ -275,14 +274,10 @@ async fn watch(core: Arc<MemberCore>) {
             }
             let seated = &metrics.membership_config;
             let term = metrics.vote.leader_id().term;
-            (seated.nodes().count() == 1, chronicle.changes(metrics.current_leader, term, seated))
+            core.links.retain(|member| seated.get_node(&member).is_some());
+            chronicle.changes(metrics.current_leader, term, seated)
         };
         changes.iter().for_each(|change| core.shared.observer.cluster_changed(change));
-        // Not while the ledger's clock catches up: the log's thread writes the many ticks
-        // together.
-        core.shared
-            .log
-            .set_alone(alone && core.caught_up.load(std::sync::atomic::Ordering::Relaxed));
         if ended.borrow_and_update().is_some() {
             return;
         }
@@ -342,7 +337,9 @@ impl Consensus {
                     Ok(running) => {
                         drop(tell.send(Ok((running.core.clone(), Handle::current()))));
                         // Waits for `Consensus::close`, or until the sender is dropped.
+                        let timekeeping = Timekeeping::enter();
                         drop(stopped.await);
+                        drop(timekeeping);
                         running.stop(&Code::Closed.into()).await;
                     }
                 }
@@ -516,6 +513,14 @@ pub struct ConsensusHandle(Weak<MemberCore>);
 impl ConsensusHandle {
     pub(super) fn core(&self) -> Result<Arc<MemberCore>> {
         self.0.upgrade().ok_or_else(|| Code::Closed.into())
+    }
+
+    /// Checks that the member still takes part in the cluster.
+    ///
+    /// # Errors
+    /// The reason why it does not.
+    pub fn check_running(&self) -> Result<()> {
+        self.core()?.check_running()
     }
 
     /// Ends the member as a failure would.
@@ -712,9 +717,10 @@ pub(super) fn status(core: &MemberCore) -> ConsensusStatus {
     let metrics = metrics.borrow_watched();
     let membership = metrics.membership_config.membership();
     let voters: Vec<u64> = membership.voter_ids().collect();
-    let lease = core.options.timing.election_max + core.options.timing.heartbeat;
     status.leads = leads;
-    status.is_led = status.leads || (!metrics.state.is_leader() && core.is_led(lease));
+    let heard =
+        core.suspects_leader_at().is_some_and(|at| at + core.options.timing.heartbeat > now());
+    status.is_led = status.leads || (!metrics.state.is_leader() && heard);
     // A member that is cut off keeps the name of its last leader.
     let leader = metrics.current_leader.filter(|_| status.is_led);
     status.leader = leader.and_then(|n| membership.get_node(&n)).map(|m| m.name.clone());

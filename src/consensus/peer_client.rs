@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use futures_util::stream::{self, Stream, StreamExt};
+use futures_util::stream::{self, FuturesOrdered, Stream, StreamExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
@@ -27,10 +27,12 @@ use crate::base::{Error, Result, Status};
 
 /// Maximum number of append requests that are on their way to one follower at once.
 const PIPELINE: usize = 64;
-/// Minimum timeout of an append request, long enough for a follower whose disk syncs slowly.
+/// Minimum timeout of an append request.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes of a snapshot in one message.
 const CHUNK: usize = 512 << 10;
+/// Maximum number of snapshot chunks in flight. One at a time would cost a round trip each.
+const CHUNKS_IN_FLIGHT: usize = 16;
 
 type RpcResult<T> = std::result::Result<T, RPCError<TypeConfig>>;
 
@@ -89,7 +91,6 @@ impl PeerClient {
     async fn append(
         self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        timeout: Duration,
     ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
         let records = rpc
             .entries
@@ -102,11 +103,14 @@ impl PeerClient {
             prev: rpc.prev_log_id.map(LogPosition::from),
             commit: rpc.leader_commit.map(LogPosition::from),
         };
-        let timeout =
-            if self.lane == MessageLane::Bulk { timeout.max(APPEND_TIMEOUT) } else { timeout };
+        let (links, number) = (&self.core.links, number_of(self.to.disk));
+        let timeout = match self.lane {
+            MessageLane::Bulk => APPEND_TIMEOUT.max(links.append_latency(number) * 3),
+            _ => self.core.options.timing.election_min + links.round_trip(number) * 3,
+        };
         let sent = now();
         let note = |can_wait| {
-            self.core.commit_demand.note_answer(number_of(self.to.disk), sent, can_wait);
+            self.core.commit_demand.note_answer(number, sent, can_wait);
         };
         match self.ask(self.lane, &ask, &records, timeout).await.map_err(|e| failed(&e))? {
             PeerResponse::Appended => {
@@ -125,17 +129,13 @@ impl PeerClient {
         }
     }
 
-    async fn ballot(
-        &self,
-        rpc: VoteRequest<TypeConfig>,
-        pre: bool,
-    ) -> RpcResult<VoteResponse<TypeConfig>> {
+    async fn ballot(&self, rpc: VoteRequest<TypeConfig>) -> RpcResult<VoteResponse<TypeConfig>> {
         let last = rpc.last_log_id.map(LogPosition::from);
         let ask = PeerRequest::Vote {
             ballot: (&rpc.vote).into(),
             last,
             transfer: rpc.leadership_transfer,
-            pre,
+            pre: false,
         };
         match self
             .ask(MessageLane::Control, &ask, &[], BALLOT_LIMIT)
@@ -167,16 +167,20 @@ impl PeerClient {
         let about = stored.recv().await.ok_or_else(gone)??;
         self.expect_done(&PeerRequest::SnapshotBegin { id, about }, timeout).await?;
         let mut number = 0;
+        let mut in_flight = FuturesOrdered::new();
         while let Some(part) = stored.recv().await {
             for chunk in part?.chunks(CHUNK) {
-                self.expect_done(
-                    &PeerRequest::SnapshotPart { id, number, bytes: chunk.to_vec() },
-                    timeout,
-                )
-                .await?;
+                let request = PeerRequest::SnapshotPart { id, number, bytes: chunk.to_vec() };
+                // A chunk queues behind the others on the same connection.
+                let timeout = timeout * (in_flight.len() as u32 + 1);
+                in_flight.push_back(async move { self.expect_done(&request, timeout).await });
                 number += 1;
+                if in_flight.len() == CHUNKS_IN_FLIGHT {
+                    in_flight.next().await.transpose()?;
+                }
             }
         }
+        while in_flight.next().await.transpose()?.is_some() {}
         // Installing a large snapshot takes longer than receiving a part of it.
         match self
             .ask(
@@ -206,15 +210,15 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
-        self.clone().append(rpc, option.hard_ttl()).await
+        self.clone().append(rpc).await
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        option: RPCOption,
+        _: RPCOption,
     ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
@@ -222,10 +226,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let link = self.clone();
         let answers = MergedCommits::new(input, self.core.clone(), number_of(self.to.disk))
             .map(move |rpc| {
-                let (link, timeout) = (link.clone(), option.hard_ttl());
+                let link = link.clone();
                 let prev = rpc.prev_log_id;
                 let last = rpc.entries.last().map_or(prev, |e| Some(e.log_id));
-                async move { (prev, last, link.append(rpc, timeout).await) }
+                async move { (prev, last, link.append(rpc).await) }
             })
             .buffered(PIPELINE);
         // The stream ends with the first answer that makes the later ones useless.
@@ -271,15 +275,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        self.ballot(rpc, false).await
-    }
-
-    async fn pre_vote(
-        &mut self,
-        rpc: VoteRequest<TypeConfig>,
-        _: RPCOption,
-    ) -> RpcResult<VoteResponse<TypeConfig>> {
-        self.ballot(rpc, true).await
+        self.ballot(rpc).await
     }
 
     async fn full_snapshot(

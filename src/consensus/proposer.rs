@@ -11,6 +11,7 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::error::ClientWriteError;
 use openraft::raft::ClientWriteResult;
+use tokio::time::Instant;
 
 use super::change::RaftProposal;
 use super::core::{MemberCore, RaftRole};
@@ -27,12 +28,12 @@ use crate::base::{Error, Result, SessionId, Status};
 use crate::ledger::{LogEntry, Op, Request};
 use crate::net::AdminCommand;
 
-/// Maximum number of entries that are proposed at once. Meanwhile operations gather for the
+/// Number of entries that are normally proposed at once. Meanwhile operations gather for the
 /// next entry.
 const DEPTH: usize = 2;
 /// Maximum number of turns of the runtime for which operations gather.
 const GATHER_TURNS: usize = 100;
-/// Maximum number of batches that are forwarded to the leader at once.
+/// Number of batches that are normally forwarded to the leader at once.
 const FORWARD_DEPTH: usize = 4;
 /// Bounds of the time between two ticks of the ledger's clock, ms. Within them it is a quarter
 /// of the time until something can expire. It must be short, because the time since the last
@@ -55,6 +56,38 @@ enum ClockCatchUp {
     Done,
 }
 
+/// Minimum interval between two log entries that contain only renewals.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(125);
+/// Shortest TTL whose renewal may wait for [`RENEWAL_INTERVAL`], ms.
+const BATCHED_TTL_MIN_MS: u32 = 5_000;
+
+/// Batches the renewals of idle sessions, which would otherwise cost one sync each.
+#[derive(Default)]
+struct RenewalBatcher {
+    /// Proposal time and first session of the last entry, if it contained only renewals.
+    last: Option<(Instant, SessionId)>,
+}
+
+impl RenewalBatcher {
+    fn note_proposed(&mut self, requests: &[Request]) {
+        self.last =
+            requests.first().filter(|_| !is_for_callers(requests)).map(|r| (now(), r.session));
+    }
+
+    /// Returns until when the queue is held back, if it has only renewals that are not urgent.
+    fn hold_until(&self, core: &MemberCore) -> Option<Instant> {
+        let (at, previous) = self.last.filter(|(at, _)| at.elapsed() < RENEWAL_INTERVAL)?;
+        let sessions = core.queue.only_renewals()?;
+        let live = core.shared.live();
+        // A session that renews twice in a row is not idle: somebody is waiting for the response.
+        let can_wait = |session: &SessionId| {
+            *session != previous
+                && live.state.ledger.shortest_ttl_ms(*session) >= BATCHED_TTL_MIN_MS
+        };
+        sessions.iter().all(can_wait).then_some(at + RENEWAL_INTERVAL)
+    }
+}
+
 fn tick() -> Request {
     Request { session: SessionId(0), seq: 0, op: Op::Tick }
 }
@@ -65,6 +98,7 @@ pub(super) async fn run(core: Arc<MemberCore>) {
     let mut roles = raft.server_metrics();
     let mut ended = core.ended();
     let mut clock = ClockCatchUp::Replaying;
+    let mut renewals = RenewalBatcher::default();
     loop {
         if ended.borrow_and_update().is_some() {
             return;
@@ -81,16 +115,18 @@ pub(super) async fn run(core: Arc<MemberCore>) {
                 match catch_up(&core, term, clock).await {
                     Some(next) => {
                         clock = next;
-                        core.caught_up.store(next == ClockCatchUp::Done, Relaxed);
                         continue;
                     }
                     None => wake = wake.min(now() + REPLAY_LOOK),
                 }
             }
             RaftRole::Leader { term } => {
-                if core.queue.under_way() < DEPTH {
+                if let Some(until) = renewals.hold_until(&core) {
+                    wake = wake.min(until);
+                } else if may_start_batch(&core.queue, DEPTH, &mut wake) {
                     gather(&core.queue).await;
                     if let Some(batch) = core.queue.take() {
+                        renewals.note_proposed(&batch.requests);
                         propose(&core, batch, term).await;
                         continue;
                     }
@@ -106,7 +142,7 @@ pub(super) async fn run(core: Arc<MemberCore>) {
                 }
             }
             RaftRole::Follower { leader } => {
-                if core.queue.under_way() < FORWARD_DEPTH
+                if may_start_batch(&core.queue, FORWARD_DEPTH, &mut wake)
                     && let Some(mut batch) = core.queue.take_to_forward()
                 {
                     levels::refuse_unreadable(&core, &mut batch, || {
@@ -130,6 +166,18 @@ pub(super) async fn run(core: Arc<MemberCore>) {
             _ = ended.changed() => {}
             () = tokio::time::sleep_until(wake) => {}
         }
+    }
+}
+
+/// Returns whether another batch may start now. If it may start later, advances `wake` to that
+/// time.
+fn may_start_batch(queue: &ProposalQueue, depth: usize, wake: &mut Instant) -> bool {
+    match queue.next_batch_at(depth) {
+        Some(at) if at > now() => {
+            *wake = at.min(*wake);
+            false
+        }
+        at => at.is_some(),
     }
 }
 

@@ -15,7 +15,7 @@ use super::errors::unavailable;
 use super::runtime::now;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
-use crate::base::{Error, Result, Status};
+use crate::base::{Error, Result, SessionId, Status};
 use crate::ledger::{Op, Outcome, Request};
 
 /// Called once with the result of an operation, on the consensus thread or on the thread that
@@ -26,6 +26,8 @@ pub type OutcomeCallback = Box<dyn FnOnce(Result<Outcome>) + Send>;
 const BATCH_OPS: usize = 1024;
 /// Approximate maximum size of the operations in one entry, bytes.
 const BATCH_BYTES: usize = 256 << 10;
+/// Shortest interval between the additional batches of [`ProposalQueue::next_batch_at`].
+const BATCH_INTERVAL: Duration = Duration::from_millis(3);
 /// Pause before operations that were put back are proposed again. Without it they would be
 /// tried all the time, because a leader without a majority refuses at once.
 const PAUSE: Duration = Duration::from_millis(3);
@@ -62,12 +64,13 @@ pub(super) struct OperationBatch {
     pub requests: Vec<Request>,
     /// Deadline and callback of each operation; `None` once it is answered.
     waiting: Vec<Option<ProposalWaiter>>,
+    created: Instant,
 }
 
 impl OperationBatch {
     /// Creates a batch of one operation, whose result nobody waits for.
     pub fn of(request: Request) -> OperationBatch {
-        OperationBatch { requests: vec![request], waiting: vec![None] }
+        OperationBatch { requests: vec![request], waiting: vec![None], created: now() }
     }
 
     /// Answers each operation.
@@ -237,13 +240,16 @@ impl ProposalQueue {
                 format!("{} bytes of operations wait already, limit {}", inner.bytes, bounds.bytes),
             )
         } else {
-            let first = inner.waiting.is_empty();
+            // The proposer may be holding back a queue that has only renewals.
+            let first = inner.waiting.back().is_none_or(|last| last.request.op == Op::RenewSession);
             inner.bytes += bytes;
-            inner.waiting.push_back(QueuedProposal {
-                request,
-                bytes,
-                waiting: ProposalWaiter { deadline: now() + timeout, forwarding, done },
-            });
+            // Renewals go first: a backlog of other work must not make leases expire.
+            let position = match request.op {
+                Op::RenewSession => inner.waiting.partition_point(|p| p.request.op == request.op),
+                _ => inner.waiting.len(),
+            };
+            let waiting = ProposalWaiter { deadline: now() + timeout, forwarding, done };
+            inner.waiting.insert(position, QueuedProposal { request, bytes, waiting });
             drop(inner);
             if first {
                 self.stirred.notify_one();
@@ -264,6 +270,33 @@ impl ProposalQueue {
         self.lock().under_way.len()
     }
 
+    /// Returns the sessions whose renewals are waiting, if nothing else is and they fit one batch.
+    pub fn only_renewals(&self) -> Option<Vec<SessionId>> {
+        let inner = self.lock();
+        let session =
+            |p: &QueuedProposal| (p.request.op == Op::RenewSession).then_some(p.request.session);
+        let fits = (1..BATCH_OPS).contains(&inner.waiting.len());
+        fits.then(|| inner.waiting.iter().rev().map(session).collect())?
+    }
+
+    /// Returns when the next batch may start; `None` if it must wait for another one to finish.
+    ///
+    /// Normally `depth` batches are in flight, and operations accumulate meanwhile. On a slow disk
+    /// or a long link that wait would add up to a whole commit to their latency. So further batches
+    /// follow at short intervals, as long as they are small.
+    pub fn next_batch_at(&self, depth: usize) -> Option<Instant> {
+        let inner = self.lock();
+        if inner.under_way.len() < depth {
+            return Some(now());
+        }
+        let operations: usize = inner.under_way.values().map(|b| b.requests.len()).sum();
+        if inner.waiting.is_empty() || operations >= BATCH_OPS {
+            return None;
+        }
+        let (oldest, newest) = (inner.under_way.values().next()?, inner.under_way.values().last()?);
+        Some(newest.created + BATCH_INTERVAL.max((newest.created - oldest.created) / 16))
+    }
+
     /// Returns the number of operations that wait, and the number of those that are being
     /// proposed.
     pub fn counts(&self) -> (usize, usize) {
@@ -275,7 +308,7 @@ impl ProposalQueue {
     pub fn take(&self) -> Option<OperationBatch> {
         let mut inner = self.lock();
         let (mut batch, mut bytes) =
-            (OperationBatch { requests: Vec::new(), waiting: Vec::new() }, 0);
+            (OperationBatch { requests: Vec::new(), waiting: Vec::new(), created: now() }, 0);
         while let Some(next) = inner.waiting.front() {
             let full = batch.requests.len() >= BATCH_OPS || bytes + next.bytes > BATCH_BYTES;
             if full && !batch.requests.is_empty() {
@@ -475,6 +508,16 @@ mod tests {
         assert_eq!(again.requests.len(), 1);
         again.answer([Ok(Outcome::Ticked)]);
         assert_eq!(twice.recv().unwrap().unwrap(), Outcome::Ticked);
+    }
+
+    #[test]
+    fn renewals_overtake_a_backlog() {
+        let queue = ProposalQueue::new(QueueBounds::default());
+        let ops = [Op::Tick, Op::RenewSession, Op::Tick, Op::RenewSession];
+        let _waiting: Vec<_> =
+            (1..).zip(ops).map(|(seq, op)| submit(&queue, request(seq, op), 9_000)).collect();
+        let order: Vec<_> = queue.take().unwrap().requests.iter().map(|r| r.seq).collect();
+        assert_eq!(order, [2, 4, 1, 3]);
     }
 
     #[test]

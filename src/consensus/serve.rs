@@ -21,6 +21,7 @@ use super::members;
 use super::peer_transport::PeerResponseFuture;
 use super::proposer::is_for_callers;
 use super::queue::Forwarding;
+use super::relay;
 use super::snapshot::{ClusterSnapshotHeader, IncomingSnapshot, SnapshotContent};
 use super::succession;
 use super::types::{RaftEntryId, TypeConfig, Vote};
@@ -46,7 +47,7 @@ impl PeerServer {
     pub fn serve(&self, from: Option<(String, u128)>, body: Bytes) -> PeerResponseFuture {
         match self.0.get() {
             Some(core) => match core.upgrade() {
-                Some(core) => Box::pin(serve(core, from, body)),
+                Some(core) => serve(core, Origin::Connection(from), body),
                 None => Box::pin(async { Err(Status::Closed.into()) }),
             },
             None => {
@@ -84,13 +85,25 @@ impl PeerServer {
     }
 }
 
-/// Answers one request. `from` is the name and the disk of the node at the other end of the
-/// connection, if they are known.
-async fn serve(core: Arc<MemberCore>, from: Option<(String, u128)>, body: Bytes) -> Result<Bytes> {
+/// The path by which a request arrived.
+enum Origin {
+    /// From the node at the other end of the connection, with its name and disk if they are known.
+    Connection(Option<(String, u128)>),
+    /// Through a member, which is trusted to name the sender correctly.
+    Relay,
+}
+
+/// Answers one request. The future is boxed because a relayed request contains another.
+fn serve(core: Arc<MemberCore>, origin: Origin, body: Bytes) -> PeerResponseFuture {
+    Box::pin(check_and_answer(core, origin, body))
+}
+
+async fn check_and_answer(core: Arc<MemberCore>, origin: Origin, body: Bytes) -> Result<Bytes> {
     let (sender, ask, records) = wire::decode_request(body).map_err(undecodable)?;
-    if from.is_some_and(|(name, disk)| {
-        (name.as_str(), disk) != (sender.name.as_str(), sender.sighting.disk)
-    }) {
+    let is_relayed = matches!(origin, Origin::Relay);
+    if let Origin::Connection(Some((name, disk))) = origin
+        && (name.as_str(), disk) != (sender.name.as_str(), sender.sighting.disk)
+    {
         return Err(Error::new(
             Status::InvalidArgument,
             "a message under another name than its connection",
@@ -99,7 +112,9 @@ async fn serve(core: Arc<MemberCore>, from: Option<(String, u128)>, body: Bytes)
     // A member that has ended must not judge other nodes, because its roster may be old.
     core.check_running().map_err(error_for_peers)?;
     let answer = match core.admit(&sender).and_then(|()| admission::check(&core, &sender, &ask)) {
-        Ok(()) => answer(&core, &sender, ask, records).await.map_err(error_for_peers)?,
+        Ok(()) => {
+            answer(&core, &sender, ask, records, is_relayed).await.map_err(error_for_peers)?
+        }
         Err(refused) if core.shared.live().state.roster.is_retired(sender.sighting.disk) => {
             PeerResponse::Removed((&refused).into())
         }
@@ -113,6 +128,7 @@ async fn answer(
     sender: &SenderIdentity,
     ask: PeerRequest,
     records: Vec<Bytes>,
+    is_relayed: bool,
 ) -> Result<PeerResponse> {
     let raft = core.raft()?;
     Ok(match ask {
@@ -144,10 +160,30 @@ async fn answer(
             last,
             granted: succession::agrees(core, ballot, last).await?,
         },
-        PeerRequest::Vote { ballot, last, transfer, pre } => {
+        PeerRequest::Vote { ballot, last, transfer: false, pre: true } => {
+            PeerResponse::Voted { ballot, last, granted: core.grants_pre_vote(last) }
+        }
+        PeerRequest::Keepalive { ballot, round_trip_ms } => {
+            core.note_keepalive(ballot, Duration::from_millis(round_trip_ms));
+            PeerResponse::Done
+        }
+        PeerRequest::Relay { .. } | PeerRequest::Relayed if is_relayed => {
+            return Err(Error::new(Status::InvalidArgument, "a request was relayed twice"));
+        }
+        PeerRequest::Relay { to, lane, timeout_ms } => {
+            let timeout = Duration::from_millis(timeout_ms);
+            PeerResponse::Relayed(relay::forward(core, to, lane, &records, timeout).await?)
+        }
+        PeerRequest::Relayed => {
+            let request = records.into_iter().next().unwrap_or_default();
+            PeerResponse::Relayed(serve(core.clone(), Origin::Relay, request).await?.into())
+        }
+        PeerRequest::Vote { ballot, last, transfer, pre: false } => {
             let mut rpc = VoteRequest::new(Vote::from(ballot), last.map(RaftEntryId::from));
-            rpc.leadership_transfer = transfer;
-            let voted = if pre { raft.pre_vote(rpc).await } else { raft.vote(rpc).await };
+            // Makes openraft disregard its leader lease, which outlasts the election timeout.
+            rpc.leadership_transfer = transfer || !core.has_live_leader();
+            let _in_progress = core.begin_vote();
+            let voted = raft.vote(rpc).await;
             let VoteResponse { vote, vote_granted: granted, last_log_id } = voted.map_err(fatal)?;
             PeerResponse::Voted {
                 ballot: (&vote).into(),
@@ -364,6 +400,10 @@ async fn operations(
 /// On the leader: returns the index that a member must have applied before a read. The read
 /// then sees everything that was answered before this call.
 pub(super) async fn read_index(core: &Arc<MemberCore>) -> Result<u64> {
+    if core.is_yielding() {
+        // Confirming the read would send heartbeats, and so prevent the election.
+        return Err(unavailable("the leader has lost its quorum"));
+    }
     let releases = core.early_releases.unsettled();
     let (last, _) = core.shared.log.ends();
     let (at, _) = core

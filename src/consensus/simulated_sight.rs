@@ -13,7 +13,7 @@ use super::super::journal::{JournalIndex, StoredRaftState};
 use super::super::node::ConsensusHandle;
 use super::super::runtime::spawn;
 use super::super::snapshot;
-use super::{LogWriter, RaftLog, Result, WriteCallback, lock};
+use super::{LogWriter, RaftLog, Result, WriteCallback};
 use crate::base::codec::{self, EnvelopeKind};
 use crate::store::{LogStore, StateStore};
 
@@ -162,7 +162,7 @@ impl LogView {
         let inner = self.0.lock();
         let synced = match &inner.writer {
             LogWriter::Inline(writing) => writing.synced,
-            LogWriter::Thread(thread) => lock(&thread.writing).synced,
+            LogWriter::Thread(_) => unreachable!("only an inline log can be observed"),
         };
         ObservedDisk {
             vote: ObservedVote::of(synced.marks.vote.unwrap_or_default()),
@@ -213,6 +213,13 @@ impl MemberCore {
 }
 
 impl ConsensusHandle {
+    /// Makes each sync of this member's log take this long.
+    pub fn set_sync_time(&self, time: Duration) {
+        if let Ok(core) = self.core() {
+            core.shared.log.set_sync_time(time);
+        }
+    }
+
     pub(crate) fn log_view(&self) -> Result<LogView> {
         Ok(LogView::of(&self.core()?.shared.log))
     }

@@ -33,10 +33,15 @@ pub trait ConsensusObserver: Send + Sync {
     fn events(&self, events: &mut Vec<Event>);
 
     /// Called when the cluster's lineage has become known: the number that distinguishes the
-    /// cluster from others of the same name. The leader proposes nothing else before it has
-    /// made this call.
+    /// cluster from others of the same name. Must not block.
     fn founded(&self, lineage: u128) {
         let _ = lineage;
+    }
+
+    /// Called when another member reports that this one was removed from the cluster, just before
+    /// the member ends.
+    fn removed(&self, why: &Error) {
+        let _ = why;
     }
 
     /// Called when this node has installed a snapshot instead of applying entries, so that

@@ -16,7 +16,7 @@ const HEAD_CAP: usize = 16 << 20;
 
 /// Kind of a message. Each kind has its own connection, so that no short message waits behind a
 /// long one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum MessageLane {
     /// Votes, heartbeats, membership.
     Control,
@@ -118,6 +118,19 @@ pub(super) enum PeerRequest {
     /// Asks the host of the member's catalog to check a change. Only members whose hosts the ledger
     /// names for it get this.
     CheckChange(Request),
+    /// Shows that the leader is alive while its heartbeat is still in flight.
+    Keepalive {
+        ballot: StoredVote,
+        round_trip_ms: u64,
+    },
+    /// Asks the receiver to pass the request in the first record on to member `to`.
+    Relay {
+        to: u64,
+        lane: MessageLane,
+        timeout_ms: u64,
+    },
+    /// Delivers another member's request, which is in the first record.
+    Relayed,
 }
 
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
@@ -166,6 +179,8 @@ pub(super) enum PeerResponse {
     Checked(Option<WireError>),
     /// No host of the member checks changes.
     NotChecked,
+    /// The encoded response to a relayed request.
+    Relayed(Vec<u8>),
 }
 
 fn encode<T: Encode>(sender: &SenderIdentity, message: &T, records: &[Bytes]) -> Result<Vec<u8>> {

@@ -12,6 +12,7 @@ use super::EventSink;
 use super::client_access::{AdmittedRequest, ClientAccess, certified_name, is_over_share};
 use super::client_changes::ClientChanges;
 use super::client_sessions::{ClientSessions, check_names, keep_secrets, kept_secret};
+use super::client_turns::ClientTurns;
 use super::client_watches::ClientWatches;
 use super::watch::KeyWatches;
 use crate::base::key::KEY_MAX;
@@ -22,7 +23,8 @@ use crate::client::{
 };
 use crate::consensus::{ConsensusHandle, error_for_peers, now, undecodable};
 use crate::ledger::{
-    Event, KeyPattern, Ledger, Outcome, Query, Refusal, Request, RightsTable, SessionStanding, Verb,
+    Event, KeyPattern, Ledger, Outcome, Query, QueryResult, Refusal, Request, RightsTable,
+    SessionStanding, Verb,
 };
 use crate::net::AdminCommand;
 use crate::net::{self, Connection, ConnectionHandler, ConnectionRefusal, Party, ResponseFuture};
@@ -34,6 +36,7 @@ pub(super) struct ClientService {
     sessions: ClientSessions,
     watches: ClientWatches,
     changes: ClientChanges,
+    turns: ClientTurns,
     member: OnceLock<(ConsensusHandle, Arc<KeyWatches>)>,
     /// Set once this process has read the cluster's state. Before that a member that joins or comes
     /// back may not know the rights of clients.
@@ -63,6 +66,7 @@ impl ClientService {
             sessions: ClientSessions::default(),
             watches: ClientWatches::default(),
             changes: ClientChanges::default(),
+            turns: ClientTurns::default(),
             member: OnceLock::new(),
             caught_up: AtomicBool::new(false),
         }
@@ -112,15 +116,12 @@ impl ClientService {
         }
     }
 
-    /// Closes the connections of clients whose sessions may have missed events. A connection
+    /// Closes the connections of clients with sessions, which may miss events. A connection
     /// owns its sessions until it is closed, so requests that are on their way are still
     /// accepted.
-    pub fn close_listeners(&self) {
+    pub fn close_listeners(&self, why: &'static str) {
         for connection in self.sessions.listeners() {
-            connection.close(Error::new(
-                Status::Unavailable,
-                "this member fell behind and may have missed what happened",
-            ));
+            connection.close(Error::new(Status::Unavailable, why));
         }
     }
 
@@ -154,21 +155,31 @@ impl ClientService {
             || reply(&ClientResponse { leader: None, results: Vec::new(), query_result: None });
         match request {
             ClientRequest::Watch(pattern) => {
-                let answer = self.watch(&from, pattern);
-                Box::pin(async move { answer })
+                let clients = self.clone();
+                Box::pin(
+                    async move { clients.turns.run(&from, || clients.watch(&from, pattern)).await },
+                )
             }
             ClientRequest::Unwatch(pattern) => {
-                self.watches.end(&from, &pattern);
-                Box::pin(async move { done() })
+                let clients = self.clone();
+                Box::pin(async move {
+                    let unwatch = || {
+                        clients.watches.end(&from, &pattern);
+                        done()
+                    };
+                    clients.turns.run(&from, unwatch).await
+                })
             }
             ClientRequest::Admin(command) => self.admin(&from, command),
             ClientRequest::Run { ops, timeout_ms } => {
                 self.run(from, ops, Duration::from_millis(timeout_ms))
             }
             ClientRequest::Attach { sessions } => self.attach(from, sessions),
-            ClientRequest::Query(query) => self.query(&from, query, client::encode_response),
+            ClientRequest::Query(query) => {
+                Box::pin(self.clone().query(from, query, client::encode_response))
+            }
             ClientRequest::LongQuery(query) => {
-                self.query(&from, query, client::encode_long_response)
+                Box::pin(self.clone().query(from, query, client::encode_long_response))
             }
         }
     }
@@ -185,6 +196,8 @@ impl ClientService {
         };
         let clients = self.clone();
         Box::pin(async move {
+            // A member that has ended delivers no events, so the client must use another one.
+            member.check_running().map_err(error_for_peers)?;
             let proofs: Vec<(SessionId, u128)> = proofs
                 .into_iter()
                 .map(|(session, secret)| (session, kept_secret(&from, secret)))
@@ -321,68 +334,91 @@ impl ClientService {
         self.run_checked(member, request, limit, admitted).await
     }
 
-    fn query(
-        self: &Arc<ClientService>,
-        from: &Connection,
+    async fn query(
+        self: Arc<ClientService>,
+        from: Connection,
         query: ClientQuery,
         encode: fn(&ClientResponse) -> Result<Vec<u8>>,
-    ) -> ResponseFuture {
-        let member = match self.member() {
-            Ok(member) => member.clone(),
-            Err(error) => return refuse(error),
-        };
-        let (clients, client) = (self.clone(), certified_name(from).map(str::to_owned));
-        // A client learns what its own sessions hold, whatever its rights are by now.
-        let own = matches!(&query, ClientQuery::Ledger(Query::Held(sessions))
-            if self.sessions.owns_all(from, sessions));
-        Box::pin(async move {
-            let view = match query {
-                ClientQuery::Members => members(&member)?,
-                ClientQuery::Local(key) => {
-                    let age = member.applied_age()?.as_millis() as u64;
-                    member.read_local(|ledger| {
-                        let rights = clients.access.rights(ledger);
-                        rights.require(client.as_deref(), Verb::Read, key.as_bytes())?;
-                        let (lock, applied) = (ledger.lock(&key), ledger.applied().index);
-                        Ok::<_, Error>(ClientQueryResult::Local(lock, applied, age))
-                    })??
-                }
-                ClientQuery::LocalLedger(query) => {
-                    let age = member.applied_age()?.as_millis() as u64;
-                    member.read_local(|ledger| {
-                        let rights = clients.access.rights(ledger);
-                        rights.check_query(client.as_deref(), &query)?;
-                        let result = ledger.query_of(&rights, client.as_deref(), &query);
-                        let applied = ledger.applied().index;
-                        Ok::<_, Error>(ClientQueryResult::LocalLedger(result, applied, age))
-                    })??
-                }
-                ClientQuery::Report => {
-                    let rights = member.read_local(|ledger| clients.access.rights(ledger))?;
-                    rights.require(client.as_deref(), Verb::Read, b"")?;
-                    let sink = clients.sink.clone();
-                    match tokio::task::spawn_blocking(move || sink.report()).await {
-                        Ok(Some(report)) => ClientQueryResult::Report(report),
-                        _ => return Err(Error::new(Status::Unavailable, "the member is starting")),
-                    }
-                }
-                ClientQuery::Ledger(query) => {
-                    // The rights are those of the state that is shown.
-                    let answer = move |ledger: &Ledger| {
-                        if own {
-                            return Ok(ledger.query(&query));
-                        }
-                        let rights = clients.access.rights(ledger);
-                        rights.check_query(client.as_deref(), &query)?;
-                        Ok(ledger.query_of(&rights, client.as_deref(), &query))
-                    };
-                    let result: Result<_> = member.read(answer).await.map_err(error_for_peers)?;
-                    ClientQueryResult::Ledger(result?)
-                }
-            };
+    ) -> Result<Bytes> {
+        let (member, client) = (self.member()?, certified_name(&from));
+        let respond = |result| {
             let (leader, results) = (member.leader(), Vec::new());
-            encode(&ClientResponse { leader, results, query_result: Some(view) }).map(Bytes::from)
-        })
+            encode(&ClientResponse { leader, results, query_result: Some(result) }).map(Bytes::from)
+        };
+        let age_ms = || member.applied_age().map(|age| age.as_millis() as u64);
+        match query {
+            ClientQuery::Members => self.turns.run(&from, || respond(members(member)?)).await,
+            ClientQuery::Local(key) => {
+                let read = |ledger: &Ledger, age_ms| {
+                    self.access.rights(ledger).require(client, Verb::Read, key.as_bytes())?;
+                    let (lock, applied) = (ledger.lock(&key), ledger.applied().index);
+                    Ok::<_, Error>(ClientQueryResult::Local(lock, applied, age_ms))
+                };
+                let build = || {
+                    let age_ms = age_ms()?;
+                    respond(member.read_local(|ledger| read(ledger, age_ms))??)
+                };
+                self.turns.run(&from, build).await
+            }
+            ClientQuery::LocalLedger(query) => {
+                let build = || {
+                    let age_ms = age_ms()?;
+                    let (result, applied) = member.read_local(|ledger| {
+                        (self.read_ledger(ledger, &from, &query), ledger.applied().index)
+                    })?;
+                    respond(ClientQueryResult::LocalLedger(result?, applied, age_ms))
+                };
+                self.turns.run(&from, build).await
+            }
+            ClientQuery::Report => {
+                let rights = member.read_local(|ledger| self.access.rights(ledger))?;
+                rights.require(client, Verb::Read, b"")?;
+                let _admitted = self.turns.admit_read(&from).await?;
+                from.responses_sent().await?;
+                let sink = self.sink.clone();
+                match tokio::task::spawn_blocking(move || sink.report()).await {
+                    Ok(Some(report)) => respond(ClientQueryResult::Report(report)),
+                    _ => Err(Error::new(Status::Unavailable, "the member is starting")),
+                }
+            }
+            ClientQuery::Ledger(query) => {
+                let _admitted = self.turns.admit_read(&from).await?;
+                // Any later state is recent enough for a linearizable read.
+                member.read(|_| ()).await.map_err(error_for_peers)?;
+                let build = || {
+                    let result =
+                        member.read_local(|ledger| self.read_ledger(ledger, &from, &query));
+                    respond(ClientQueryResult::Ledger(result??))
+                };
+                self.turns.run(&from, build).await
+            }
+        }
+    }
+
+    /// Answers a query with what the client is permitted to see in this state of the ledger.
+    fn read_ledger(
+        &self,
+        ledger: &Ledger,
+        from: &Connection,
+        query: &Query,
+    ) -> Result<QueryResult> {
+        query.check_page_size()?;
+        // A client may always inspect its own sessions, and an ended session holds nothing.
+        let is_own = |session| {
+            self.sessions.owns_all(from, &[session])
+                || ledger.standing(session, None) == SessionStanding::Over
+        };
+        let is_about_own_sessions = match query {
+            Query::Held { session, .. } => is_own(*session),
+            Query::Grants(grants) => grants.iter().all(|grant| is_own(grant.session)),
+            _ => false,
+        };
+        if is_about_own_sessions {
+            return Ok(ledger.query(query));
+        }
+        let (rights, client) = (self.access.rights(ledger), certified_name(from));
+        rights.check_query(client, query)?;
+        Ok(ledger.query_of(&rights, client, query))
     }
 
     fn watch(&self, from: &Connection, pattern: KeyPattern) -> Result<Bytes> {
@@ -397,7 +433,7 @@ impl ClientService {
         let (member, rights) = self.member_and_rights()?;
         rights.check_watch(certified_name(from), &pattern)?;
         let (_, watches) = self.member.get().ok_or(Status::Unavailable)?;
-        self.watches.begin(from, pattern, watches, member)?;
+        self.watches.begin(from, pattern, watches, member).map_err(error_for_peers)?;
         reply(&ClientResponse { leader: member.leader(), results: Vec::new(), query_result: None })
     }
 
@@ -497,7 +533,11 @@ impl ConnectionHandler for Arc<ClientService> {
         }
         let clients = self.clone();
         Box::pin(async move {
-            clients.member()?.read(|_| ()).await.map_err(error_for_peers)?;
+            let admitted = clients.turns.admit_read(&from).await?;
+            if !clients.caught_up.load(SeqCst) {
+                clients.member()?.read(|_| ()).await.map_err(error_for_peers)?;
+            }
+            drop(admitted);
             clients.caught_up.store(true, SeqCst);
             clients.serve(from, request).await
         })
@@ -510,10 +550,12 @@ impl ConnectionHandler for Arc<ClientService> {
 
     fn opened(&self, connection: &Connection) {
         self.access.opened(connection);
+        self.turns.opened(connection);
     }
 
     fn closed(&self, connection: &Connection, _why: &Error) {
         self.access.closed(connection);
+        self.turns.closed(connection);
         self.sessions.closed(connection);
         self.watches.closed(connection);
         let (Party::Node(name) | Party::Client(name)) = &connection.remote().hello.party;

@@ -99,7 +99,7 @@ impl ClientWatches {
         member: &ConsensusHandle,
     ) -> Result<()> {
         let watch = watches.open(pattern.clone(), |pattern| {
-            member.read_local(|ledger| ledger.watch_start(pattern))
+            member.read_local(|ledger| ledger.limited_watch_start(pattern, BEGINS_MAX + 1))
         })?;
         let told = Arc::new(ClientWatch {
             watch,

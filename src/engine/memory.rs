@@ -5,7 +5,6 @@
 //! stripe. An operation on several keys or on a whole session locks all stripes in order. Renewing
 //! a session locks none.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU8, Ordering::*};
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::time::Duration;
@@ -15,9 +14,9 @@ use crate::base::sync::lock;
 use crate::base::{Clock, Error, Key, KeyRef, Result, SessionId, Status, Token};
 use crate::ledger::schedules::{self, OrchOp};
 use crate::ledger::{
-    AllStripes, BusiestLocks, ClockRun, Common, FEW_LOCKS, HashedKey, KeyPattern, LedgerCounts,
-    LedgerTime, LockView, NEVER, Op, OpContext, OpTime, Outcome, Params, Query, QueryResult,
-    Request, RequestOrigin, Spec, Stripe, StripeSet, WatchStart, entries, first_locks, follows,
+    AllStripes, BusiestLocks, ClockRun, Common, FEW_LOCKS, HashedKey, KeyPattern, KeyRange,
+    LedgerCounts, LedgerTime, LockView, NEVER, Op, OpContext, OpTime, Outcome, Params, Query,
+    QueryResult, Request, RequestOrigin, Spec, Stripe, StripeSet, WatchStart, entries, first_locks,
     join_busiest, page, stripe_of,
 };
 
@@ -488,10 +487,11 @@ impl MemoryEngine {
                 KeyPattern::Prefix(prefix) => {
                     for cell in &self.cells {
                         changes.extend(
-                            cell.0
-                                .lock()
-                                .map_err(|_| self.refusal_after_panic())?
-                                .changes(&cx, prefix),
+                            cell.0.lock().map_err(|_| self.refusal_after_panic())?.changes(
+                                &cx,
+                                prefix,
+                                usize::MAX,
+                            ),
                         );
                     }
                 }
@@ -537,10 +537,10 @@ impl LedgerReader for MemoryEngine {
             Query::Lock(key) => QueryResult::Lock(self.lock_view(&key)?),
             Query::Locks { prefix, after, limit } => {
                 let keys = |last: Option<&Key>, limit: usize| {
-                    let wanted = |key: &Key| follows(key, &prefix, last.or(after.as_ref()));
+                    let range = KeyRange::prefix(&prefix).after(last.or(after.as_ref()));
                     let mut keys = Vec::new();
                     for cell in &self.cells {
-                        keys.extend(self.stripe(cell)?.keys(wanted, limit));
+                        keys.extend(self.stripe(cell)?.keys(&range, limit));
                     }
                     Ok(page(keys, limit))
                 };
@@ -557,17 +557,22 @@ impl LedgerReader for MemoryEngine {
                 }
                 QueryResult::Counts(counts)
             }
-            Query::Held(sessions) => {
+            Query::Held { session, limit } => {
                 let mut held = Vec::new();
-                for session in sessions.into_iter().collect::<BTreeSet<_>>() {
-                    let first = held.len();
-                    for cell in &self.cells {
-                        let grants = self.stripe(cell)?.held_by(session);
-                        held.extend(grants.into_iter().map(|grant| (session, grant)));
-                    }
-                    held[first..].sort_unstable_by_key(|(_, grant)| grant.token);
+                for cell in &self.cells {
+                    held.extend(self.stripe(cell)?.held_by(session, entries(limit)));
                 }
+                held.sort_unstable_by_key(|grant| grant.token);
+                held.truncate(entries(limit));
                 QueryResult::Held(held)
+            }
+            Query::Grants(grants) => {
+                let cx = OpContext::new(&self.common, OpTime::At(self.now()), false);
+                let statuses = grants.iter().map(|grant| {
+                    let probe = self.common.hash_key(grant.key.borrowed());
+                    Ok(self.cell(probe.hash)?.grant_status(&cx, &probe, grant))
+                });
+                QueryResult::Grants(statuses.collect::<Result<_>>()?)
             }
             Query::Component(query) => {
                 let unwind = MemoryPanicGuard(self);

@@ -8,6 +8,7 @@ mod client_sessions;
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]
 mod client_test;
+mod client_turns;
 mod client_watches;
 #[cfg(any(test, tenure_fuzz))]
 pub(crate) mod conversation;
@@ -81,6 +82,9 @@ pub trait EventSink: Send + Sync {
     fn renewed(&self, session: SessionId, token: Token, ttl_ms: u32, sent: Moment) {
         let _ = (session, token, ttl_ms, sent);
     }
+
+    /// Called when this member has installed a snapshot, and so has missed the events in between.
+    fn missed_events(&self) {}
 
     /// Returns whether somebody waits for events. Otherwise a member of a cluster may deliver them
     /// up to a heartbeat later. Called often.

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use crate::base::interrupt::receive;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
+use crate::base::worker_pool::WorkerPool;
 use crate::base::{Clock, Error, Key, NodeId, Result, Rng, SessionId, Status, SystemRng, Token};
 use crate::consensus::{
     self, CheckCallback, Consensus, ConsensusObserver, ConsensusOptions, ConsensusParts, DiskSpace,
@@ -31,6 +32,7 @@ use crate::store::{
 use super::client_access::ClientAccess;
 use super::client_service::ClientService;
 use super::delivery::OutcomeDelivery;
+use super::remote::read_in_pages;
 use super::{Completion, EventSink, KeyWatch, LedgerReader, LocalRead, SessionRequestId};
 
 /// Bytes of log after which a snapshot is made, at most. The log keeps this much in memory, so
@@ -47,6 +49,11 @@ const SETTLE_AT_ONCE: usize = 4096;
 
 /// Name of the value in the data directory that holds the cluster's identity.
 pub(super) const LINEAGE: &str = "cluster.lineage";
+/// Key of the message with which the cluster reported this member's removal. Empty or absent while
+/// it is a member.
+pub(super) const REMOVED: &str = "cluster.removed";
+/// Time that closing waits for a pending write to the data directory.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Options for opening a member.
 pub struct RaftOptions {
@@ -105,6 +112,9 @@ struct MemberDisk {
 struct RaftEngineCore {
     delivery: OutcomeDelivery,
     state: Arc<RedbState>,
+    /// Thread for writes to `state`, which the Raft thread must not wait for. `None` in
+    /// simulations.
+    writer: Option<Arc<WorkerPool>>,
     clients: Arc<ClientService>,
     ended: Mutex<Option<Error>>,
     /// Releases that were answered early, perhaps before a majority had them, and the times at
@@ -132,16 +142,37 @@ impl RaftEngineCore {
         sink: Arc<dyn EventSink>,
         state: &Arc<RedbState>,
         access: ClientAccess,
+        writer: Option<Arc<WorkerPool>>,
     ) -> (Arc<ClientService>, Arc<RaftEngineCore>) {
         let clients = Arc::new(ClientService::new(access, sink.clone()));
         let front = RaftEngineCore {
             delivery: OutcomeDelivery::new(sink),
             state: state.clone(),
+            writer,
             clients: clients.clone(),
             ended: Mutex::default(),
             released: Mutex::default(),
         };
         (clients, Arc::new(front))
+    }
+
+    /// Stores a value in the data directory, in the background.
+    fn store(&self, key: &'static str, value: Vec<u8>) {
+        let state = self.state.clone();
+        let write = move || {
+            let is_stored = state.get_meta(key).is_ok_and(|stored| stored.as_ref() == Some(&value));
+            if !is_stored && let Err(error) = state.put_meta(&[(key, &value)]) {
+                tracing::error!(key, %error, "cannot store a value in the data directory");
+            }
+        };
+        match &self.writer {
+            None => write(),
+            Some(writer) => {
+                if let Err(error) = writer.submit(Box::new(write)) {
+                    tracing::error!(key, %error, "cannot store a value in the data directory");
+                }
+            }
+        }
     }
 
     fn ended(&self) -> Option<Error> {
@@ -164,19 +195,17 @@ impl ConsensusObserver for RaftEngineCore {
     fn founded(&self, lineage: u128) {
         // Stored outside the log as well: the log proves the identity only once a majority is
         // there, and until then it must keep two clusters of the same name apart.
-        let known = lineage.to_le_bytes();
-        let kept = match self.state.get_meta(LINEAGE) {
-            Ok(Some(before)) if before == known => Ok(()),
-            _ => self.state.put_meta(&[(LINEAGE, &known)]),
-        };
-        if let Err(error) = kept {
-            tracing::error!(%error, "the cluster's identity is not kept in the data directory");
-        }
+        self.store(LINEAGE, lineage.to_le_bytes().to_vec());
+    }
+
+    fn removed(&self, why: &Error) {
+        self.store(REMOVED, why.message().as_bytes().to_vec());
     }
 
     fn skipped(&self, start: &dyn Fn(&KeyPattern) -> WatchStart) {
-        self.clients.close_listeners();
+        self.clients.close_listeners("this member fell behind and may have missed events");
         self.delivery.watches().restart(start);
+        self.delivery.sink().missed_events();
         let why = "this member fell behind and may have missed how the wait ended";
         self.delivery.fail(&Error::new(Status::Unavailable, why));
         self.delivery.deliver();
@@ -205,6 +234,7 @@ impl ConsensusObserver for RaftEngineCore {
         self.delivery.end(why);
         self.delivery.deliver();
         if why.status() != Status::Closed {
+            self.clients.close_listeners("this member has left the cluster");
             self.delivery.sink().ended(why);
         }
     }
@@ -277,7 +307,10 @@ impl LedgerReader for RaftEngine {
         match query {
             // Shown while there is no majority, too.
             Query::Counts => Ok(self.consensus.read_local(|ledger| ledger.query(&query))),
-            _ => self.consensus.read(move |ledger| ledger.query(&query)),
+            // In pages, because a read blocks the application of log entries.
+            _ => {
+                read_in_pages(query, |page| self.consensus.read(move |ledger| ledger.query(&page)))
+            }
         }
     }
 }
@@ -420,7 +453,13 @@ impl RaftEngine {
         let kept = (state.clone(), log.sync_times().clone());
         let marks = ClockMarkFile::open(files.disk.as_ref());
         let access = ClientAccess::new(options.rights.clone(), options.net.max_connections);
-        let (clients, front) = RaftEngineCore::new(sink, &state, access);
+        if let Some(message) = state.get_meta(REMOVED)?.filter(|message| !message.is_empty()) {
+            // Former members must not restart the old cluster among themselves.
+            let message = String::from_utf8_lossy(&message).into_owned();
+            return Err(Error::new(Status::DataForeign, message));
+        }
+        let writer = Some(WorkerPool::new("tenure-persist", 1));
+        let (clients, front) = RaftEngineCore::new(sink, &state, access, writer);
         let served: Arc<dyn crate::net::ConnectionHandler> = Arc::new(clients.clone());
         let lineage = match state.get_meta(LINEAGE)?.map(<[u8; 16]>::try_from) {
             None => 0,
@@ -555,7 +594,7 @@ impl RaftEngine {
     ) -> Result<RaftEngine> {
         let (state, sync_times) = (Arc::new(state), log.sync_times().clone());
         let access = ClientAccess::new(Arc::default(), usize::MAX);
-        let (clients, front) = RaftEngineCore::new(sink, &state, access);
+        let (clients, front) = RaftEngineCore::new(sink, &state, access, None);
         let (timeout, observer) = (options.timeout, front.clone());
         let parts = ConsensusParts {
             log: Box::new(log),
@@ -696,6 +735,9 @@ impl RaftEngine {
     /// directory may be opened again.
     pub fn close(&self) {
         self.consensus.close();
+        if let Some(writer) = &self.front.writer {
+            writer.finish(FLUSH_TIMEOUT);
+        }
         let dir = lock(&self.dir).take();
         if dir.is_some() {
             // Waits for threads that still write to the directory.

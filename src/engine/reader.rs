@@ -5,7 +5,8 @@ use crate::base::{Error, Key, Result, SessionId, Status};
 use crate::ledger::schedules::OrchQuery;
 use crate::ledger::{
     ClaimInfo, ClaimQuery, ComponentQuery, ComponentResult, LedgerCounts, LockView, OfficeQuery,
-    PromiseInfo, Query, QueryResult, RightsQuery, RightsQueryResult, SessionGrant, SessionInfo,
+    PAGE_MAX, PromiseInfo, Query, QueryResult, RightsQuery, RightsQueryResult, SessionGrant,
+    SessionInfo,
 };
 
 /// Reads of a ledger. An engine answers [`LedgerReader::query`]; the other methods follow from it.
@@ -70,13 +71,13 @@ pub trait LedgerReader {
         }
     }
 
-    /// Returns the grants of a session, ordered by token.
+    /// Returns the oldest [`PAGE_MAX`] grants of a session, ordered by token.
     ///
     /// # Errors
     /// As said of all methods.
     fn held_by(&self, session: SessionId) -> Result<Vec<SessionGrant>> {
-        match self.query(Query::Held(vec![session]))? {
-            QueryResult::Held(held) => Ok(held.into_iter().map(|(_, held)| held).collect()),
+        match self.query(Query::Held { session, limit: PAGE_MAX })? {
+            QueryResult::Held(held) => Ok(held),
             other => Err(unexpected(&other)),
         }
     }

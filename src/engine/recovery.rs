@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::raft::LINEAGE;
+use super::raft::{LINEAGE, REMOVED};
 use crate::base::{Error, Result, Rng, Status, SystemRng};
 use crate::consensus::{Survivor, SurvivorStatus};
 use crate::store::disk::Disk;
@@ -48,7 +48,11 @@ fn read(disk: &Arc<dyn Disk>, id: u128, to_write: bool) -> Result<(Survivor, Red
 /// Makes the cluster of a survivor one of this member alone.
 fn commit(survivor: &mut Survivor, state: &RedbState, known: u64, rng: &mut dyn Rng) -> Result<()> {
     let lineage = rng.next_u128().max(1);
-    survivor.recover(state, (lineage, known), &[(LINEAGE, &lineage.to_le_bytes())])?;
+    survivor.recover(
+        state,
+        (lineage, known),
+        &[(LINEAGE, &lineage.to_le_bytes()), (REMOVED, &[])],
+    )?;
     survivor.close()
 }
 

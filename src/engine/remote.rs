@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use super::delivery::OutcomeDelivery;
 use super::raft::{late_end, waits};
-use super::watch::KeyWatches;
 use super::{
     Completion, EventSink, KeyWatch, LedgerReader, LocalRead, NumberedCompletion, SessionRequestId,
 };
@@ -23,8 +22,8 @@ use crate::client::{
     ClusterLinkStatus, MemberInfo, MemberReport, SessionEvent, SessionListener, forgotten,
 };
 use crate::ledger::{
-    Event, HolderChange, KeyPattern, LedgerCounts, LockView, Op, Outcome, Query, QueryResult,
-    Refusal, Request, SessionGrant, Spec, TerminationReason, WatchStart, entries,
+    Event, GrantId, GrantStatus, HolderChange, KeyPattern, LedgerCounts, LockView, Op, Outcome,
+    Query, QueryResult, Refusal, Request, Spec, TerminationReason, WatchStart, entries,
 };
 use crate::net::AdminCommand;
 
@@ -32,11 +31,12 @@ use crate::net::AdminCommand;
 const AGAIN: Duration = Duration::from_secs(1);
 /// Delay after which released locks are checked to be free.
 const SETTLE: Duration = Duration::from_secs(1);
+/// Delay after which a failed registration of a watch is retried.
+const WATCH_RETRY: Duration = Duration::from_millis(100);
 /// Number of locks that one answer holds at most.
 const PAGE: usize = 1_024;
-/// Number of grants that one question compares with those of the cluster. It bounds the number of
-/// sessions that the question names.
-const COMPARED_AT_ONCE: usize = 16_384;
+/// Number of grants in one query of their status. With the longest keys it fills half a message.
+const GRANTS_PER_QUERY: usize = 512;
 
 /// A session of this process.
 #[derive(Default)]
@@ -58,11 +58,14 @@ struct ClientEngineState {
     /// Number of connections so far.
     connections: u64,
     /// Releases that were answered early, perhaps before a majority had them.
-    released: Vec<(SessionId, Token, Key)>,
+    released: Vec<GrantId>,
     /// A check of the releases is scheduled.
     will_look: bool,
     /// Initial states of watches, of which the last part has not arrived yet.
     begins: HashMap<KeyPattern, Vec<HolderChange>>,
+    /// Patterns that are being registered or removed at the member. The flag is set if the desired
+    /// state may have changed since the request was sent.
+    reconciling: HashMap<KeyPattern, bool>,
     /// Revision of the last change. This process counts its own, because the revisions of one
     /// member mean nothing to the next.
     revision: u64,
@@ -104,7 +107,11 @@ impl ClientEngineState {
                     held.remove(token);
                 }
                 if matches!(outcome, Outcome::Released { .. }) {
-                    self.released.push((request.session, *token, key.clone()));
+                    self.released.push(GrantId {
+                        session: request.session,
+                        key: key.clone(),
+                        token: *token,
+                    });
                 }
             }
             (Outcome::ReleasedMany { .. }, Op::ReleaseAll) => {
@@ -213,97 +220,74 @@ impl ClientEngineCore {
     }
 
     fn look(self: &Arc<ClientEngineCore>) {
-        let Some(link) = self.link.get().and_then(Weak::upgrade) else { return };
-        let released = std::mem::take(&mut self.kept().released);
-        let mut sessions: Vec<SessionId> = released.iter().map(|(session, ..)| *session).collect();
-        sessions.sort_unstable();
-        sessions.dedup();
-        let front = self.clone();
-        link.query_later(ClientQuery::Ledger(Query::Held(sessions)), move |view| {
-            let mut left = released;
-            let is_too_long = matches!(&view, Err(error) if error.status() == Status::Limit);
-            if let Ok(ClientQueryResult::Ledger(QueryResult::Held(held))) = &view {
-                let held = tokens_of(held);
-                left.retain(|(session, token, _)| held.contains(&(*session, *token)));
-            }
-            if view.is_ok() || is_too_long {
-                for (session, token, key) in &left {
-                    let again = Request {
-                        session: *session,
-                        seq: 0,
-                        op: Op::Release { key: key.clone(), token: *token },
-                    };
-                    if let Some(link) = front.link.get().and_then(Weak::upgrade) {
-                        link.submit(again, Box::new(|_, _| {}));
-                    }
-                }
-            }
-            if is_too_long {
-                // The next list would be too long as well, so this has to do.
-                left.clear();
-            }
-            let mut kept = front.kept();
-            kept.released.append(&mut left);
-            kept.will_look = false;
-            drop(kept);
-            front.look_later();
-        });
-    }
-
-    /// Asks the cluster what these sessions hold. Reports grants as lost that this process believes
-    /// it holds and the cluster does not list.
-    fn compare(self: &Arc<ClientEngineCore>, believed: Vec<(SessionId, Token, Key)>) {
-        let Some(link) = self.link.get().and_then(Weak::upgrade) else { return };
-        let mut sessions: Vec<SessionId> = believed.iter().map(|(session, ..)| *session).collect();
-        sessions.dedup();
-        let (connections, front) = (self.kept().connections, self.clone());
-        link.query_later(ClientQuery::Ledger(Query::Held(sessions)), move |view| match view {
-            Ok(ClientQueryResult::Ledger(QueryResult::Held(held))) => {
-                front.report_lost(believed, &held);
-            }
-            Err(error) if error.status() == Status::Unavailable => {
-                // After another change of member all is compared anew.
-                let Some(link) = front.link.get().and_then(Weak::upgrade) else { return };
-                link.after(AGAIN, move || {
-                    if front.kept().connections == connections {
-                        front.compare(believed);
-                    }
-                });
-            }
-            Err(error) => {
-                let grants = believed.len();
-                tracing::warn!(%error, grants, "whether grants were lost meanwhile is not known");
-            }
-            Ok(other) => tracing::warn!(?other, "the answer belongs to another query"),
-        });
-    }
-
-    fn report_lost(
-        &self,
-        believed: Vec<(SessionId, Token, Key)>,
-        held: &[(SessionId, SessionGrant)],
-    ) {
-        let held = tokens_of(held);
-        let mut lost = Vec::new();
         let mut kept = self.kept();
-        for (session, token, key) in believed {
-            let still = kept.sessions.get_mut(&session);
-            if !held.contains(&(session, token))
-                && still.is_some_and(|own| own.held.remove(&token).is_some())
-            {
-                lost.push(Event::Lost { session, key, token, why: TerminationReason::Forced });
-            }
-        }
+        let released = std::mem::take(&mut kept.released);
+        kept.will_look = false;
         drop(kept);
-        self.delivery.post(lost);
-        self.delivery.deliver();
+        for page in released.chunks(GRANTS_PER_QUERY) {
+            self.query_grants(page.to_vec(), |front, grant, status| {
+                if !matches!(status, GrantStatus::Held | GrantStatus::Revoked) {
+                    return;
+                }
+                let op = Op::Release { key: grant.key.clone(), token: grant.token };
+                if let Some(link) = front.link.get().and_then(Weak::upgrade) {
+                    link.submit(
+                        Request { session: grant.session, seq: 0, op },
+                        Box::new(|_, _| {}),
+                    );
+                }
+                front.kept().released.push(grant);
+                front.look_later();
+            });
+        }
+    }
+
+    /// Reports a grant as lost if this process believes that it holds it, and the cluster does not.
+    fn compare(self: &Arc<ClientEngineCore>, grant: GrantId, status: GrantStatus) {
+        let GrantId { session, key, token } = grant;
+        if status == GrantStatus::Held {
+            return;
+        }
+        let forgotten =
+            self.kept().sessions.get_mut(&session).and_then(|own| own.held.remove(&token));
+        if forgotten.is_some() {
+            let why = TerminationReason::Forced;
+            self.delivery.post(vec![Event::Lost { session, key, token, why }]);
+            self.delivery.deliver();
+        }
+    }
+
+    /// Calls `handle` with the status of each grant. Retries until the cluster responds.
+    fn query_grants(
+        self: &Arc<ClientEngineCore>,
+        mut grants: Vec<GrantId>,
+        handle: fn(&Arc<ClientEngineCore>, GrantId, GrantStatus),
+    ) {
+        let Some(link) = self.link.get().and_then(Weak::upgrade) else { return };
+        let kept = self.kept();
+        grants.retain(|grant| kept.sessions.contains_key(&grant.session));
+        drop(kept);
+        if grants.is_empty() {
+            return;
+        }
+        let (front, query) = (self.clone(), ClientQuery::Ledger(Query::Grants(grants.clone())));
+        link.query_later(query, move |response| {
+            if let Ok(ClientQueryResult::Ledger(QueryResult::Grants(statuses))) = response {
+                let results = grants.into_iter().zip(statuses);
+                return results.for_each(|(grant, status)| handle(&front, grant, status));
+            }
+            tracing::debug!(?response, "cannot verify grants; retrying");
+            if let Some(link) = front.link.get().and_then(Weak::upgrade) {
+                link.after(AGAIN, move || front.query_grants(grants, handle));
+            }
+        });
     }
 }
 
 impl ClientEngineCore {
     /// Passes watch events to the watches. One thread calls this, so that the events keep their
     /// order. No lock is held meanwhile, because callbacks of the watches run.
-    fn watch_told(&self, news: SessionEvent) {
+    fn watch_told(self: &Arc<Self>, news: SessionEvent) {
         let watches = self.delivery.watches();
         let mut kept = self.kept();
         let (pattern, wanted) = match news {
@@ -329,20 +313,53 @@ impl ClientEngineCore {
             }
             _ => return,
         };
-        if !wanted && let Some(link) = self.link.get().and_then(Weak::upgrade) {
-            link.ask_later(ClientRequest::Unwatch(pattern), |_| {});
+        if !wanted {
+            self.reconcile_watch(pattern);
         }
     }
 
-    /// Asks the member of a new connection for every pattern that is watched here.
-    fn watch_again(&self, link: &ClusterLink) {
-        self.kept().begins.clear();
-        for pattern in self.delivery.watches().patterns() {
-            let (watches, asked) = (self.delivery.watches().clone(), pattern.clone());
-            link.ask_later(ClientRequest::Watch(pattern), move |answer| {
-                end_refused(&watches, &asked, answer);
-            });
+    /// Registers a pattern at the member if it is watched here, and removes it otherwise. The open
+    /// watches are the desired state: the request is retried until the member confirms or rejects
+    /// it.
+    fn reconcile_watch(self: &Arc<Self>, pattern: KeyPattern) {
+        let mut kept = self.kept();
+        if let Some(is_outdated) = kept.reconciling.get_mut(&pattern) {
+            *is_outdated = true;
+            return;
         }
+        kept.reconciling.insert(pattern.clone(), false);
+        drop(kept);
+        self.send_watch_state(pattern, false);
+    }
+
+    fn send_watch_state(self: &Arc<Self>, pattern: KeyPattern, is_retry: bool) {
+        let Some(link) = self.link.get().and_then(Weak::upgrade) else { return };
+        let is_watched = self.delivery.watches().is_watched(&pattern);
+        let request = if is_watched { ClientRequest::Watch } else { ClientRequest::Unwatch };
+        let front = self.clone();
+        link.ask_later(request(pattern.clone()), move |response| {
+            match response {
+                Ok(()) => {}
+                Err(error) if is_rejection(&error) => {
+                    if is_watched {
+                        front.delivery.watches().end_only(&pattern, &error);
+                    }
+                }
+                Err(error) => {
+                    if is_watched && !is_retry {
+                        tracing::info!(?pattern, %error, "cannot register a watch; retrying");
+                    }
+                    if let Some(link) = front.link.get().and_then(Weak::upgrade) {
+                        link.after(WATCH_RETRY, move || front.send_watch_state(pattern, true));
+                    }
+                    return;
+                }
+            }
+            let is_outdated = front.kept().reconciling.remove(&pattern) == Some(true);
+            if is_outdated || front.delivery.watches().is_watched(&pattern) != is_watched {
+                front.reconcile_watch(pattern);
+            }
+        });
     }
 }
 
@@ -397,24 +414,22 @@ impl SessionListener for Arc<ClientEngineCore> {
     }
 
     fn reconnected(&self) {
-        let Some(link) = self.link.get().and_then(Weak::upgrade) else { return };
-        self.watch_again(&link);
+        self.kept().begins.clear();
+        for pattern in self.delivery.watches().patterns() {
+            self.reconcile_watch(pattern);
+        }
         let mut kept = self.kept();
         kept.connections += 1;
         let asked: Vec<SessionRequestId> = kept.waits.keys().copied().collect();
-        // The answer has all grants of a session, so each session is in one question.
-        let mut parts = vec![Vec::new()];
-        for (session, own) in &kept.sessions {
-            if parts.last().is_some_and(|part| part.len() >= COMPARED_AT_ONCE) {
-                parts.push(Vec::new());
-            }
-            if let Some(part) = parts.last_mut() {
-                part.extend(own.held.iter().map(|(token, key)| (*session, *token, key.clone())));
-            }
-        }
+        let held = kept.sessions.iter().flat_map(|(&session, own)| {
+            own.held.iter().map(move |(&token, key)| GrantId { session, key: key.clone(), token })
+        });
+        let held: Vec<GrantId> = held.collect();
         drop(kept);
         asked.into_iter().for_each(|op| self.ask_again(op));
-        parts.into_iter().filter(|part| !part.is_empty()).for_each(|part| self.compare(part));
+        for page in held.chunks(GRANTS_PER_QUERY) {
+            self.query_grants(page.to_vec(), ClientEngineCore::compare);
+        }
     }
 }
 
@@ -438,18 +453,16 @@ impl LedgerReader for ClientEngine {
     fn query(&self, query: Query) -> Result<QueryResult> {
         match query {
             Query::Locks { .. } => read_in_pages(query, |query| self.ledger(query)),
-            query => {
+            Query::Held { session, .. } => {
                 let result = self.ledger(query)?;
-                if let QueryResult::Held(held) = &result {
-                    let mut kept = self.front.kept();
-                    for (session, grant) in held {
-                        if let Some(known) = kept.sessions.get_mut(session) {
-                            known.held.insert(grant.token, grant.key.clone());
-                        }
-                    }
+                if let QueryResult::Held(held) = &result
+                    && let Some(own) = self.front.kept().sessions.get_mut(&session)
+                {
+                    own.held.extend(held.iter().map(|grant| (grant.token, grant.key.clone())));
                 }
                 Ok(result)
             }
+            query => self.ledger(query),
         }
     }
 }
@@ -475,6 +488,12 @@ impl ClientEngine {
         });
         let link = Arc::new(ClusterLink::open(options, Arc::new(front.clone()))?);
         drop(front.link.set(Arc::downgrade(&link)));
+        let core = Arc::downgrade(&front);
+        front.delivery.watches().on_unwatched(Box::new(move |pattern| {
+            if let Some(core) = core.upgrade() {
+                core.reconcile_watch(pattern.clone());
+            }
+        }));
         Ok(ClientEngine { link, front, cluster, timeout })
     }
 
@@ -689,14 +708,10 @@ impl ClientEngine {
         })
     }
 
-    /// As [`ClientEngine::watch`], without waiting for the member. If it fails, the next
-    /// connection asks again.
+    /// As [`ClientEngine::watch`], without waiting for the member to confirm it.
     pub(super) fn watch_later(&self, pattern: KeyPattern) -> Result<KeyWatch> {
         self.front.delivery.watches().open(pattern, |pattern| {
-            let (watches, asked) = (self.front.delivery.watches().clone(), pattern.clone());
-            self.link.ask_later(ClientRequest::Watch(pattern.clone()), move |answer| {
-                end_refused(&watches, &asked, answer);
-            });
+            self.front.reconcile_watch(pattern.clone());
             Ok(WatchStart::default())
         })
     }
@@ -715,7 +730,7 @@ impl ClientEngine {
 ///
 /// # Errors
 /// Those of `ask`.
-fn read_in_pages(
+pub(super) fn read_in_pages(
     query: Query,
     mut ask: impl FnMut(Query) -> Result<QueryResult>,
 ) -> Result<QueryResult> {
@@ -742,18 +757,9 @@ fn read_in_pages(
     Ok(QueryResult::Locks(found))
 }
 
-/// Ends the watches of a pattern that the member refuses. After any other error the next connection
-/// asks again.
-fn end_refused<R>(watches: &KeyWatches, pattern: &KeyPattern, answer: Result<R>) {
-    if let Err(error) = answer
-        && matches!(error.status(), Status::Forbidden | Status::Limit)
-    {
-        watches.end_only(pattern, &error);
-    }
-}
-
-fn tokens_of(held: &[(SessionId, SessionGrant)]) -> HashSet<(SessionId, Token)> {
-    held.iter().map(|(session, grant)| (*session, grant.token)).collect()
+/// Returns whether an error is about the request itself, so that a retry would fail too.
+fn is_rejection(error: &Error) -> bool {
+    matches!(error.status(), Status::Forbidden | Status::Limit | Status::InvalidArgument)
 }
 
 fn unexpected(result: &ClientQueryResult) -> Error {

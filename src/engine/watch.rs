@@ -1,14 +1,15 @@
 //! Watches: the holders of a key as they change. Changes come from this replica's own events, in
 //! order, without polling and without log entries.
 
-use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use crate::base::change_feed::{ChangeFeed, ChangeQueue, FeedItem, FeedReadyCallback};
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Result};
-use crate::ledger::{FirstHolder, HolderChange, KeyPattern, WatchRegistry, WatchStart};
+use crate::ledger::{FirstHolder, HolderChange, KeyPattern, PatternMap, WatchRegistry, WatchStart};
 
 impl FeedItem for HolderChange {
     type Subject = Key;
@@ -103,16 +104,34 @@ impl WatchFeed {
     }
 }
 
+type UnwatchedCallback = Box<dyn Fn(&KeyPattern) + Send + Sync>;
+
 /// The watches of one engine.
 pub(crate) struct KeyWatches {
     watched: RwLock<Arc<WatchRegistry>>,
-    feeds: RwLock<Vec<Arc<WatchFeed>>>,
+    /// Feeds by pattern, and within a pattern by serial number.
+    feeds: RwLock<PatternMap<BTreeMap<u64, Arc<WatchFeed>>>>,
+    last_serial: AtomicU64,
+    /// Called when the last watch of a pattern is closed.
+    on_unwatched: OnceLock<UnwatchedCallback>,
     ended: Mutex<Option<Error>>,
 }
 
 impl KeyWatches {
     pub(crate) fn new() -> KeyWatches {
-        KeyWatches { watched: RwLock::default(), feeds: RwLock::default(), ended: Mutex::default() }
+        KeyWatches {
+            watched: RwLock::default(),
+            feeds: RwLock::default(),
+            last_serial: AtomicU64::new(0),
+            on_unwatched: OnceLock::new(),
+            ended: Mutex::default(),
+        }
+    }
+
+    /// Sets the callback for patterns whose last watch is closed. Called once, before the first
+    /// watch is opened.
+    pub(crate) fn on_unwatched(&self, callback: UnwatchedCallback) {
+        drop(self.on_unwatched.set(callback));
     }
 
     /// Sets the registry of the engine's ledger, which decides which changes are reported.
@@ -131,12 +150,28 @@ impl KeyWatches {
     }
 
     fn list(&self) -> Vec<Arc<WatchFeed>> {
-        self.feeds.read().unwrap_or_else(PoisonError::into_inner).clone()
+        let feeds = self.feeds.read().unwrap_or_else(PoisonError::into_inner);
+        feeds.values().flat_map(BTreeMap::values).cloned().collect()
     }
 
-    /// Passes a change to every watch.
+    fn feeds_of(&self, pattern: &KeyPattern) -> Vec<Arc<WatchFeed>> {
+        let feeds = self.feeds.read().unwrap_or_else(PoisonError::into_inner);
+        feeds.get(pattern).into_iter().flat_map(BTreeMap::values).cloned().collect()
+    }
+
+    /// Returns whether a watch of exactly this pattern is open.
+    pub(crate) fn is_watched(&self, pattern: &KeyPattern) -> bool {
+        self.feeds.read().unwrap_or_else(PoisonError::into_inner).get(pattern).is_some()
+    }
+
+    /// Passes a change to the watches that match its key.
     pub(crate) fn feed(&self, change: &HolderChange) {
-        for feed in self.list() {
+        let feeds = self.feeds.read().unwrap_or_else(PoisonError::into_inner);
+        let matching: Vec<_> =
+            feeds.matching(&change.key).flat_map(BTreeMap::values).cloned().collect();
+        // Unlocked, because a feed's callback may close a watch.
+        drop(feeds);
+        for feed in matching {
             feed.feed(change);
         }
     }
@@ -148,16 +183,14 @@ impl KeyWatches {
 
     /// Starts or restarts the watches of exactly this pattern. Returns false if there are none.
     pub(crate) fn begin_only(&self, pattern: &KeyPattern, start: &WatchStart) -> bool {
-        let feeds: Vec<_> =
-            self.list().into_iter().filter(|feed| feed.pattern == *pattern).collect();
+        let feeds = self.feeds_of(pattern);
         feeds.iter().for_each(|feed| feed.start(start.clone()));
         !feeds.is_empty()
     }
 
     /// Passes a change to the watches of exactly this pattern. Returns false if there are none.
     pub(crate) fn feed_only(&self, pattern: &KeyPattern, change: &HolderChange) -> bool {
-        let feeds: Vec<_> =
-            self.list().into_iter().filter(|feed| feed.pattern == *pattern).collect();
+        let feeds = self.feeds_of(pattern);
         feeds.iter().for_each(|feed| feed.feed(change));
         !feeds.is_empty()
     }
@@ -179,7 +212,7 @@ impl KeyWatches {
 
     /// Ends the watches of exactly this pattern with this error.
     pub(crate) fn end_only(&self, pattern: &KeyPattern, error: &Error) {
-        for feed in self.list().iter().filter(|feed| feed.pattern == *pattern) {
+        for feed in self.feeds_of(pattern) {
             feed.changes.change(|queue| queue.end(error.clone()));
         }
     }
@@ -193,9 +226,12 @@ impl KeyWatches {
     ) -> Result<KeyWatch> {
         let feed = Arc::new(WatchFeed { pattern, changes: ChangeFeed::default() });
         self.watched().add(&feed.pattern);
-        self.feeds.write().unwrap_or_else(PoisonError::into_inner).push(feed.clone());
+        let serial = self.last_serial.fetch_add(1, Relaxed);
+        let mut feeds = self.feeds.write().unwrap_or_else(PoisonError::into_inner);
+        feeds.get_or_default(&feed.pattern).insert(serial, feed.clone());
+        drop(feeds);
         // From here on, dropping `watch` removes the feed from the list.
-        let watch = KeyWatch { feed, watches: Arc::downgrade(self) };
+        let watch = KeyWatch { feed, serial, watches: Arc::downgrade(self) };
         if let Some(error) = lock(&self.ended).clone() {
             return Err(error);
         }
@@ -212,6 +248,7 @@ impl KeyWatches {
 /// last one.
 pub struct KeyWatch {
     feed: Arc<WatchFeed>,
+    serial: u64,
     watches: Weak<KeyWatches>,
 }
 
@@ -253,10 +290,20 @@ impl KeyWatch {
     fn forget(&self) {
         let Some(watches) = self.watches.upgrade() else { return };
         let mut feeds = watches.feeds.write().unwrap_or_else(PoisonError::into_inner);
-        if let Some(at) = feeds.iter().position(|f| Arc::ptr_eq(f, &self.feed)) {
-            feeds.swap_remove(at);
-            drop(feeds);
-            watches.watched().remove(&self.feed.pattern);
+        let pattern = &self.feed.pattern;
+        let same_pattern = feeds.get_or_default(pattern);
+        let (was_open, was_last) =
+            (same_pattern.remove(&self.serial).is_some(), same_pattern.is_empty());
+        if was_last {
+            feeds.remove(pattern);
+        }
+        drop(feeds);
+        if !was_open {
+            return;
+        }
+        watches.watched().remove(pattern);
+        if let Some(callback) = watches.on_unwatched.get().filter(|_| was_last) {
+            callback(pattern);
         }
     }
 }
@@ -304,6 +351,22 @@ mod tests {
         std::iter::from_fn(|| watch.try_next().unwrap())
             .map(|c| (name(&c), c.holding.map_or(0, |h| h.token.0)))
             .collect()
+    }
+
+    #[test]
+    fn cost_of_a_change_does_not_depend_on_unrelated_watches() {
+        let steps = [100, 100_000].map(|count| {
+            let watches = Arc::new(KeyWatches::new());
+            let pattern = |n: u32| match n % 2 {
+                0 => KeyPattern::Key(key(&format!("k{n:06}"))),
+                _ => KeyPattern::Prefix(format!("p{n:06}").into_bytes()),
+            };
+            let open: Vec<_> = (0..count).map(|n| open(&watches, pattern(n), 0, vec![])).collect();
+            let ((), steps) = crate::base::work::measure(|| watches.feed(&change(1, "k000050", 1)));
+            assert_eq!(all(&open[50]), [("k000050".into(), 1)]);
+            steps
+        });
+        assert!(steps[1] <= 4 * steps[0], "{steps:?}");
     }
 
     #[test]

@@ -359,6 +359,9 @@ pub unsafe extern "C" fn tenure_session_release_all(
 /// event, and relies on its lease until then. With a delay of at least the holder's ttl, the
 /// lock is granted again only after that lease has ended.
 ///
+/// The lease of a gate is not reassigned until its holder confirms that the gate is closed, or
+/// until the lease expires.
+///
 /// Parameters: session; key; delay_ms - time for which the lock is granted to nobody, at most
 /// 3600000; out_released - true when the lock was held, may be NULL; err - may be NULL.
 /// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT; #TENURE_CLOSED; #TENURE_POISONED;

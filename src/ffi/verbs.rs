@@ -23,6 +23,9 @@ pub const TENURE_SECRET_SIZE: usize = 16;
 /// reason. After `force_after_ms` the lock is taken away from those that still hold it, and its
 /// lock-delay begins. A second request can bring that time forward, but not put it off.
 ///
+/// The lease of a gate is not reassigned until its holder confirms that the gate is closed, or
+/// until the lease expires.
+///
 /// Parameters: session; key; token - only this grant, or 0 for every holder; why - the reason,
 /// at most 256 bytes of UTF-8; force_after_ms - by the ledger's clock, at most 86400000, or
 /// TENURE_FOREVER for never; out_asked - the number of holders asked, may be NULL; err - may be

@@ -22,6 +22,11 @@ pub trait EpochStore: Send + Sync + fmt::Debug {
     /// # Errors
     /// The error of the storage; no gate opens with its epoch.
     fn persist_all(&self, epochs: &[(&str, u64)]) -> Result<()>;
+
+    /// Returns whether [`EpochStore::persist_all`] waits for a disk.
+    fn is_on_disk(&self) -> bool {
+        false
+    }
 }
 
 /// Epochs of a node without a data directory. They last as long as the node.

@@ -36,7 +36,7 @@ impl Publisher {
         self.take(epoch, ttl_ns, sent, now, events)
     }
 
-    /// Takes a controller's heartbeat.
+    /// Takes a controller's heartbeat, which arrived at `received`.
     ///
     /// # Errors
     /// As [`Publisher::grant`]; [`Status::InvalidArgument`] also for a ttl below the minimum and
@@ -44,10 +44,29 @@ impl Publisher {
     pub fn heartbeat(
         &mut self,
         beat: &Heartbeat,
+        received: Moment,
         now: &ClockReading,
         rng: &mut dyn Rng,
         events: &mut Vec<GateEvent>,
     ) -> Result<HeartbeatReply> {
+        self.check_heartbeat(beat)?;
+        let grant = match self.lease_start(beat, received) {
+            Ok(sent) => self.take(beat.epoch, self.lease_ttl(beat), sent, now, events)?,
+            Err(refusal) => self.decline(refusal, now.moment),
+        };
+        self.count.trusted_receipts += u64::from(beat.nonce.is_none() && grant.accepted);
+        Ok(HeartbeatReply { grant, next_nonce: self.nonces.issue(now.moment, rng) })
+    }
+
+    /// Returns whether [`Publisher::heartbeat`] would accept this heartbeat at `now`.
+    pub fn accepts(&self, beat: &Heartbeat, now: Moment) -> bool {
+        self.check_heartbeat(beat).is_ok()
+            && self.lease_start(beat, now).is_ok_and(|sent| {
+                self.refusal(beat.epoch, self.lease_ttl(beat), sent, now).is_none()
+            })
+    }
+
+    fn check_heartbeat(&self, beat: &Heartbeat) -> Result<()> {
         self.check_alive()?;
         let least = self.options.ttl_min_ns;
         if beat.ttl_ns == 0 {
@@ -61,22 +80,24 @@ impl Publisher {
             ));
         }
         self.check_epoch(beat.epoch, true)?;
-        self.check_owner(beat.epoch)?;
-        let trusted = beat.nonce.is_none() && self.options.trust_receipt;
-        let sent = match beat.nonce {
-            Some(_) if mutant!("heartbeat-from-receipt") => Ok(now.moment),
+        self.check_owner(beat.epoch)
+    }
+
+    fn lease_ttl(&self, beat: &Heartbeat) -> u64 {
+        beat.ttl_ns.min(self.options.ttl_max_ns)
+    }
+
+    fn lease_start(
+        &self,
+        beat: &Heartbeat,
+        received: Moment,
+    ) -> std::result::Result<Moment, HeartbeatRefusal> {
+        match beat.nonce {
+            Some(_) if mutant!("heartbeat-from-receipt") => Ok(received),
             Some(nonce) => self.nonces.sent(nonce).ok_or(HeartbeatRefusal::UnknownNonce),
-            None if trusted => Ok(now.moment),
+            None if self.options.trust_receipt => Ok(received),
             None => Err(HeartbeatRefusal::NoNonce),
-        };
-        let grant = match sent {
-            Ok(sent) => {
-                self.take(beat.epoch, beat.ttl_ns.min(self.options.ttl_max_ns), sent, now, events)?
-            }
-            Err(refusal) => self.decline(refusal, now.moment),
-        };
-        self.count.trusted_receipts += u64::from(trusted && grant.accepted);
-        Ok(HeartbeatReply { grant, next_nonce: self.nonces.issue(now.moment, rng) })
+        }
     }
 
     /// Issues a nonce for the next heartbeat, whose lease will count from now.
@@ -102,19 +123,30 @@ impl Publisher {
         now: &ClockReading,
         events: &mut Vec<GateEvent>,
     ) -> Result<GrantReply> {
-        let drained =
-            self.draining.is_some_and(|(_, draining)| draining != epoch) || epoch == self.retired;
-        if drained {
-            return Ok(self.decline(HeartbeatRefusal::Draining, now.moment));
+        if let Some(refusal) = self.refusal(epoch, ttl_ns, sent, now.moment) {
+            return Ok(self.decline(refusal, now.moment));
         }
         let end = Publisher::lease_end(sent, ttl_ns);
-        if end.boottime_ns <= now.moment.boottime_ns || end.raw_ns <= now.moment.raw_ns {
-            return Ok(self.decline(HeartbeatRefusal::Expired, now.moment));
-        }
         self.remember(epoch)?;
         self.count.round_trip_ns = Some(sent.elapsed_ns(now.moment));
         self.adopt(epoch, end, crate::base::clock::holder_ttl(ttl_ns), now, events);
         Ok(self.reply(true, None, now.moment))
+    }
+
+    /// Returns why a valid lease cannot open the gate, if it cannot.
+    fn refusal(
+        &self,
+        epoch: u64,
+        ttl_ns: u64,
+        sent: Moment,
+        now: Moment,
+    ) -> Option<HeartbeatRefusal> {
+        if self.draining.is_some_and(|(_, draining)| draining != epoch) || epoch == self.retired {
+            return Some(HeartbeatRefusal::Draining);
+        }
+        let end = Publisher::lease_end(sent, ttl_ns);
+        (end.boottime_ns <= now.boottime_ns || end.raw_ns <= now.raw_ns)
+            .then_some(HeartbeatRefusal::Expired)
     }
 
     fn decline(&mut self, refusal: HeartbeatRefusal, now: Moment) -> GrantReply {
@@ -133,11 +165,10 @@ impl Publisher {
     }
 
     /// Handles a report that `holder`, another node, has `epoch`. An epoch higher than any seen
-    /// closes the gate at once; any other epoch changes nothing.
+    /// closes the gate at once; any other epoch changes nothing. The caller stores the epoch.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for a step above the maximum, which changes nothing. The
-    /// store's error when the epoch cannot be persisted; the gate is closed nevertheless.
+    /// [`Status::InvalidArgument`] for a step above the maximum, which changes nothing.
     pub fn observe(&mut self, epoch: u64, holder: &str, events: &mut Vec<GateEvent>) -> Result<()> {
         self.check_alive()?;
         if epoch <= self.epoch_seen {
@@ -147,12 +178,10 @@ impl Publisher {
         if !mutant!("superseded-ignored") {
             self.drop_lease(DenialReason::Superseded, events);
         }
-        let remembered = self.remember(epoch);
-        // The epoch counts in memory even if it could not be stored.
         self.epoch_seen = epoch;
-        self.cell.words().epoch_seen.store(epoch, Relaxed);
+        self.cell.words().epoch_seen.store(epoch, Release);
         self.other_holder = Some(holder.to_owned());
-        remembered
+        Ok(())
     }
 
     /// Drops the lease and voids the issued nonces, because the node has another role. The
@@ -196,9 +225,19 @@ impl Publisher {
         Ok(())
     }
 
-    /// Answers a heartbeat while the host does not show that it is alive. Nothing is renewed.
-    pub fn decline_for_silence(&mut self, now: Moment, rng: &mut dyn Rng) -> HeartbeatReply {
-        let grant = self.decline(HeartbeatRefusal::HostSilent, now);
+    /// Returns a counter that grows whenever heartbeats in flight become invalid.
+    pub fn invalidations(&self) -> u64 {
+        self.nonces.invalidations
+    }
+
+    /// Answers a heartbeat without renewing the lease, for a reason that the caller knows.
+    pub fn decline_heartbeat(
+        &mut self,
+        refusal: HeartbeatRefusal,
+        now: Moment,
+        rng: &mut dyn Rng,
+    ) -> HeartbeatReply {
+        let grant = self.decline(refusal, now);
         HeartbeatReply { grant, next_nonce: self.nonces.issue(now, rng) }
     }
 

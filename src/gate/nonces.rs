@@ -14,6 +14,8 @@ const KEPT: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct Nonces {
     issued: VecDeque<(u64, Moment)>,
+    /// Number of times that all nonces were invalidated.
+    pub(super) invalidations: u64,
 }
 
 impl Nonces {
@@ -41,6 +43,7 @@ impl Nonces {
     /// Forgets all nonces.
     pub(super) fn clear(&mut self) {
         self.issued.clear();
+        self.invalidations += 1;
     }
 }
 

@@ -75,6 +75,8 @@ pub struct Publisher {
     pub(super) options: GateOptions,
     pub(super) cell: GateRef,
     pub(super) epochs: Arc<dyn EpochStore>,
+    /// Highest epoch that is known to be durable.
+    epoch_stored: u64,
     pub(super) mode: GateMode,
     pub(super) fenced: bool,
     pub(super) injected: bool,
@@ -137,6 +139,7 @@ impl Publisher {
             name: setup.name,
             cell,
             epochs: setup.epochs,
+            epoch_stored: epoch_seen,
             mode: setup.options.mode,
             fenced,
             injected,
@@ -464,10 +467,21 @@ impl Publisher {
         Ok(())
     }
 
+    /// Records that the caller has stored `epoch`. A caller that shares the publisher between
+    /// threads stores epochs itself, so that it does not hold the publisher's lock during a sync.
+    pub fn set_stored(&mut self, epoch: u64) {
+        self.epoch_stored = self.epoch_stored.max(epoch);
+    }
+
+    /// Returns whether `epoch` or a higher one is known to be durable.
+    pub fn is_stored(&self, epoch: u64) -> bool {
+        epoch <= self.epoch_stored
+    }
+
     /// Stores a higher epoch durably, then publishes it as the highest seen.
     pub(super) fn remember(&mut self, epoch: u64) -> Result<()> {
         if epoch > self.epoch_seen {
-            if !mutant!("epoch-not-stored") {
+            if !self.is_stored(epoch) && !mutant!("epoch-not-stored") {
                 self.epochs.persist_all(&[(&self.name, epoch)])?;
             }
             self.epoch_seen = epoch;

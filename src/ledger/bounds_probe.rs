@@ -98,7 +98,7 @@ fn task(name: &str) -> Task {
     Task { name: name.into(), kind: "t".into(), ..Task::default() }
 }
 
-fn schedule(id: &str) -> Schedule {
+pub(super) fn schedule(id: &str) -> Schedule {
     Schedule {
         id: id.into(),
         scope: Some(RunScope::Singleton),
@@ -107,16 +107,16 @@ fn schedule(id: &str) -> Schedule {
     }
 }
 
-fn put(schedule: Schedule) -> Op {
+pub(super) fn put(schedule: Schedule) -> Op {
     Op::Orch(OrchOp::Put { schedule: Box::new(schedule), expected: None, now_ms: 1 })
 }
 
-fn trigger(schedule: &str, target: &str, key: &str, params: Option<String>) -> OrchOp {
+pub(super) fn trigger(schedule: &str, target: &str, key: &str, params: Option<String>) -> OrchOp {
     let (schedule, target, key) = (schedule.into(), target.into(), key.into());
     OrchOp::Trigger { schedule, target, key, tick_ms: None, force: false, params, now_ms: 1 }
 }
 
-fn claim(schedule: &str, target: &str) -> Op {
+pub(super) fn claim(schedule: &str, target: &str) -> Op {
     let view = WindowStatus::Open { until_ms: i64::MAX };
     let (schedule, target) = (schedule.into(), target.into());
     Op::Orch(OrchOp::Claim(Box::new(Claim {
@@ -131,7 +131,7 @@ fn claim(schedule: &str, target: &str) -> Op {
     })))
 }
 
-fn skip(schedule: &str, target: &str) -> Op {
+pub(super) fn skip(schedule: &str, target: &str) -> Op {
     let (schedule, target) = (schedule.into(), target.into());
     let (from_ms, upto_ms, count, reason) = (i64::MIN, 5, u64::MAX, SkipReason::Misfire);
     Op::Orch(OrchOp::Skip {
@@ -146,15 +146,15 @@ fn skip(schedule: &str, target: &str) -> Op {
     })
 }
 
-fn join(kinds: Vec<String>, labels: BTreeMap<String, String>) -> Op {
+pub(super) fn join(kinds: Vec<String>, labels: BTreeMap<String, String>) -> Op {
     Op::Orch(OrchOp::Join { kinds, labels, version: 0, capacity: 0, now_ms: 1 })
 }
 
-fn routes(op: RouteOp) -> Op {
+pub(super) fn routes(op: RouteOp) -> Op {
     Op::Component(ComponentOp::Routes(op))
 }
 
-fn join_routes(address: String, labels: BTreeMap<String, String>) -> RouteOp {
+pub(super) fn join_routes(address: String, labels: BTreeMap<String, String>) -> RouteOp {
     RouteOp::Join {
         address,
         labels,
@@ -166,15 +166,15 @@ fn join_routes(address: String, labels: BTreeMap<String, String>) -> RouteOp {
     }
 }
 
-fn ordered(order: RouteOrder) -> Op {
+pub(super) fn ordered(order: RouteOrder) -> Op {
     routes(RouteOp::Order { order, expected: None })
 }
 
-fn driven(step: DriveOp) -> Op {
+pub(super) fn driven(step: DriveOp) -> Op {
     routes(RouteOp::Drive { office: GranterLock { key: key(0), term: LOCK }, step })
 }
 
-fn gates(op: GateOp) -> Op {
+pub(super) fn gates(op: GateOp) -> Op {
     Op::Component(ComponentOp::Gates(op))
 }
 
@@ -182,17 +182,17 @@ fn reported(end: SwitchoverEnd) -> Op {
     gates(GateOp::Report { office: key(0), order: 1, end })
 }
 
-fn catalog(op: CatalogOp) -> Op {
+pub(super) fn catalog(op: CatalogOp) -> Op {
     Op::Component(ComponentOp::Catalog(op))
 }
 
 /// Makes a batch whose number follows from its first name, so that it is not taken for another one.
-fn batch(steps: Vec<CatalogStep>) -> Op {
+pub(super) fn batch(steps: Vec<CatalogStep>) -> Op {
     let id = steps.first().map_or(0, |step| step.name().name.len() as u128);
     catalog(CatalogOp::Commit { id: id << 64 | steps.len() as u128, steps, seed: 1 })
 }
 
-fn created(kind: &str, name: &str, payload: usize) -> CatalogStep {
+pub(super) fn created(kind: &str, name: &str, payload: usize) -> CatalogStep {
     let (name, payload) = (ObjectName::new(kind, name), vec![7; payload].into());
     CatalogStep::Create { name, parent: None, payload, if_not_exists: true }
 }
@@ -224,7 +224,14 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     BoundedField {
         name: "name",
         most: NODE_ID_MAX,
-        op: |n| Op::TakeOver { old: 2, nonce: 3, name: text(n), ttl_ms: 3_600_000, keep: true },
+        op: |n| Op::TakeOver {
+            old: 2,
+            nonce: 3,
+            name: text(n),
+            ttl_ms: 3_600_000,
+            keep: true,
+            predecessor_exited: false,
+        },
     },
     BoundedField {
         name: "metadata",

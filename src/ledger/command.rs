@@ -62,6 +62,9 @@ pub enum RenewalMode {
     Session,
     /// Only [`Op::Renew`] of this grant. The grant never outlives its session.
     Manual,
+    /// As `Session`, for the lease of a gate. If the lease is revoked, the ledger does not reassign
+    /// it until the holder has released it or it has expired.
+    Gate,
 }
 
 /// The terms of a grant.
@@ -222,6 +225,10 @@ pub enum Op {
         /// Moves the old session's locks to the new one, each under a new token. Without it the
         /// locks are lost and their lock-delays begin.
         keep: bool,
+        /// The caller has evidence that the old session's process has exited. Otherwise that
+        /// process may still be writing, so its gate leases do not move, and stay unavailable for
+        /// one TTL.
+        predecessor_exited: bool,
     },
     /// Gives an exclusive lock, however many times it is held, to a waiting session with the
     /// name `to`, ahead of earlier waiters. Has no effect unless `token` is this session's

@@ -16,14 +16,19 @@ mod clock;
 mod command;
 mod component;
 mod components;
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod cost_test;
 mod event;
 mod gates;
 mod history;
+mod key_range;
 mod locks;
 mod offices;
 mod outcome;
 mod params;
 mod parts;
+mod pattern_map;
 mod reads;
 mod refusal;
 mod rights;
@@ -54,16 +59,18 @@ pub use gates::{
 pub use history::{
     HISTORY_WATCHED, HistoryEntry, HistoryEvent, HistoryKind, HistoryOp, HistoryPage,
 };
+pub(crate) use key_range::KeyRange;
 pub(crate) use locks::all_stripes::{AllStripes, StripeSet, stripe_of};
 pub(crate) use locks::common::{Common, NEVER, OpContext, OpTime};
-pub(crate) use locks::query::{FEW_LOCKS, first_locks, follows, join_busiest, page};
+pub(crate) use locks::query::{FEW_LOCKS, first_locks, join_busiest, page};
 pub(crate) use locks::slab::HashedKey;
 pub(crate) use locks::stripe::{RequestOrigin, Stripe};
 pub use locks::watch_registry::WatchRegistry;
 pub use offices::{GranterLock, OfficeQuery, PromiseInfo, PromiseOp, PromiseOutcome};
 pub use outcome::{Obstacle, OpResult, Outcome, TerminationReason, WaitEnd};
 pub use params::Params;
-pub use reads::{Query, QueryResult};
+pub(crate) use pattern_map::PatternMap;
+pub use reads::{PAGE_MAX, Query, QueryResult};
 pub use refusal::{LimitKind, Refusal, RequestFault};
 pub(crate) use rights::Demand;
 pub use rights::{
@@ -75,6 +82,6 @@ pub use snapshot::Restore;
 pub(crate) use snapshot::tests::{cut_by_counts, large_schedules};
 pub use state::{Ledger, LogId};
 pub use view::{
-    BusiestLocks, FirstHolder, HolderChange, HolderView, KeyPattern, LedgerCounts, LockView,
-    SessionGrant, SessionInfo, SessionStanding, WaiterView, WatchStart,
+    BusiestLocks, FirstHolder, GrantId, GrantStatus, HolderChange, HolderView, KeyPattern,
+    LedgerCounts, LockView, SessionGrant, SessionInfo, SessionStanding, WaiterView, WatchStart,
 };

@@ -1,10 +1,16 @@
 //! Queries of the whole ledger: one vocabulary for every engine, and for clients of a cluster.
 
 use crate::base::codec::{Decode, Encode};
-use crate::base::{Key, SessionId};
+use crate::base::{Error, Key, Result, SessionId, Status};
 
 use super::components::{ComponentQuery, ComponentResult};
-use super::view::{BusiestLocks, LedgerCounts, LockView, SessionGrant, SessionInfo};
+use super::view::{
+    BusiestLocks, GrantId, GrantStatus, LedgerCounts, LockView, SessionGrant, SessionInfo,
+};
+
+/// Maximum number of locks or grants in one query of a client. It bounds the time for which a query
+/// occupies the member's Raft thread.
+pub const PAGE_MAX: u64 = 4_096;
 
 /// Part of the ledger that is asked for.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -24,8 +30,13 @@ pub enum Query {
     Sessions,
     /// Counts of the ledger.
     Counts,
-    /// Grants of these sessions, ordered by the session's number and the token.
-    Held(Vec<SessionId>),
+    /// The oldest grants of a session, ordered by token.
+    Held {
+        /// The session.
+        session: SessionId,
+        /// Maximum number of grants.
+        limit: u64,
+    },
     /// A part of a component's state.
     Component(ComponentQuery),
     /// The locks that most requests wait for.
@@ -35,6 +46,29 @@ pub enum Query {
         /// Maximum number of locks.
         limit: u64,
     },
+    /// The status of each of these grants.
+    Grants(Vec<GrantId>),
+}
+
+impl Query {
+    /// Checks that the query asks for at most [`PAGE_MAX`] locks or grants.
+    ///
+    /// # Errors
+    /// [`Status::Limit`].
+    pub(crate) fn check_page_size(&self) -> Result<()> {
+        let size = match self {
+            Query::Locks { limit, .. }
+            | Query::Held { limit, .. }
+            | Query::Busiest { limit, .. } => *limit,
+            Query::Grants(grants) => grants.len() as u64,
+            Query::Lock(_) | Query::Sessions | Query::Counts | Query::Component(_) => 0,
+        };
+        if size <= PAGE_MAX {
+            return Ok(());
+        }
+        let text = format!("cannot list {size} locks in one query; request at most {PAGE_MAX}");
+        Err(Error::new(Status::Limit, text))
+    }
 }
 
 /// Result of a [`Query`], in the variant of the same name.
@@ -48,10 +82,12 @@ pub enum QueryResult {
     Sessions(Vec<SessionInfo>),
     /// The counts.
     Counts(LedgerCounts),
-    /// The grants, each with its session.
-    Held(Vec<(SessionId, SessionGrant)>),
+    /// The grants.
+    Held(Vec<SessionGrant>),
     /// The component's result.
     Component(ComponentResult),
     /// The busiest locks.
     Busiest(BusiestLocks),
+    /// One status per grant, in the order of the query.
+    Grants(Vec<GrantStatus>),
 }

@@ -16,7 +16,7 @@ use super::components::ComponentImage;
 use super::locks::all_stripes::stripe_of;
 use super::locks::common::{KeyGroup, NEVER, OpContext, OpTime};
 use super::locks::session::{EndedSession, SessionDetails, Sessions};
-use super::locks::slab::{GrantTerms, NONE, PERMITS, WAITING};
+use super::locks::slab::{GrantTerms, NONE, PERMITS, Revocation, WAITING};
 use super::locks::stripe::Requester;
 use super::locks::timer::ExpiryTarget;
 use super::offices::Offices;
@@ -110,6 +110,7 @@ struct RevocationImage {
     id: u64,
     key: Key,
     at: u64,
+    awaits_confirmation: bool,
 }
 
 #[derive(Debug, Encode, Decode)]
@@ -239,8 +240,9 @@ impl Ledger {
             let image = |&(id, stripe, at): &(u64, u32, u32)| {
                 let stripe = &self.stripes[stripe as usize];
                 let r = &stripe.records[at];
-                let key = stripe.entries[r.entry].name.key().filter(|_| r.revoke_at() != 0)?;
-                Some(RevocationImage { id, key, at: r.revoke_at() })
+                let at = r.revocation()?.due();
+                let key = stripe.entries[r.entry].name.key()?;
+                Some(RevocationImage { id, key, at, awaits_confirmation: r.awaits_confirmation() })
             };
             let images: Vec<_> = part.iter().filter_map(image).collect();
             if !images.is_empty() {
@@ -520,14 +522,13 @@ impl Ledger {
         for image in images {
             let probe = self.common.hash_key(image.key.borrowed());
             let stripe = &mut self.stripes[stripe_of(probe.hash, count)];
-            let mut record = stripe.find(&probe).map_or(NONE, |entry| stripe.entries[entry].holds);
-            while record != NONE && stripe.records[record].id != image.id {
-                record = stripe.records[record].next();
-            }
-            if record == NONE {
-                return Err(corrupt("a revocation has no grant"));
-            }
-            stripe.records[record].set_revoke_at(image.at);
+            let record = stripe.find(&probe).and_then(|entry| stripe.find_holder(entry, image.id));
+            let record = record.ok_or_else(|| corrupt("a revocation has no grant"))?;
+            stripe.records[record].set_revocation(if image.awaits_confirmation {
+                Revocation::Unconfirmed { timeout: image.at }
+            } else {
+                Revocation::Scheduled { at: image.at }
+            });
             stripe.arm(&mut cx, ExpiryTarget::Record(record), image.at);
         }
         Ok(())

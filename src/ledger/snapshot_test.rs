@@ -160,7 +160,14 @@ fn workers_whose_sessions_were_closed_or_taken_over_are_gone_everywhere() {
     let id = |serial: u64| SessionId(serial << 24 | (serial - 1));
     for end in [
         Op::CloseSession,
-        Op::TakeOver { old: 1, nonce: 3, name: "n1".into(), ttl_ms: 80_000, keep: false },
+        Op::TakeOver {
+            old: 1,
+            nonce: 3,
+            name: "n1".into(),
+            ttl_ms: 80_000,
+            keep: false,
+            predecessor_exited: false,
+        },
     ] {
         let of = |session, op| Request { session, seq: 0, op };
         let requests = [

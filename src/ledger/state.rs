@@ -1,6 +1,5 @@
 //! [`Ledger`]: the whole replicated state. Entries go in, answers and events come out.
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 
@@ -13,6 +12,7 @@ use super::clock::{LedgerTime, ReplicatedClock, Stamp};
 use super::command::{LogEntry, Op, Request};
 use super::component::LedgerAccess;
 use super::event::Event;
+use super::key_range::KeyRange;
 use super::locks::all_stripes::{AllStripes, stripe_of};
 use super::locks::common::{Common, NEVER, OpContext, OpTime};
 use super::locks::query;
@@ -28,6 +28,7 @@ use super::view::{
     BusiestLocks, KeyPattern, LedgerCounts, LockView, SessionGrant, SessionInfo, SessionStanding,
     WatchStart,
 };
+use super::view::{GrantId, GrantStatus};
 
 /// Number by which a recovery raises the last token: more tokens than can have been granted by
 /// entries that the state lacks.
@@ -124,13 +125,11 @@ impl Ledger {
             }
             Query::Sessions => QueryResult::Sessions(self.sessions()),
             Query::Counts => QueryResult::Counts(self.counts()),
-            Query::Held(sessions) => {
-                // Each once: a client may name a session as often as fits into a message.
-                let sessions: BTreeSet<SessionId> = sessions.iter().copied().collect();
-                let held = sessions
-                    .into_iter()
-                    .flat_map(|id| self.held_by(id).into_iter().map(move |held| (id, held)));
-                QueryResult::Held(held.collect())
+            Query::Held { session, limit } => {
+                QueryResult::Held(self.first_grants(*session, entries(*limit)))
+            }
+            Query::Grants(grants) => {
+                QueryResult::Grants(grants.iter().map(|grant| self.grant_status(grant)).collect())
             }
             Query::Component(query) => {
                 QueryResult::Component(self.common.query_component(query, self.clock_ms()))
@@ -171,6 +170,11 @@ impl Ledger {
 
     /// Returns the present holders of these keys, as the start of a watch.
     pub fn watch_start(&self, pattern: &KeyPattern) -> WatchStart {
+        self.limited_watch_start(pattern, usize::MAX)
+    }
+
+    /// As [`Ledger::watch_start`], but stops after `limit` keys per stripe.
+    pub(crate) fn limited_watch_start(&self, pattern: &KeyPattern, limit: usize) -> WatchStart {
         let changes = match pattern {
             KeyPattern::Key(key) => {
                 let probe = self.common.hash_key(key.borrowed());
@@ -180,7 +184,7 @@ impl Ledger {
                 ]
             }
             KeyPattern::Prefix(prefix) => {
-                self.stripes.iter().flat_map(|s| s.changes(&self.cx(), prefix)).collect()
+                self.stripes.iter().flat_map(|s| s.changes(&self.cx(), prefix, limit)).collect()
             }
         };
         WatchStart { floor: self.common.watched.revision(), changes }
@@ -188,9 +192,22 @@ impl Ledger {
 
     /// Returns the grants of a session, ordered by token.
     pub fn held_by(&self, session: SessionId) -> Vec<SessionGrant> {
-        let mut held: Vec<_> = self.stripes.iter().flat_map(|s| s.held_by(session)).collect();
+        self.first_grants(session, usize::MAX)
+    }
+
+    fn first_grants(&self, session: SessionId, limit: usize) -> Vec<SessionGrant> {
+        let mut held: Vec<_> =
+            self.stripes.iter().flat_map(|s| s.held_by(session, limit)).collect();
         held.sort_unstable_by_key(|h| h.token);
+        held.truncate(limit);
         held
+    }
+
+    /// Returns the status of a grant as of the last applied entry.
+    pub fn grant_status(&self, grant: &GrantId) -> GrantStatus {
+        let probe = self.common.hash_key(grant.key.borrowed());
+        let stripe = &self.stripes[stripe_of(probe.hash, self.stripes.len())];
+        stripe.grant_status(&self.cx(), &probe, grant)
     }
 
     /// Returns the position of the last entry that was applied.
@@ -280,6 +297,12 @@ impl Ledger {
         self.sessions().iter().map(|session| u64::from(session.ttl_ms)).max().unwrap_or(0)
     }
 
+    /// Returns a lower bound of the TTLs that a session's renewals extend, ms; 0 for an unknown
+    /// one.
+    pub fn shortest_ttl_ms(&self, session: SessionId) -> u32 {
+        self.common.sessions.find(session).map_or(0, |slot| slot.shortest())
+    }
+
     fn cx(&self) -> OpContext<'_> {
         OpContext::new(&self.common, OpTime::At(self.clock.now()), false)
     }
@@ -328,14 +351,14 @@ impl Ledger {
     /// Returns the locks whose names begin with `prefix` and come after `after`, in the order of
     /// their bytes. Looks at the first `limit` such names, so it returns at most `limit` locks.
     pub fn locks(&self, prefix: &[u8], after: Option<&Key>, limit: usize) -> Vec<LockView> {
-        self.locks_where(|key| query::follows(key, prefix, after), limit)
+        self.locks_in(&KeyRange::prefix(prefix).after(after), limit)
     }
 
-    /// As [`Ledger::locks`], of the names that are wanted.
-    pub(super) fn locks_where(&self, wanted: impl Fn(&Key) -> bool, limit: usize) -> Vec<LockView> {
+    /// As [`Ledger::locks`], for the keys in a range.
+    pub(super) fn locks_in(&self, range: &KeyRange<'_>, limit: usize) -> Vec<LockView> {
         let keys = |after: Option<&Key>, limit: usize| {
-            let wanted = |key: &Key| after.is_none_or(|after| key > after) && wanted(key);
-            let keys = self.stripes.iter().flat_map(|s| s.keys(wanted, limit)).collect();
+            let rest = range.clone().after(after);
+            let keys = self.stripes.iter().flat_map(|s| s.keys(&rest, limit)).collect();
             Ok::<_, Infallible>(query::page(keys, limit))
         };
         let Ok(locks) = query::first_locks(limit, keys, |key| Ok(self.lock(key)));
@@ -359,8 +382,11 @@ impl Ledger {
     /// Returns the offices whose names begin with `prefix` and the promises to their holders, by
     /// name, at most `limit` of them.
     pub fn promises(&self, prefix: &[u8], limit: usize) -> Vec<PromiseInfo> {
-        let wanted = |office: &Key| office.as_bytes().starts_with(prefix);
-        lock(&self.common.components.offices).infos(wanted, limit, self.clock.now())
+        lock(&self.common.components.offices).infos(
+            &KeyRange::prefix(prefix),
+            limit,
+            self.clock.now(),
+        )
     }
 
     /// Returns the standing of a session for a caller who shows `secret`, the nonce with which

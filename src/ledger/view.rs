@@ -40,6 +40,30 @@ pub struct SessionGrant {
     pub renew: RenewalMode,
 }
 
+/// Identifies one grant.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct GrantId {
+    /// Session that received the grant.
+    pub session: SessionId,
+    /// The lock.
+    pub key: Key,
+    /// The fencing token.
+    pub token: Token,
+}
+
+/// Status of a grant on one replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum GrantStatus {
+    /// The session holds the grant.
+    Held,
+    /// The grant is a revoked gate lease. Its holder must close the gate and release it.
+    Revoked,
+    /// The grant was released or lost.
+    Ended,
+    /// The replica has not applied the entry that issued the token.
+    Unknown,
+}
+
 /// A wait as queries return it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct WaiterView {

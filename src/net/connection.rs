@@ -29,6 +29,9 @@ use super::hello::{ConnectionClass, ConnectionRefusal, Hello};
 use super::now;
 use super::tls::Certificate;
 
+/// Unsent bytes up to which [`Connection::responses_sent`] does not wait.
+const BACKLOG: usize = 64 << 10;
+
 /// Limits of one connection.
 #[derive(Clone, Debug)]
 pub struct ConnectionLimits {
@@ -361,12 +364,17 @@ impl ConnectionCore {
 
     /// Waits until `bytes` more may be queued.
     pub async fn wait_for_room(&self, bytes: usize) -> Result<()> {
+        self.wait_until(|state| self.has_room(state, bytes)).await
+    }
+
+    /// Waits for a condition that becomes true as output is written.
+    async fn wait_until(&self, condition: impl Fn(&ConnectionState) -> bool) -> Result<()> {
         std::future::poll_fn(|cx| {
             let mut state = self.state();
             if let Some(error) = &state.ended {
                 return std::task::Poll::Ready(Err(error.clone()));
             }
-            if self.has_room(&state, bytes) {
+            if condition(&state) {
                 return std::task::Poll::Ready(Ok(()));
             }
             if !state.room.iter().any(|waker| waker.will_wake(cx.waker())) {
@@ -390,6 +398,8 @@ impl Drop for HeldAnswer {
         if let Some(budget) = &self.core.budget {
             self.core.answers.fetch_sub(self.bytes, Relaxed);
             budget.change(self.bytes, 0);
+            let waiting = std::mem::take(&mut self.core.state().room);
+            waiting.into_iter().for_each(Waker::wake);
         }
     }
 }
@@ -456,6 +466,15 @@ impl Connection {
     pub fn in_flight(&self) -> usize {
         let state = self.0.state();
         state.asked.len() + state.serving.len()
+    }
+
+    /// Waits until the earlier responses of this connection have nearly all been written. A handler
+    /// calls it before it builds a large response, so that unread responses do not accumulate.
+    ///
+    /// # Errors
+    /// The reason why the connection has ended.
+    pub async fn responses_sent(&self) -> Result<()> {
+        self.0.wait_until(|state| state.out.len() + self.0.answers.load(Relaxed) <= BACKLOG).await
     }
 
     /// Queues an event. Its delivery is not confirmed.

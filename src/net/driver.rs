@@ -137,7 +137,8 @@ impl ConnectionDriver {
     /// Reads and dispatches frames until no input is left or [`READS_A_TURN`] is reached. Stops
     /// early when too many bytes of requests are unread.
     fn read(&mut self, cx: &mut Context<'_>) -> Result<()> {
-        for _ in 0..READS_A_TURN {
+        // A client gets short turns, so that it cannot delay the messages of members.
+        for _ in 0..if self.core.is_budgeted() { 2 } else { READS_A_TURN } {
             {
                 let mut state = self.core.state();
                 if state.unread > self.core.limits.in_bytes {

@@ -149,20 +149,11 @@ fn check_certificate(
 /// Dials `address` and introduces this process. `expected` is the node that must answer.
 pub(super) async fn dial(
     shared: &NetCore,
+    wire: Box<dyn Duplex>,
     address: &str,
     expected: Option<&NodeId>,
     class: ConnectionClass,
 ) -> std::result::Result<(Box<dyn Duplex>, RemoteIdentity), HandshakeError> {
-    if matches!(shared.security, TransportSecurity::Loopback)
-        && !shared.transport.is_local(address).await
-    {
-        return Err(Error::new(
-            Status::InvalidArgument,
-            format!("{address} is not a loopback address: use TLS, or choose insecure by name"),
-        )
-        .into());
-    }
-    let wire = shared.transport.dial(address).await?;
     let (mut wire, certificate): SecuredStream = match &shared.security {
         TransportSecurity::Tls(tls) => {
             let name = ServerName::IpAddress(std::net::IpAddr::from([127, 0, 0, 1]).into());
@@ -212,7 +203,10 @@ pub(super) async fn dial(
         None => {}
     }
     let hello = Hello::decode(EnvelopeKind::NetWelcome, &frame)?;
-    own.check_against(&hello)?;
+    let is_client = matches!(own.party, Party::Client(_));
+    // A client follows its cluster through a recovery, which changes the incarnation.
+    Hello { lineage: if is_client { 0 } else { own.lineage }, ..own.clone() }
+        .check_against(&hello)?;
     check_certificate(&own, &hello, certificate.as_ref())?;
     match (&hello.party, expected) {
         (Party::Client(_), _) => {
@@ -239,6 +233,9 @@ pub(super) async fn dial(
         .into());
     }
     shared.admission.admit(&hello)?;
+    if is_client {
+        shared.pin_cluster(own.lineage, &hello)?;
+    }
     Ok((wire, RemoteIdentity { hello, address: address.to_owned(), certificate }))
 }
 
@@ -339,8 +336,13 @@ fn judge(
     (door, short): (AllowedParties, bool),
 ) -> std::result::Result<(Hello, Hello), ConnectionRefusal> {
     let hello = Hello::decode(EnvelopeKind::NetHello, frame)?;
-    let own = shared.own_towards(&hello);
+    let mut own = shared.own_towards(&hello);
     own.check_against(&hello)?;
+    if matches!(hello.party, Party::Client(_)) {
+        // The client adopts the current incarnation, and rejects members of the old one from then
+        // on.
+        own = shared.own();
+    }
     if let (Some(to), Party::Node(me)) = (&hello.to, &own.party)
         && to != me
     {

@@ -250,6 +250,43 @@ impl NetCore {
         }
     }
 
+    /// On a client: ties the client to the cluster of the first member that it reaches.
+    ///
+    /// `offered` is the incarnation in the client's hello. A member accepts only its own
+    /// incarnation and those from which its cluster was recovered, so a different one in its
+    /// response identifies a legitimate successor.
+    fn pin_cluster(
+        &self,
+        offered: u128,
+        member: &Hello,
+    ) -> std::result::Result<(), ConnectionRefusal> {
+        let mut own = lock(&self.hello);
+        if member.lineage == own.lineage {
+            return Ok(());
+        }
+        if member.lineage == 0 || offered != own.lineage {
+            let text = format!(
+                "{} does not belong to cluster {:032x}, which this client is tied to",
+                member.party, own.lineage
+            );
+            return Err(ConnectionRefusal::new(RefusalReason::Lineage, text));
+        }
+        own.lineage = member.lineage;
+        drop(own);
+        self.close_where(
+            |hello| hello.lineage != member.lineage,
+            "the cluster's identity has changed",
+        );
+        Ok(())
+    }
+
+    fn close_where(&self, is_affected: impl Fn(&Hello) -> bool, why: &'static str) {
+        let connections: Vec<Connection> = lock(&self.connections).values().cloned().collect();
+        for connection in connections.iter().filter(|c| is_affected(&c.remote().hello)) {
+            connection.close(Error::new(Status::Unavailable, why));
+        }
+    }
+
     fn is_closing(&self) -> bool {
         *self.closing.borrow()
     }
@@ -420,7 +457,11 @@ impl Net {
     /// lineage in `former` are let in too.
     pub fn set_lineage(&self, lineage: u128, former: BTreeSet<u128>) {
         *lock(&self.0.former) = former;
-        lock(&self.0.hello).lineage = lineage;
+        if std::mem::replace(&mut lock(&self.0.hello).lineage, lineage) == 0 {
+            // Clients learn the incarnation in the handshake, so they have to connect again.
+            let is_client = |hello: &Hello| matches!(hello.party, Party::Client(_));
+            self.0.close_where(is_client, "the member has joined its cluster");
+        }
     }
 
     /// Sets the address at which this process serves only clients, for its hellos. The address

@@ -7,20 +7,23 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::base::sync::lock;
 use crate::base::{Error, NodeId, Result, Status};
 
-use super::NetCore;
 use super::breaker::CircuitBreaker;
 use super::connection::Connection;
 use super::handshake::{self, HandshakeError};
 use super::hello::ConnectionClass;
 use super::now;
+use super::{NetCore, TransportSecurity};
 
 /// Time for the requests in progress on a connection that was replaced because of its age.
 const RETIRE: Duration = Duration::from_secs(30);
+
+/// Time limit of a DNS lookup. Resolvers retry an unresponsive server after 5 s.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Time without a call after which a process that cannot be reached is dialled less often.
 const UNUSED: Duration = Duration::from_secs(60);
@@ -200,12 +203,8 @@ impl Peer {
     /// [`Status::Refused`] when one side refuses the other, [`Status::Unavailable`] when the
     /// process cannot be reached or does not answer the requests of clients, [`Status::Closed`]
     /// after [`super::Net::close`].
-    pub async fn connection(
-        &self,
-        class: ConnectionClass,
-        timeout: Duration,
-    ) -> Result<Connection> {
-        let deadline = now() + timeout;
+    pub async fn connection(&self, class: ConnectionClass, limit: Duration) -> Result<Connection> {
+        let deadline = now() + limit;
         let link = self.link(class);
         let mut state = link.state.subscribe();
         loop {
@@ -234,7 +233,7 @@ impl Peer {
                         format!(
                             "no connection to {} within {} ms",
                             self.addresses().join(", "),
-                            timeout.as_millis()
+                            limit.as_millis()
                         ),
                     ));
                 }
@@ -252,17 +251,51 @@ async fn attempt(
     let Some(address) = target.addresses.get(turn % target.addresses.len().max(1)) else {
         return Err(Error::new(Status::Unavailable, "the peer has no address").into());
     };
-    let limit = shared.settings.connect_timeout;
-    let dialled = tokio::time::timeout(
-        limit,
-        handshake::dial(shared, address, target.node.as_ref(), link.class),
-    )
-    .await;
-    let (wire, remote) = dialled.unwrap_or_else(|_| {
-        Err(Error::new(Status::Unavailable, format!("no connection to {address} within {limit:?}"))
-            .into())
-    })?;
+    let settings = &shared.settings;
+    let lookup = shared.transport.resolve(address);
+    let what = format!("the DNS lookup of {address}");
+    let resolved = slow_step(shared, link, &what, LOOKUP_TIMEOUT, lookup).await??;
+    if matches!(shared.security, TransportSecurity::Loopback) {
+        for at in &resolved {
+            if !shared.transport.is_local(at).await {
+                let text = format!(
+                    "{address} is not a loopback address: use TLS, or choose insecure by name"
+                );
+                return Err(Error::new(Status::InvalidArgument, text).into());
+            }
+        }
+    }
+    // A short timeout, because the kernel retransmits a lost SYN at ever longer intervals.
+    let limit = settings.connect_timeout;
+    let wire = timeout(limit, shared.transport.dial(&resolved)).await.map_err(|_| {
+        Error::new(Status::Unavailable, format!("no connection to {address} within {limit:?}"))
+    })??;
+    let handshake = handshake::dial(shared, wire, address, target.node.as_ref(), link.class);
+    let what = format!("the handshake with {address}");
+    let (wire, remote) =
+        slow_step(shared, link, &what, settings.accept_timeout, handshake).await??;
     Ok(shared.establish(wire, remote, super::ConnectionSide::Dialler, link.breaker.clone()))
+}
+
+/// Runs a step of connecting that may be slow, for at most `limit`. After the connect timeout,
+/// calls stop waiting for it and fail with an error that names the step, but the step continues.
+async fn slow_step<T>(
+    shared: &NetCore,
+    link: &ReconnectingLink,
+    what: &str,
+    limit: Duration,
+    step: impl Future<Output = T>,
+) -> Result<T> {
+    let late = |time| Error::new(Status::Unavailable, format!("{what} takes more than {time:?}"));
+    let (mut step, first) = (std::pin::pin!(step), shared.settings.connect_timeout.min(limit));
+    if let Ok(result) = timeout(first, &mut step).await {
+        return Ok(result);
+    }
+    // While an old connection is being replaced, calls keep using it.
+    if !matches!(&*link.state.borrow(), LinkState::Up(connection) if connection.is_open()) {
+        link.state.send_replace(LinkState::Down { error: late(first) });
+    }
+    timeout(limit - first, step).await.map_err(|_| late(limit))
 }
 
 /// Waits for the requests in progress, at most [`RETIRE`], then closes the connection.

@@ -251,7 +251,8 @@ impl SimulatedHost {
 }
 
 impl Transport for SimulatedHost {
-    fn dial<'a>(&'a self, address: &'a str) -> TransportFuture<'a, Result<Box<dyn Duplex>>> {
+    fn dial<'a>(&'a self, addresses: &'a [String]) -> TransportFuture<'a, Result<Box<dyn Duplex>>> {
+        let address = addresses[0].as_str();
         Box::pin(async move {
             let to = host_of(address);
             self.handshake(to).await;

@@ -30,8 +30,13 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Duplex for T {}
 /// Dials and listens. Implementations have no threads, random numbers or clocks of their own,
 /// so that a simulation can be repeated exactly.
 pub trait Transport: Send + Sync + 'static {
-    /// Connects to an address. The caller bounds the time; dropping the future gives up.
-    fn dial<'a>(&'a self, address: &'a str) -> TransportFuture<'a, Result<Box<dyn Duplex>>>;
+    /// Resolves a host name to numeric addresses. The caller bounds the time.
+    fn resolve<'a>(&'a self, address: &'a str) -> TransportFuture<'a, Result<Vec<String>>> {
+        Box::pin(std::future::ready(Ok(vec![address.to_owned()])))
+    }
+    /// Connects to one of the addresses that [`Transport::resolve`] has returned. The caller bounds
+    /// the time; dropping the future gives up.
+    fn dial<'a>(&'a self, addresses: &'a [String]) -> TransportFuture<'a, Result<Box<dyn Duplex>>>;
     /// Listens at an address.
     fn listen<'a>(
         &'a self,
@@ -69,15 +74,18 @@ async fn resolve(address: &str) -> Result<Vec<SocketAddr>> {
         return Ok(vec![address]);
     }
     let found = tokio::net::lookup_host(address).await.map_err(|e| {
-        Error::new(Status::Unavailable, format!("looking up {}: {e}", super::hello::shown(address)))
+        Error::new(
+            Status::Unavailable,
+            format!("looking up {} in DNS: {e}", super::hello::shown(address)),
+        )
     })?;
     Ok(found.collect())
 }
 
 impl Tcp {
-    async fn connect(&self, address: &str) -> Result<TcpConnection> {
-        let none = || Error::new(Status::Unavailable, format!("{address} has no address"));
-        let stream = connect_any(resolve(address).await?).await;
+    async fn connect(&self, addresses: &[String]) -> Result<TcpConnection> {
+        let none = || Error::new(Status::Unavailable, "the DNS lookup returned no address");
+        let stream = connect_any(addresses.iter().filter_map(|at| at.parse().ok()).collect()).await;
         let stream = stream.map_err(|last| last.unwrap_or_else(none))?;
         socket::prepare(stream, &self.0).map(TcpConnection::new)
     }
@@ -109,8 +117,14 @@ async fn connect_any(addresses: Vec<SocketAddr>) -> std::result::Result<TcpStrea
 }
 
 impl Transport for Tcp {
-    fn dial<'a>(&'a self, address: &'a str) -> TransportFuture<'a, Result<Box<dyn Duplex>>> {
-        Box::pin(async move { Ok(Box::new(self.connect(address).await?) as Box<dyn Duplex>) })
+    fn resolve<'a>(&'a self, address: &'a str) -> TransportFuture<'a, Result<Vec<String>>> {
+        Box::pin(
+            async move { Ok(resolve(address).await?.iter().map(ToString::to_string).collect()) },
+        )
+    }
+
+    fn dial<'a>(&'a self, addresses: &'a [String]) -> TransportFuture<'a, Result<Box<dyn Duplex>>> {
+        Box::pin(async move { Ok(Box::new(self.connect(addresses).await?) as Box<dyn Duplex>) })
     }
 
     fn listen<'a>(

@@ -197,15 +197,20 @@ impl ClockMonitor {
         let (boot_id, generation) = (read(&m.boot_id_path), read(&m.generation_path));
         let restored = changed(&m.boot_id, &boot_id) || changed(&m.generation, &generation);
         if restored {
-            if let (Some(generations), Some(generation)) = (&self.generations, &generation)
-                && let Err(error) = generations.replace(generation)
-            {
-                tracing::warn!(%error, "the machine's generation could not be kept");
-            }
             (m.boot_id, m.generation) =
                 (boot_id.or(m.boot_id.take()), generation.or(m.generation.take()));
         }
         (signs, restored)
+    }
+
+    /// Returns a job that stores the current generation ID, if there is a data directory.
+    pub(super) fn store_generation(&self) -> Option<impl FnOnce() + Send + use<>> {
+        let (store, generation) = (self.generations.clone()?, self.machine.generation.clone()?);
+        Some(move || {
+            if let Err(error) = store.replace(&generation) {
+                tracing::warn!(%error, "cannot store the machine's generation ID");
+            }
+        })
     }
 }
 

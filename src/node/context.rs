@@ -1,7 +1,9 @@
 //! Context of a node: what every part of it needs. It knows none of them.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
 
 use super::delivery::HostDelivery;
 use super::event::Event;
@@ -13,6 +15,7 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::histogram::TimeHistogram;
 use crate::base::process;
 use crate::base::sync::lock;
+use crate::base::worker_pool::WorkerPool;
 use crate::base::{Clock, Config, Error, Moment, NodeId, Result, Rng, Status};
 use crate::engine::Engine;
 use crate::gate::EpochStore;
@@ -40,6 +43,10 @@ pub(super) struct NodeContext {
     pub(super) subsystems: SubsystemRegistry,
     /// Store for the secret of the node's own session, if the setting `take_over` asks for one.
     secrets: Option<SessionSecretStore>,
+    /// Thread for writes to the data directory. `None` in a manually stepped node.
+    disk_jobs: Option<Arc<WorkerPool>>,
+    /// Serial numbers of the sessions that the keeper must visit in its next round.
+    pub(super) urgent_sessions: Mutex<BTreeSet<u64>>,
     /// Set while a host keeps shards on this node.
     pub(super) keeps_shards: AtomicBool,
     /// Set while the node hands over what it has, or is being closed: its gates campaign for no
@@ -66,6 +73,8 @@ pub(super) struct ContextParts {
     pub(super) epochs: Arc<dyn EpochStore>,
     pub(super) secrets: Option<SessionSecretStore>,
     pub(super) wake: Arc<WakeSignal>,
+    /// The node starts no threads; see [`super::Env`].
+    pub(super) manual: bool,
 }
 
 /// Random numbers of a node. The generator is locked only while it gives one.
@@ -91,6 +100,8 @@ impl NodeContext {
             epochs: parts.epochs,
             subsystems: SubsystemRegistry::default(),
             secrets: parts.secrets,
+            disk_jobs: (!parts.manual).then(|| WorkerPool::new("tenure-persist", 1)),
+            urgent_sessions: Mutex::default(),
             keeps_shards: AtomicBool::new(false),
             draining: AtomicBool::new(false),
             ops_listen: OnceLock::new(),
@@ -217,12 +228,37 @@ impl NodeContext {
         secret
     }
 
+    /// Runs a job that waits for the disk, without blocking the calling thread.
+    ///
+    /// # Errors
+    /// [`Status::Io`] if no thread can be started. The job is dropped.
+    pub(super) fn run_disk_job(&self, job: impl FnOnce() + Send + 'static) -> Result<()> {
+        let Some(pool) = &self.disk_jobs else {
+            job();
+            return Ok(());
+        };
+        pool.submit(Box::new(job))
+    }
+
+    /// Drops the queued disk jobs and waits briefly for the running one.
+    pub(super) fn stop_disk_jobs(&self) {
+        if let Some(pool) = &self.disk_jobs {
+            pool.stop();
+            pool.wait(Duration::from_secs(1));
+        }
+    }
+
+    /// Returns whether [`NodeContext::remember_secret`] writes to disk for this session.
+    pub(super) fn stores_secret_of(&self, session: &str) -> bool {
+        self.secrets.is_some() && session == self.id.as_str()
+    }
+
     /// Stores the nonce of the node's own session if the setting `take_over` asks for it, so
     /// that the next process can take the session over. Called before the session is opened with
     /// the nonce.
     pub(super) fn remember_secret(&self, session: &str, nonce: u128) -> Result<()> {
         match &self.secrets {
-            Some(secrets) if session == self.id.as_str() => secrets.put(nonce),
+            Some(secrets) if self.stores_secret_of(session) => secrets.put(nonce),
             _ => Ok(()),
         }
     }

@@ -1,8 +1,8 @@
 //! Core of a node: the registry of its sessions and gates, and the router that brings the
 //! engine's events to them.
 
-use std::collections::{HashMap, HashSet};
-use std::sync::atomic::Ordering::Relaxed;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
@@ -10,16 +10,17 @@ use super::clocks::{ClockCounters, ClockMonitor};
 use super::context::NodeContext;
 use super::event::{Event, LossReason};
 use super::gate::GateRegistry;
+use super::keeper::SessionTimers;
 use super::peers::NodePeers;
 use super::report;
-use super::session::{Session, SessionObserver, SessionState};
+use super::session::{Session, SessionObserver, SessionState, Takeover};
 use super::wake::WakeSignal;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
-use crate::engine::{CheckCallback, EventSink};
+use crate::engine::{CheckCallback, EventSink, LocalRead};
 use crate::gate::DenialReason;
-use crate::ledger;
+use crate::ledger::{self, GrantId, GrantStatus, PAGE_MAX, Query, QueryResult, entries};
 
 /// State that all handles of a node share.
 pub(super) struct NodeCore {
@@ -31,8 +32,13 @@ pub(super) struct NodeCore {
     pub(super) peers: OnceLock<Arc<NodePeers>>,
     /// Sessions that have a ledger session at present, by its id.
     open_sessions: RwLock<HashMap<u64, Arc<SessionState>>>,
-    /// All sessions that the keeper thread renews, including those without a ledger session.
-    all_sessions: RwLock<Vec<Arc<SessionState>>>,
+    /// All sessions that the keeper thread renews, including those without a ledger session, by
+    /// serial number.
+    all_sessions: RwLock<BTreeMap<u64, Arc<SessionState>>>,
+    last_serial: AtomicU64,
+    /// Set when the engine has skipped events, until the keeper has verified the grants.
+    pub(super) missed_events: AtomicBool,
+    pub(super) session_timers: Mutex<SessionTimers>,
 }
 
 impl NodeCore {
@@ -45,6 +51,9 @@ impl NodeCore {
             peers: OnceLock::new(),
             open_sessions: RwLock::default(),
             all_sessions: RwLock::default(),
+            last_serial: AtomicU64::new(0),
+            missed_events: AtomicBool::new(false),
+            session_timers: Mutex::default(),
         }
     }
 
@@ -53,36 +62,35 @@ impl NodeCore {
         lock(&self.clock_monitor)
     }
 
-    /// Opens the node's own session. `before` is the secret of the session that the previous
-    /// process left, and whether to keep its locks: that session is taken over if it still lives.
+    /// Opens the node's own session. `takeover` names the session that the previous process
+    /// left behind, which is taken over if it is still live.
     /// In a cluster the keeper opens the session later, once a majority is reachable.
     pub(super) fn own_session(
         self: &Arc<Self>,
         ttl_ms: u32,
-        before: Option<(u128, bool)>,
+        takeover: Option<Takeover>,
     ) -> Result<Session> {
         let name = self.context.id.as_str().to_owned();
         if self.context.waits_for_a_majority() {
-            return Ok(self.keep_session(self.new_session(name, ttl_ms, before)));
+            return Ok(self.keep_session(self.new_session(name, ttl_ms, takeover)));
         }
-        match self.open_session(name.clone(), ttl_ms, before) {
+        match self.open_session(name.clone(), ttl_ms, takeover) {
             // The old session has ended: there is nothing to take over.
-            Err(e) if before.is_some() && e.status() == Status::Expired => {
+            Err(e) if takeover.is_some() && e.status() == Status::Expired => {
                 self.open_session(name, ttl_ms, None)
             }
             opened => opened,
         }
     }
 
-    /// Opens a session, in place of an old one if `before` is its secret. The flag says whether to
-    /// keep the old session's locks.
+    /// Opens a session, which replaces an old one if `takeover` is given.
     pub(super) fn open_session(
         self: &Arc<Self>,
         name: String,
         ttl_ms: u32,
-        before: Option<(u128, bool)>,
+        takeover: Option<Takeover>,
     ) -> Result<Session> {
-        let state = self.new_session(name, ttl_ms, before);
+        let state = self.new_session(name, ttl_ms, takeover);
         state.open()?;
         Ok(self.keep_session(state))
     }
@@ -91,24 +99,29 @@ impl NodeCore {
         self: &Arc<Self>,
         name: String,
         ttl_ms: u32,
-        before: Option<(u128, bool)>,
+        takeover: Option<Takeover>,
     ) -> Arc<SessionState> {
         let observer: Weak<NodeCore> = Arc::downgrade(self);
-        let state = SessionState::new(&self.context, observer, name, ttl_ms);
-        if let Some((old, keep)) = before {
-            state.plan_takeover(old, keep);
-        }
-        Arc::new(state)
+        let serial = self.last_serial.fetch_add(1, Relaxed);
+        Arc::new(SessionState::new(&self.context, observer, serial, name, ttl_ms, takeover))
     }
 
     /// Lets the keeper thread renew a session.
     fn keep_session(&self, state: Arc<SessionState>) -> Session {
-        self.all_sessions.write().unwrap_or_else(PoisonError::into_inner).push(state.clone());
+        self.all_sessions
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(state.serial, state.clone());
+        state.wake_keeper();
         Session::new(state)
     }
 
     pub(super) fn session_list(&self) -> Vec<Arc<SessionState>> {
-        self.all_sessions.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.all_sessions.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+    }
+
+    pub(super) fn session_by_serial(&self, serial: u64) -> Option<Arc<SessionState>> {
+        self.all_sessions.read().unwrap_or_else(PoisonError::into_inner).get(&serial).cloned()
     }
 
     fn session(&self, id: SessionId) -> Option<Arc<SessionState>> {
@@ -131,6 +144,33 @@ impl NodeCore {
         self.context.tell(Event::Poisoned { message: why.to_owned() });
     }
 
+    /// Reports the losses that this member missed because it installed a snapshot.
+    pub(super) fn verify_grants(&self) {
+        for state in self.session_list() {
+            let session = state.id();
+            let grants = state.grants.list();
+            for page in grants.chunks(entries(PAGE_MAX)) {
+                let id = |(key, token): &(Key, Token)| GrantId {
+                    session,
+                    key: key.clone(),
+                    token: *token,
+                };
+                let query = Query::Grants(page.iter().map(id).collect());
+                let Ok(LocalRead { value: QueryResult::Grants(statuses), .. }) =
+                    self.context.engine.query_local(&query)
+                else {
+                    return;
+                };
+                for ((key, token), status) in page.iter().zip(statuses) {
+                    let is_lost = matches!(status, GrantStatus::Revoked | GrantStatus::Ended);
+                    if is_lost && state.grants.any_ttl_ns(*token).is_some() {
+                        self.lost(session, key.clone(), *token, LossReason::Forced);
+                    }
+                }
+            }
+        }
+    }
+
     /// Records that the renewal of one grant, sent at `sent`, has been acknowledged.
     fn grant_renewed(&self, session: SessionId, token: Token, ttl_ns: u64, sent: Moment) {
         let Some(state) = self.session(session) else { return };
@@ -143,6 +183,10 @@ impl NodeCore {
         // Told here unless the session's own view has reported the loss before. That view changes
         // first: a gate that is being granted this office finds it lost there.
         let untold = session_state.filter(|s| s.grants.lost(token));
+        if matches!(reason, LossReason::Forced | LossReason::Revoked) {
+            // The ledger waits for this release before it reassigns a gate's lease.
+            self.gates.close_and_release(token);
+        }
         self.gates.office_lost(token);
         if let Some(state) = untold {
             state.tell_lost(session, key, token, reason);
@@ -164,10 +208,7 @@ impl SessionObserver for NodeCore {
 
     fn session_closed(&self, session: &Arc<SessionState>) {
         self.session_ended(session.id());
-        self.all_sessions
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .retain(|s| !Arc::ptr_eq(s, session));
+        self.all_sessions.write().unwrap_or_else(PoisonError::into_inner).remove(&session.serial);
     }
 
     fn session_renewed(&self, session: SessionId) {
@@ -183,6 +224,14 @@ impl SessionObserver for NodeCore {
 
     fn grant_lost(&self, token: Token) {
         self.gates.office_lost(token);
+    }
+
+    fn is_gate_lease(&self, token: Token) -> bool {
+        self.gates.is_lease(token)
+    }
+
+    fn release_gate_lease(&self, token: Token) {
+        self.gates.close_and_release(token);
     }
 
     fn offices(&self, session: SessionId) -> Option<HashSet<Token>> {
@@ -265,6 +314,13 @@ impl EventSink for NodeEventSink {
     fn renewed(&self, session: SessionId, token: Token, ttl_ms: u32, sent: Moment) {
         if let Some(core) = self.core.get().and_then(Weak::upgrade) {
             core.grant_renewed(session, token, u64::from(ttl_ms) * 1_000_000, sent);
+        }
+    }
+
+    fn missed_events(&self) {
+        if let Some(core) = self.core.get().and_then(Weak::upgrade) {
+            core.missed_events.store(true, Relaxed);
+            core.context.wake.raise();
         }
     }
 

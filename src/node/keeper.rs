@@ -4,15 +4,20 @@
 //! The thread never waits for an answer. It submits renewals, and their answers arrive on other
 //! threads, so a stalled disk does not keep it from closing a gate.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::core::NodeCore;
 use super::event::LossReason;
+use super::session::SessionState;
 use super::wake::WakeSignal;
 use crate::base::Moment;
+use crate::base::clock::NS_PER_MS;
 use crate::base::mutant::mutant;
+use crate::base::sync::lock;
+use crate::base::timekeeping::Timekeeping;
 use crate::gate::DenialReason;
 
 /// Longest sleep of the keeper, ns. A missed wake-up delays a round by no more than this.
@@ -20,6 +25,21 @@ const LONGEST_NS: u64 = 500_000_000;
 
 /// Interval at which the keeper checks whether the last writes of a closed gate have ended, ns.
 const WRITES_NS: u64 = 5_000_000;
+
+/// The sweep interval grows by 1 ms for every this many sessions, up to [`LONGEST_NS`].
+const SWEPT_PER_MS: usize = 20;
+
+/// Decides which sessions a round visits.
+///
+/// A node with many sessions runs many rounds per second, so a round visits only the sessions whose
+/// renewal is due. Periodic sweeps over all sessions find expired grants, which have no timers
+/// because acquiring a lock must stay cheap. With few sessions, every round is a sweep.
+#[derive(Default)]
+pub(super) struct SessionTimers {
+    /// Due time (BOOTTIME ns) and serial number of each session.
+    due: BTreeSet<(u64, u64)>,
+    next_sweep_ns: u64,
+}
 
 /// Runs one round at `now`. Returns the time until the next one is due, ns.
 pub(super) fn step(core: &Arc<NodeCore>, now: Moment) -> u64 {
@@ -36,9 +56,10 @@ pub(super) fn step(core: &Arc<NodeCore>, now: Moment) -> u64 {
     if !core.gates.leave_offices() {
         next = next.min(WRITES_NS);
     }
-    for session in core.session_list() {
-        next = next.min(session.keep(now));
+    if core.missed_events.swap(false, Relaxed) {
+        core.verify_grants();
     }
+    next = next.min(keep_sessions(core, now));
     match core.context.engine.tick() {
         Ok(()) => {
             next = next.min(
@@ -51,6 +72,34 @@ pub(super) fn step(core: &Arc<NodeCore>, now: Moment) -> u64 {
         Err(error) => core.poison(error.message()),
     }
     next
+}
+
+/// Visits the sessions that need attention. Returns the time until the next one does, ns.
+fn keep_sessions(core: &NodeCore, now: Moment) -> u64 {
+    let now_ns = now.boottime_ns;
+    let mut serials = std::mem::take(&mut *lock(&core.context.urgent_sessions));
+    let mut timers = lock(&core.session_timers);
+    let sessions = if now_ns >= timers.next_sweep_ns {
+        let all = core.session_list();
+        let pause_ns = (all.len() / SWEPT_PER_MS) as u64 * NS_PER_MS;
+        timers.next_sweep_ns = now_ns + pause_ns.min(LONGEST_NS);
+        timers.due.clear();
+        all
+    } else {
+        while let Some(&(_, serial)) = timers.due.first().filter(|(at, _)| *at <= now_ns) {
+            timers.due.pop_first();
+            serials.insert(serial);
+        }
+        serials.into_iter().filter_map(|serial| core.session_by_serial(serial)).collect()
+    };
+    // Unlocked, because a visit can deliver events to the host.
+    drop(timers);
+    let visit =
+        |session: &Arc<SessionState>| (now_ns.saturating_add(session.keep(now)), session.serial);
+    let visited: Vec<(u64, u64)> = sessions.iter().map(visit).collect();
+    let mut timers = lock(&core.session_timers);
+    timers.due.extend(visited);
+    timers.due.first().map_or(u64::MAX, |(at, _)| at.saturating_sub(now_ns))
 }
 
 /// Checks the clocks and the machine, and acts on anomalies.
@@ -69,6 +118,10 @@ fn check_clocks(core: &NodeCore) {
         }
         if let Some(peers) = core.peers.get() {
             peers.renew_key();
+        }
+        let job = core.clock_monitor().store_generation();
+        if let Some(Err(error)) = job.map(|job| core.context.run_disk_job(job)) {
+            tracing::warn!(%error, "cannot store the machine's generation ID");
         }
     } else if signs.suspended && !mutant!("suspend-ignored") {
         count.suspends.fetch_add(1, Relaxed);
@@ -96,6 +149,8 @@ pub(super) fn run(core: &Weak<NodeCore>, wake: &WakeSignal) {
     loop {
         let next = {
             let Some(core) = core.upgrade() else { return };
+            // Dropped before `core`: the last reference closes the engine, which syncs.
+            let _timekeeping = Timekeeping::enter();
             step(&core, core.context.now())
         };
         if !wake.wait(Duration::from_nanos(next)) {

@@ -346,6 +346,7 @@ pub(super) fn options(
         security,
         net: net::NetSettings {
             client_bytes,
+            max_connections: config.number("max_connections")? as usize,
             secret: secret(config)?,
             breaker: net::BreakerSettings::read(config)?,
             ..net::NetSettings::default()

@@ -95,7 +95,7 @@ use self::core::{NodeCore, NodeEventSink};
 use self::delivery::{DeliveryMode, HostDelivery, check_may_block};
 use self::peers::{GossipSettings, NodePeers};
 use self::report::OperationsState;
-use self::stores::{MachineGenerationStore, SessionSecretStore, TakeOverPolicy};
+use self::stores::{MachineGenerationStore, TakeOverPolicy};
 use self::wake::WakeSignal;
 use crate::base::interrupt::{is_interrupted, receive_within};
 use crate::base::key::KEY_MAX;
@@ -196,6 +196,7 @@ impl OpenNode {
             tracing::error!("the keeper thread panicked");
         }
         if first {
+            context.stop_disk_jobs();
             context.engine.close();
             context.delivery.close();
         }
@@ -311,9 +312,14 @@ impl Node {
         let sink = Arc::new(NodeEventSink::new(wake.clone()));
         let (engine, id) = make(&mut env, sink.clone())?;
         let epochs = stores::epochs(&engine);
-        let (heritage, secrets) = stores::take_over_policy(config, &engine)?;
-        let before = secrets.as_ref().map_or(Ok(None), SessionSecretStore::get)?;
+        let (heritage, secrets) = stores::take_over_policy(config, &engine, &*env.clock)?;
         let watch = ClockMonitor::new(config, MachineGenerationStore::new(&engine))?;
+        let keep = heritage == TakeOverPolicy::Keep;
+        let mut takeover = secrets.as_ref().map_or(Ok(None), |store| store.takeover(keep))?;
+        if let Some(takeover) = &mut takeover {
+            // A cloned machine has the boot ID and the inodes of the original, which may still run.
+            takeover.predecessor_exited &= !watch.restored;
+        }
         let context = NodeContext::new(ContextParts {
             id,
             config: config.clone(),
@@ -324,13 +330,13 @@ impl Node {
             epochs,
             secrets,
             wake,
+            manual: env.manual,
         });
         let core = Arc::new(NodeCore::new(context, watch));
         sink.connect(&core);
         let ttl_ms = u32::try_from(config.number("session_ttl_ms")?)
             .map_err(|_| Error::invalid("session_ttl_ms", "too long"))?;
-        let session =
-            core.own_session(ttl_ms, before.map(|old| (old, heritage == TakeOverPolicy::Keep)))?;
+        let session = core.own_session(ttl_ms, takeover)?;
         let keeper = if env.manual {
             None
         } else {
@@ -413,6 +419,10 @@ impl Node {
     /// token; [`Session::inherited`] returns them. Without `keep` the locks are lost, and become
     /// free when their lock-delays are over.
     ///
+    /// The leases of the old session's gates are never inherited. The old process may still be
+    /// writing, so they stay unavailable for one TTL. A lock with a pending forced revocation is
+    /// not inherited either.
+    ///
     /// # Errors
     /// As [`Node::open_session`]; [`Status::Expired`] when the old session has ended;
     /// [`Status::Limit`] when it holds more than 4096 locks, the most that can move in one step.
@@ -426,7 +436,8 @@ impl Node {
         self.0.context.check()?;
         NodeId::new(name)
             .map_err(|e| Error::new(e.status(), e.message().replace("node_id", "name")))?;
-        self.0.core.open_session(name.to_owned(), options::ttl_ms(ttl)?, Some((secret, keep)))
+        let takeover = session::Takeover { secret, keep, predecessor_exited: false };
+        self.0.core.open_session(name.to_owned(), options::ttl_ms(ttl)?, Some(takeover))
     }
 
     /// Opens a gate. `gate.*` settings in `over` take precedence over the node's.

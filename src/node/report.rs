@@ -28,7 +28,7 @@ use crate::engine::{Engine, LedgerReader};
 use crate::ledger::catalog::{CatalogHostRow, CatalogQuery, CatalogQueryResult};
 use crate::ledger::routes::{MoveKind, MoveRow, MoveStep, RouteTable, office_of};
 use crate::ledger::schedules::{OrchQuery, Schedule};
-use crate::ledger::{BusiestLocks, ComponentQuery, ComponentResult, Query, QueryResult};
+use crate::ledger::{BusiestLocks, ComponentQuery, ComponentResult, PAGE_MAX, Query, QueryResult};
 use crate::orchestrator::calendar::Calendar;
 
 /// Gates in a report for another process, at most.
@@ -407,7 +407,8 @@ fn of_clients(surveyed: Vec<(String, Result<MemberReport>)>) -> Vec<MemberAnswer
 }
 
 fn busiest(ledger: &LocalLedger<'_>, prefix: &[u8], limit: usize) -> Result<(u64, Vec<BusyLock>)> {
-    let found = ledger.query(Query::Busiest { prefix: prefix.to_vec(), limit: limit as u64 })?;
+    let found = ledger
+        .query(Query::Busiest { prefix: prefix.to_vec(), limit: PAGE_MAX.min(limit as u64) })?;
     let QueryResult::Busiest(BusiestLocks { waiting, locks }) = found else {
         return Ok((0, Vec::new()));
     };

@@ -1,10 +1,12 @@
 //! Small values that a node keeps in its data directory: the secret of its own session, the epochs
 //! of its gates, and the generation id of its machine.
 
+use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex};
 
+use super::session::Takeover;
 use crate::base::sync::lock;
-use crate::base::{Config, Error, Result, Status};
+use crate::base::{Clock, Config, Error, Result, Status};
 use crate::engine::{DataDirValues, Engine};
 use crate::gate::{EpochStore, MemoryEpochs};
 use crate::store::{RedbState, StateStore};
@@ -44,25 +46,41 @@ fn values(engine: &Engine) -> Option<Arc<dyn ValueStore>> {
 }
 
 /// Store for the secret of a node's own session, in the node's data directory.
-pub(super) struct SessionSecretStore(Arc<dyn ValueStore>);
+pub(super) struct SessionSecretStore {
+    values: Arc<dyn ValueStore>,
+    /// Identifies this boot of the machine and this copy of the data directory; empty if unknown.
+    location: Vec<u8>,
+}
 
 const SECRET: &str = "session.secret";
+const LOCATION: &str = "session.location";
 
 impl SessionSecretStore {
-    /// Returns the secret that the previous process stored.
-    pub(super) fn get(&self) -> Result<Option<u128>> {
-        let Some(stored) = self.0.get(SECRET)? else { return Ok(None) };
-        match stored.try_into() {
-            Ok(bytes) => Ok(Some(u128::from_le_bytes(bytes))),
-            Err(_) => Err(Error::new(
-                Status::DataCorrupt,
-                "the secret kept for the node's session is no number of 16 bytes",
-            )),
-        }
+    /// Returns the takeover of the session that the previous process left behind, if there is one.
+    pub(super) fn takeover(&self, keep: bool) -> Result<Option<Takeover>> {
+        let Some(stored) = self.values.get(SECRET)? else { return Ok(None) };
+        let Ok(bytes) = stored.try_into() else {
+            let text = "cannot take over the previous session: its stored secret is not 16 bytes";
+            return Err(Error::new(Status::DataCorrupt, text));
+        };
+        // This process holds the directory's lock. That proves that the previous process has exited
+        // only if it used the same directory, not a copy, during the same boot.
+        let predecessor_exited = !self.location.is_empty()
+            && self.values.get(LOCATION)?.as_ref() == Some(&self.location);
+        Ok(Some(Takeover { secret: u128::from_le_bytes(bytes), keep, predecessor_exited }))
     }
 
     pub(super) fn put(&self, secret: u128) -> Result<()> {
-        self.0.put(&[(SECRET, &secret.to_le_bytes())])
+        self.values.put(&[(SECRET, &secret.to_le_bytes()), (LOCATION, &self.location)])
+    }
+}
+
+fn location(data_dir: &str, clock: &dyn Clock) -> Vec<u8> {
+    match (std::fs::metadata(data_dir), clock.run_id()) {
+        (Ok(directory), boot @ 1..) => {
+            [boot, directory.dev(), directory.ino()].map(u64::to_le_bytes).concat()
+        }
+        _ => Vec::new(),
     }
 }
 
@@ -82,6 +100,7 @@ pub(super) enum TakeOverPolicy {
 pub(super) fn take_over_policy(
     config: &Config,
     engine: &Engine,
+    clock: &dyn Clock,
 ) -> Result<(TakeOverPolicy, Option<SessionSecretStore>)> {
     let heritage = match config.get("take_over")? {
         "release" => TakeOverPolicy::Release,
@@ -94,10 +113,12 @@ pub(super) fn take_over_policy(
             "needs a data_dir, where the proof of the session is kept",
         ));
     };
-    Ok((heritage, Some(SessionSecretStore(values))))
+    let location = location(config.get("data_dir")?, clock);
+    Ok((heritage, Some(SessionSecretStore { values, location })))
 }
 
 /// Store for the generation id of the machine, in the node's data directory.
+#[derive(Clone)]
 pub(super) struct MachineGenerationStore(Arc<dyn ValueStore>);
 
 const GENERATION: &str = "machine.generation";
@@ -164,6 +185,10 @@ impl EpochStore for DurableEpochs {
         let values: Vec<(&str, &[u8])> =
             higher.iter().map(|(key, epoch)| (key.as_str(), &epoch[..])).collect();
         self.values.put(&values)
+    }
+
+    fn is_on_disk(&self) -> bool {
+        true
     }
 }
 

@@ -1,9 +1,11 @@
 //! Listener for operations: HTTP/1.1 on a thread of its own, one request per connection.
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::os::fd::AsRawFd;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -16,6 +18,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::task::AbortHandle;
 
 use super::{OpsRequest, OpsResponse, access, answer_for};
 use crate::base::close_on_fork::CloseOnFork;
@@ -175,14 +178,30 @@ async fn accept(listener: TcpListener, served: &Arc<ServedNode>) {
     };
     let _kept = CloseOnFork::new(&listener);
     let places = Arc::new(Semaphore::new(CONNECTIONS));
-    while let Ok(place) = places.clone().acquire_owned().await {
+    // Connections in order of arrival, each with a flag that is set once its request is complete.
+    let mut open: VecDeque<(AbortHandle, Arc<AtomicBool>)> = VecDeque::new();
+    loop {
         match listener.accept().await.and_then(|(stream, _)| raised(stream)) {
             Ok(stream) => {
-                let served = served.clone();
-                tokio::spawn(async move {
-                    serve(served, stream).await;
+                open.retain(|(task, has_request)| {
+                    !task.is_finished() && !has_request.load(Relaxed)
+                });
+                // Idle connections must not delay health probes, so the oldest one is evicted.
+                if places.available_permits() == 0
+                    && let Some((idle, _)) = open.pop_front()
+                {
+                    idle.abort();
+                }
+                let Ok(place) = places.clone().acquire_owned().await else { return };
+                let (served, has_request) = (served.clone(), Arc::new(AtomicBool::new(false)));
+                let flag = has_request.clone();
+                let task = tokio::spawn(async move {
+                    serve(served, stream, flag).await;
                     drop(place);
                 });
+                open.push_back((task.abort_handle(), has_request));
+                // Lets the connection read a request that has already arrived.
+                tokio::task::yield_now().await;
             }
             Err(error) => {
                 tracing::debug!(%error, "a connection to ops_listen was not accepted");
@@ -200,12 +219,17 @@ fn raised(stream: tokio::net::TcpStream) -> std::io::Result<tokio::net::TcpStrea
     tokio::net::TcpStream::from_std(stream.into_std()?.try_clone()?)
 }
 
-/// Serves one request.
-async fn serve(served: Arc<ServedNode>, stream: tokio::net::TcpStream) {
+/// Serves one request, and sets `has_request` when its head has arrived.
+async fn serve(
+    served: Arc<ServedNode>,
+    stream: tokio::net::TcpStream,
+    has_request: Arc<AtomicBool>,
+) {
     let kept = CloseOnFork::new(&stream);
     let answered = Arc::new(Notify::new());
     let tell = answered.clone();
     let service = service_fn(move |request: Request<Incoming>| {
+        has_request.store(true, Relaxed);
         let (served, tell) = (served.clone(), tell.clone());
         async move {
             let response = respond(served, request.into_parts().0).await;

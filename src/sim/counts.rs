@@ -52,11 +52,19 @@ pub enum Fault {
     Removal,
     /// A machine with an empty disk joins the cluster, and becomes a voter.
     Joining,
+    /// Each sync of a member's log takes hundreds of milliseconds.
+    SlowDisk,
+    /// All links of a member have a long round trip.
+    Distance,
+    /// The link between two members is cut, and their other links work.
+    PartialPartition,
+    /// The gate's lease is revoked by force.
+    Revocation,
 }
 
 impl Fault {
     /// All kinds.
-    pub const ALL: [Fault; 22] = [
+    pub const ALL: [Fault; 26] = [
         Fault::Kill,
         Fault::PowerCut,
         Fault::Pause,
@@ -79,6 +87,10 @@ impl Fault {
         Fault::HandOver,
         Fault::Removal,
         Fault::Joining,
+        Fault::SlowDisk,
+        Fault::Distance,
+        Fault::PartialPartition,
+        Fault::Revocation,
     ];
 }
 

@@ -7,12 +7,13 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::clock::{HostClock, Stand};
 use super::counts::Fault;
-use super::host::{Host, Up};
+use super::host::{Host, OFFICE, TIMEOUT, Up};
 use super::load::{self, Client};
 use super::net::Net;
 use super::tasks;
 use super::world::{World, name_of};
-use crate::base::{Clock, Result, Rng, SeededRng, Status};
+use crate::base::{Clock, Key, Result, Rng, SeededRng, SessionId, Status};
+use crate::ledger::{Op, Request};
 use crate::net::AdminCommand;
 use crate::store::crash_disk;
 use crate::store::disk::Disk;
@@ -151,6 +152,7 @@ impl Site {
             let ended = self.hosts[i].up.as_ref().is_some_and(|up| !up.lives());
             if let Some(up) = &self.hosts[i].up {
                 up.machine.go_on();
+                up.access.set_sync_time(Duration::ZERO);
             }
             if ended {
                 self.kill(i);
@@ -221,7 +223,7 @@ impl Site {
             (i + 1 + self.rng.below(self.hosts.len() as u64 - 1) as usize) % self.hosts.len();
         let (me, you) = (self.names[i].clone(), self.names[other].clone());
         self.twin_is_nobody();
-        let kind = self.rng.below(31);
+        let kind = self.rng.below(37);
         self.world.trace.note(format_args!("trouble {kind} {me} {you}"));
         match kind {
             0 | 1 => self.kill_process(i),
@@ -288,9 +290,54 @@ impl Site {
                 }
             }
             25 | 26 if self.replaced.is_some() || self.is_whole() => self.replace(i).await,
+            27 => {
+                if let Some(up) = &self.hosts[i].up {
+                    up.access.set_sync_time(Duration::from_millis(50 + self.rng.below(300)));
+                    counts.add(Fault::SlowDisk);
+                }
+            }
+            28 => {
+                let one_way = (100_000, 150_000);
+                for other in self.names.iter().filter(|name| **name != me) {
+                    for (from, to) in [(&me, other), (other, &me)] {
+                        self.net.set(from, to, |way| (way.delay, way.answers) = (one_way, one_way));
+                    }
+                }
+                counts.add(Fault::Distance);
+            }
+            29 => {
+                self.cut_link(&me, &you);
+                counts.add(Fault::PartialPartition);
+            }
+            30 | 31 => self.revoke_lease(),
             _ => self.mend().await,
         }
         Duration::ZERO
+    }
+
+    fn cut_link(&self, one: &str, other: &str) {
+        for (from, to) in [(one, other), (other, one)] {
+            self.net.set(from, to, |way| way.cut = true);
+        }
+    }
+
+    /// Revokes the gate's lease through another member. Half of the time its holder is partitioned
+    /// first, and so does not learn of it.
+    fn revoke_lease(&mut self) {
+        let is_primary = |host: &Host| host.up.as_ref().is_some_and(|up| up.gate.check().is_ok());
+        let Some(primary) = self.hosts.iter().position(is_primary) else { return };
+        let Some(up) = self.hosts[(primary + 1) % self.hosts.len()].up.clone() else { return };
+        if self.rng.below(2) == 0 {
+            self.names.iter().for_each(|other| self.cut_link(&self.names[primary], other));
+        }
+        let key = Key::new(OFFICE.as_bytes()).unwrap();
+        let op = match self.rng.below(2) {
+            0 => Op::ForceRelease { key, token: None, delay_ms: Some(0) },
+            _ => Op::Revoke { key, token: None, why: String::new(), force_after_ms: Some(100) },
+        };
+        let request = Request { session: SessionId(0), seq: 0, op };
+        up.access.submit_early(request, TIMEOUT, Box::new(drop));
+        self.world.counts.add(Fault::Revocation);
     }
 
     /// Returns whether no disk has been damaged.
@@ -353,9 +400,7 @@ impl Site {
         let (me, by) = (self.names[i].clone(), self.names[by].clone());
         self.net.set(&by, &me, |way| way.answers = (400_000, 700_000));
         sleep(Duration::from_millis(900 + self.rng.below(600))).await;
-        for (from, to) in [(&by, &me), (&me, &by)] {
-            self.net.set(from, to, |way| way.cut = true);
-        }
+        self.cut_link(&by, &me);
         self.world.counts.add(Fault::Partition);
         sleep(Duration::from_millis(2_300)).await;
         began.elapsed()

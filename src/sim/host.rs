@@ -56,6 +56,12 @@ impl EventSink for LateSink {
 
     fn nearer_deadline(&self) {}
 
+    fn missed_events(&self) {
+        if let Some(sink) = self.sink.get() {
+            sink.missed_events();
+        }
+    }
+
     fn ended(&self, cause: &Error) {
         self.ended.lock().unwrap().get_or_insert_with(|| cause.clone());
         if let Some(sink) = self.sink.get() {
@@ -110,6 +116,13 @@ impl Up {
     }
 }
 
+/// Timeouts of a machine's processes. Most runs shorten them to fit many expiries into a few
+/// seconds.
+pub struct Timeouts {
+    pub request: Duration,
+    pub session_ttl: Duration,
+}
+
 pub struct Host {
     pub name: String,
     /// Address of the machine: its name, except for a twin.
@@ -124,6 +137,7 @@ pub struct Host {
     pub up: Option<Arc<Up>>,
     /// Error with which the damaged disk was refused. The machine takes no further part.
     pub lost: Option<Error>,
+    pub timeouts: Timeouts,
 }
 
 impl Host {
@@ -144,6 +158,7 @@ impl Host {
             rng,
             up: None,
             lost: None,
+            timeouts: Timeouts { request: TIMEOUT, session_ttl: SESSION_TTL },
         }
     }
 
@@ -212,7 +227,7 @@ impl Host {
                 ..Params::default()
             },
             timing: ElectionTiming::default(),
-            timeout: TIMEOUT,
+            timeout: self.timeouts.request,
             bounds: QueueBounds::default(),
             snapshot_after: 48 << 10,
             keep: if world.short_logs { 16 } else { 512 },
@@ -223,7 +238,7 @@ impl Host {
         machine.watch(raft::witness(world, &name));
         let opening = open(
             name,
-            options,
+            (options, self.timeouts.session_ttl),
             self.disk.clone(),
             first,
             self.clock.clone(),
@@ -284,7 +299,7 @@ impl Host {
 #[allow(clippy::too_many_arguments)]
 async fn open(
     name: String,
-    options: ConsensusOptions,
+    (options, session_ttl): (ConsensusOptions, Duration),
     disk: CrashDisk,
     first: bool,
     clock: HostClock,
@@ -318,7 +333,7 @@ async fn open(
     .await?;
     let access = engine.consensus().access();
     let mut config = Config::new();
-    config.set("session_ttl_ms", &SESSION_TTL.as_millis().to_string())?;
+    config.set("session_ttl_ms", &session_ttl.as_millis().to_string())?;
     config.set("delivery", "fd")?;
     config.set("boot_id_path", "/nowhere")?;
     config.set("vmgenid_path", "/nowhere")?;

@@ -21,6 +21,7 @@
 //! | [`judge`] | invariants that hold at every moment |
 //! | [`raft`] | Raft's guarantees for logs, votes and disks |
 //! | [`chance`] | makes the randomness of the libraries follow the seed |
+//! | [`envelope`] | liveness with slow disks, long round trips and outages |
 //! | [`runs`] | the tests, and their seeds |
 //! | [`shards`] | moves of shards and members: real ledger and drivers, hosts and leaders that fail |
 //! | [`catalog`] | changes of definitions: real ledger, hosts with leases that fail |
@@ -31,6 +32,7 @@ mod catalog;
 mod chance;
 mod clock;
 mod counts;
+mod envelope;
 mod faults;
 mod history;
 mod host;

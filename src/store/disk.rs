@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::base::descriptor::Descriptor;
+use crate::base::timekeeping::assert_may_sync;
 
 /// An open file. Any thread may use it: each call names the position.
 pub trait DiskFile: Send + Sync + Debug {
@@ -266,6 +267,7 @@ impl Disk for OsDisk {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
+        assert_may_sync();
         self.dir()?.sync_all()
     }
 
@@ -319,6 +321,7 @@ impl DiskFile for OsFile {
     }
 
     fn sync(&self) -> io::Result<()> {
+        assert_may_sync();
         self.0.get_named()?.sync_data()
     }
 }

@@ -94,6 +94,7 @@ impl Session {
         });
         let started = Instant::now();
         let op = self.submit(py, &keys, options, timeout, done)?;
+        let timeout = timeout.map(|t| if t.is_zero() { t } else { t.max(session.shortest_wait()) });
         let mut look = SIGNAL_CHECK;
         loop {
             let left =

@@ -5,10 +5,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::super::node::linearize;
+use super::super::queue::Forwarding;
 use super::super::roster::RosterChange;
 use super::super::wire::MessageLane;
 use super::rig::ClusterRig;
 use super::snapshots::{purge_more, short_logs};
+use crate::ledger::{Op, Outcome, Request};
 use crate::net::AdminCommand;
 use crate::waiting::wait_until_virtual;
 
@@ -135,4 +137,27 @@ async fn a_hand_over_to_a_member_that_is_cut_off_ends_with_another_leader() {
         rig.acquire(other, session, "k").await.unwrap();
         assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewals_of_idle_sessions_share_log_entries() {
+    const SESSIONS: u32 = 500;
+    const PERIOD: Duration = Duration::from_millis(3_333);
+    let rig = ClusterRig::start(3, 97).await;
+    let leader = rig.leader().await;
+    let mut sessions = Vec::new();
+    for number in 0..SESSIONS {
+        sessions.push(rig.open_session(leader, 10_000 + number).await);
+    }
+    let log_end = || super::super::node::status(rig.core(leader)).log_end;
+    let (start, before) = (Instant::now(), log_end());
+    for &session in sessions.iter().cycle().take(4 * sessions.len()) {
+        let request = Request { session, seq: 0, op: Op::RenewSession };
+        let check = |result| assert!(matches!(result, Ok(Outcome::Renewed { .. })), "{result:?}");
+        rig.core(leader).queue.submit(request, PERIOD, Forwarding::Plain, Box::new(check));
+        sleep(PERIOD / SESSIONS).await;
+    }
+    sleep(Duration::from_secs(1)).await;
+    let entries_per_second = (log_end() - before) as f64 / start.elapsed().as_secs_f64();
+    assert!(entries_per_second <= 10.0, "{entries_per_second}");
 }

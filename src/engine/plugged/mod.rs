@@ -347,7 +347,7 @@ impl LedgerReader for PluggedEngine {
             Query::Sessions => Ok(QueryResult::Sessions(self.shared.desk()?.sessions())),
             Query::Counts => Ok(QueryResult::Counts(self.shared.desk()?.counts())),
             Query::Locks { .. } | Query::Busiest { .. } => Err(unsupported("locks")),
-            Query::Held(_) => Err(unsupported("inherited")),
+            Query::Held { .. } | Query::Grants(_) => Err(unsupported("inherited")),
             Query::Component(_) => Err(Error::new(
                 Status::Misuse,
                 "a host's lock service keeps no promises, schedules or rights",

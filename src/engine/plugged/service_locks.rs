@@ -479,7 +479,7 @@ impl ServiceLocks {
                 Outcome::Refused(Refusal::Limit { kind: LimitKind::WaitersPerKey, max }),
             );
         }
-        let auto = spec.renew == RenewalMode::Session;
+        let auto = spec.renew != RenewalMode::Manual;
         entry.queue.push_back(QueuedAcquisition {
             session,
             req,

@@ -227,8 +227,8 @@ fn an_epoch_that_cannot_be_stored_does_not_open_the_gate() {
     assert_eq!(r.grant(2, 1_000).unwrap_err().status(), Status::Io);
     assert_eq!(r.enter().unwrap().epoch(), 1);
     assert!(r.grant(1, 1_000).unwrap().accepted, "a renewal stores nothing");
-    // Another node's epoch closes the gate whether it can be stored or not.
-    assert_eq!(r.core.observe(3, "b", &mut r.events).unwrap_err().status(), Status::Io);
+    // Another node's epoch closes the gate before it is stored.
+    r.core.observe(3, "b", &mut r.events).unwrap();
     assert_eq!(r.refusal(), DenialReason::Superseded);
     assert_eq!(r.grant(3, 1_000).unwrap_err().status(), Status::Fenced);
 }

@@ -76,7 +76,7 @@ impl GateRig {
 
     fn beat(&mut self, epoch: u64, ttl_ms: u64, nonce: Option<u64>) -> Result<HeartbeatReply> {
         let beat = Heartbeat { epoch, ttl_ns: ttl_ms.saturating_mul(MS), nonce };
-        self.core.heartbeat(&beat, &self.now().into(), &mut self.rng, &mut self.events)
+        self.core.heartbeat(&beat, self.now(), &self.now().into(), &mut self.rng, &mut self.events)
     }
 
     fn nonce(&mut self) -> u64 {

@@ -8,6 +8,7 @@ use crate::base::{Key, Result, Token};
 
 use super::super::bounds::entries;
 use super::super::component::{Component, ComponentContext, QueryContext};
+use super::super::key_range::KeyRange;
 use super::super::parts::split;
 use super::super::refusal::{LimitKind, Refusal};
 use super::op::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimQuery};
@@ -49,12 +50,7 @@ pub struct Claims(BTreeMap<Key, JobRecord>);
 
 impl Claims {
     /// Returns the last claims of the jobs that are wanted, by name, at most `limit` of them.
-    pub(crate) fn infos(
-        &self,
-        wanted: impl Fn(&Key) -> bool,
-        limit: usize,
-        now: u64,
-    ) -> Vec<ClaimInfo> {
+    pub(crate) fn infos(&self, range: &KeyRange<'_>, limit: usize, now: u64) -> Vec<ClaimInfo> {
         let info = |(job, record): (&Key, &JobRecord)| ClaimInfo {
             job: job.clone(),
             tick_ms: record.last.tick_ms,
@@ -62,7 +58,7 @@ impl Claims {
             node: record.node.clone(),
             age_ms: now.saturating_sub(record.at),
         };
-        self.0.iter().filter(|(job, _)| wanted(job)).take(limit).map(info).collect()
+        range.scan(&self.0).take(limit).map(info).collect()
     }
 
     /// Drops jobs that were not claimed for [`KEPT_MS`] if there is no room for a new one.
@@ -129,8 +125,7 @@ impl Component for Claims {
     }
 
     fn query(&self, query: &ClaimQuery, cx: &QueryContext<'_>) -> Vec<ClaimInfo> {
-        let wanted = |job: &Key| job.as_bytes().starts_with(&query.prefix);
-        self.infos(wanted, entries(query.limit), cx.now)
+        self.infos(&KeyRange::prefix(&query.prefix), entries(query.limit), cx.now)
     }
 
     fn image(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()> {

@@ -86,8 +86,8 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
                     *force_after_ms,
                 )
             }
-            Op::TakeOver { old, nonce, name, ttl_ms, keep } => {
-                self.take_over(*old, *nonce, name, *ttl_ms, *keep)
+            Op::TakeOver { old, nonce, name, ttl_ms, keep, predecessor_exited } => {
+                self.take_over(*old, *nonce, name, *ttl_ms, *keep, *predecessor_exited)
             }
             op => {
                 let Some(slot) = common.sessions.living(request.session, now) else {
@@ -452,6 +452,8 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         let common = self.common();
         let mut left = common.params.slice.max(1);
         let mut heads = self.due_heads(now);
+        // Other threads of a shared ledger end sessions at any time.
+        let mut sessions_ended = common.shared;
         while left > 0 {
             if std::mem::take(&mut self.cx.overdue) {
                 heads = self.due_heads(now);
@@ -461,6 +463,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
                 (!index.dying.is_empty(), index.due(&common.sessions, now))
             };
             if dying {
+                sessions_ended = true;
                 self.reap(&mut left);
                 continue;
             }
@@ -482,7 +485,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
                 }
             }
         }
-        self.cx.expire_components();
+        self.cx.expire_components(sessions_ended || left == 0);
         self.serve_locks();
         self.note_nearest() <= now
     }
@@ -573,7 +576,9 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         let components: Vec<_> = self.common().components.all().map(lock).collect();
         let deadlines = components.iter().filter_map(|component| component.deadline());
         nearest = deadlines.fold(nearest, u64::min);
-        let index = self.common().sessions.index();
+        let mut index = self.common().sessions.index();
+        // Moves the timers of renewed sessions now, rather than with one tick for each of them.
+        index.due(&self.common().sessions, NEVER);
         nearest = nearest.min(index.nearest().unwrap_or(NEVER));
         self.common().set_nearest(nearest);
         nearest

@@ -140,13 +140,16 @@ impl OpContext<'_> {
     }
 
     /// Ends what has run out in the components, at most one slice in each.
-    pub(super) fn expire_components(&mut self) {
+    ///
+    /// The search for ended sessions scans each component, so it runs only if `sessions_ended`.
+    pub(super) fn expire_components(&mut self, sessions_ended: bool) {
         let (now, common) = (self.now(), self.common);
         for component in common.components.all() {
             let due = {
                 let state = lock(component);
                 state.deadline().is_some_and(|at| at <= now)
-                    || state.names_ended_session(&|session| common.session_lives(session, now))
+                    || (sessions_ended
+                        && state.names_ended_session(&|session| common.session_lives(session, now)))
             };
             if due {
                 let limit = common.params.slice.max(1);

@@ -14,8 +14,8 @@ use super::super::refusal::{LimitKind, Refusal, RequestFault};
 use super::common::{OpContext, granted, refuse};
 use super::session::{SessionLiveness, SessionSlot, Sessions, end_reasons};
 use super::slab::{
-    AMOUNT_MAX, GROUP, GrantTerms, HashedKey, KeyEntry, LockRecord, MANUAL, NONE, PERMITS,
-    PackedKey, REENTRANT, SHARED, WAITING,
+    AMOUNT_MAX, GATE, GROUP, GrantTerms, HashedKey, KeyEntry, LockRecord, MANUAL, NONE, PERMITS,
+    PackedKey, REENTRANT, Revocation, SHARED, WAITING,
 };
 use super::stripe::{RequestOrigin, Requester, Stripe};
 use super::timer::ExpiryTarget;
@@ -73,6 +73,9 @@ impl Stripe {
                 let entry = self.entries.take();
                 bucket.insert(entry);
                 self.entries[entry] = KeyEntry { name: probe.name(), holds: NONE, extra: NONE };
+                if !common.shared {
+                    self.index_key(entry);
+                }
                 let token = cx.common.take_tokens(1);
                 self.grant(cx, asker, entry, token, terms)
             }
@@ -199,14 +202,12 @@ impl Stripe {
         slot: &SessionSlot,
         token: Token,
     ) -> Option<u32> {
-        let mut record = self.entries[entry].holds;
-        while record != NONE
-            && self.records[record].id != token.0
-            && !mutant!("renew-without-token")
-        {
-            record = self.records[record].next();
-        }
-        let r = (record != NONE).then(|| &self.records[record])?;
+        let record = if mutant!("renew-without-token") {
+            Some(self.entries[entry].holds).filter(|first| *first != NONE)?
+        } else {
+            self.find_holder(entry, token.0)?
+        };
+        let r = &self.records[record];
         Self::is_current(cx, r, self.lists[r.list].slot, session, slot).then_some(record)
     }
 
@@ -239,7 +240,8 @@ impl Stripe {
             .common
             .sessions
             .living(session, now)
-            .and_then(|slot| entry.and_then(|e| self.current(cx, e, session, slot, token)));
+            .and_then(|slot| entry.and_then(|e| self.current(cx, e, session, slot, token)))
+            .filter(|&record| !self.records[record].awaits_confirmation());
         match (mine, self.not_holder(entry)) {
             (None, Outcome::NotHolder { current }) => Err(current),
             _ => Ok(()),
@@ -283,6 +285,9 @@ impl Stripe {
                 }
                 // The key has no waiter and no other holder, so its entry is removed.
                 bucket.remove();
+                if !common.shared {
+                    self.unindex_key(entry);
+                }
                 self.entries.clear_and_give(entry, |key| key.name = PackedKey::Vacant);
                 self.discard(cx, first);
                 return Outcome::Released { left: 0 };
@@ -352,7 +357,6 @@ impl Stripe {
         token: Option<Token>,
         delay: Option<u32>,
     ) -> Outcome {
-        let now = cx.now();
         if delay.is_some_and(|d| d > cx.common.params.max_ttl_ms) {
             return refuse(Refusal::Invalid(RequestFault::LockDelay));
         }
@@ -361,19 +365,13 @@ impl Stripe {
             return cx.escalate();
         }
         self.expire_holders(cx, entry, true);
-        let mut count = 0;
-        let mut record = self.entries[entry].holds;
-        while record != NONE {
-            let next = self.records[record].next();
-            if token.is_none_or(|t| t.0 == self.records[record].id) {
-                self.lose(cx, record, now, TerminationReason::Forced, delay);
-                count += 1;
-            }
-            record = next;
+        let holders = self.select_holders(entry, token.map(|token| token.0));
+        for &record in &holders {
+            self.force(cx, record, TerminationReason::Forced, delay);
         }
         self.grant_waiters(cx, entry);
         self.tidy(cx, entry);
-        Outcome::ReleasedMany { count }
+        Outcome::ReleasedMany { count: holders.len() as _ }
     }
 
     /// Asks the holders to give the key back. `by` is the name of the session that asks.
@@ -395,35 +393,33 @@ impl Stripe {
         }
         let Some(entry) = self.find(probe) else { return Outcome::Revoking { count: 0 } };
         self.expire_holders(cx, entry, true);
-        let (mut count, mut record) = (0, self.entries[entry].holds);
-        while record != NONE {
-            let next = self.records[record].next();
-            if token.is_none_or(|t| t.0 == self.records[record].id) {
-                count += 1;
-                let r = &mut self.records[record];
-                if let Some(ms) = force_after {
-                    let at = now + u64::from(ms) + HIDDEN_MS;
-                    if r.revoke_at() == 0 || at < r.revoke_at() {
-                        r.set_revoke_at(at);
-                        self.arm(cx, ExpiryTarget::Record(record), at);
-                    }
-                }
-                let r = &self.records[record];
-                let force_after_ms =
-                    (r.revoke_at() != 0).then(|| r.revoke_at().saturating_sub(now + HIDDEN_MS));
-                cx.events.push(Event::RevokeRequested {
-                    session: self.session_of(cx, record),
-                    key: probe.key.to_key(),
-                    token: Token(r.id),
-                    by: by.to_owned(),
-                    why: why.to_owned(),
-                    force_after_ms,
-                });
+        let holders = self.select_holders(entry, token.map(|token| token.0));
+        for &record in &holders {
+            let r = &mut self.records[record];
+            if r.awaits_confirmation() {
+                continue;
             }
-            record = next;
+            if let Some(ms) = force_after {
+                let at = now + u64::from(ms) + HIDDEN_MS;
+                if r.revocation().is_none_or(|scheduled| at < scheduled.due()) {
+                    r.set_revocation(Revocation::Scheduled { at });
+                    self.arm(cx, ExpiryTarget::Record(record), at);
+                }
+            }
+            let r = &self.records[record];
+            let force_after_ms =
+                r.revocation().map(|scheduled| scheduled.due().saturating_sub(now + HIDDEN_MS));
+            cx.events.push(Event::RevokeRequested {
+                session: self.session_of(cx, record),
+                key: probe.key.to_key(),
+                token: Token(r.id),
+                by: by.to_owned(),
+                why: why.to_owned(),
+                force_after_ms,
+            });
         }
         self.tidy(cx, entry);
-        Outcome::Revoking { count }
+        Outcome::Revoking { count: holders.len() as _ }
     }
 
     pub(crate) fn annotate(
@@ -470,6 +466,10 @@ impl Stripe {
         let Some(record) = entry.and_then(|e| self.current(cx, e, session, slot, token)) else {
             return self.not_holder(entry);
         };
+        if self.records[record].awaits_confirmation() {
+            // A holder whose lease was revoked no longer chooses its successor.
+            return Outcome::NoSuccessor;
+        }
         if self.records[record].kind() != 0 {
             return refuse(Refusal::Invalid(RequestFault::Exclusive));
         }
@@ -497,8 +497,8 @@ impl Stripe {
     }
 
     /// Moves a grant to another session under a new token, so that requests with the old token
-    /// are refused. The queue does not change. Returns false for a grant that has run out, or that
-    /// the other session may not have: it is lost instead.
+    /// are refused. The queue does not change. Returns false, and ends the grant instead, if it has
+    /// expired, is being revoked, may still back an open gate, or excludes the other session.
     pub(crate) fn transfer(
         &mut self,
         cx: &mut OpContext<'_>,
@@ -526,7 +526,8 @@ impl Stripe {
             meta: &meta,
         };
         let key = self.entries[entry].name.key();
-        if key.as_ref().is_some_and(|key| cx.common.excludes(key, to.session)) {
+        let is_excluded = key.as_ref().is_some_and(|key| cx.common.excludes(key, to.session));
+        if is_excluded || r.is(GATE) || r.revocation().is_some() {
             self.lose(cx, record, now, TerminationReason::Superseded, None);
             self.grant_waiters(cx, entry);
             self.tidy(cx, entry);
@@ -552,7 +553,7 @@ impl Stripe {
     ) -> CancelMatch {
         let Some(entry) = self.find(probe) else { return CancelMatch::Nothing };
         self.expire_holders(cx, entry, true);
-        let found = self.find_request(cx, entry, session, req);
+        let found = self.find_request(entry, session, req);
         let result = match found {
             None => CancelMatch::Nothing,
             Some(record) if self.records[record].is(GROUP) => {
@@ -581,23 +582,20 @@ impl Stripe {
         result
     }
 
-    fn find_request(
-        &self,
-        cx: &OpContext<'_>,
-        entry: u32,
-        session: SessionId,
-        req: u64,
-    ) -> Option<u32> {
-        let queue = self.extra(entry).map_or(NONE, |x| x.first);
-        for mut record in [self.entries[entry].holds, queue] {
-            while record != NONE {
-                if self.records[record].req == req && self.session_of(cx, record) == session {
-                    return Some(record);
+    /// Returns the grant or wait that answers the request `req` of `session` on a key.
+    pub(super) fn find_request(&self, entry: u32, session: SessionId, req: u64) -> Option<u32> {
+        let list = self.records[self.first_of(session)?].list;
+        self.find_holder_by_request(entry, list, req).or_else(|| {
+            let mut waiter = self.extra(entry)?.first;
+            while waiter != NONE {
+                let r = &self.records[waiter];
+                if (r.list, r.req) == (list, req) {
+                    return Some(waiter);
                 }
-                record = self.records[record].next();
+                waiter = r.next();
             }
-        }
-        None
+            None
+        })
     }
 
     /// Ends the first record that an ended session still has in this stripe. A record that

@@ -4,9 +4,11 @@
 pub(crate) mod all_stripes;
 pub(crate) mod common;
 mod component_ops;
+mod index;
 pub(crate) mod lock_ops;
 pub(crate) mod query;
 pub(crate) mod queue;
+mod revocation;
 pub(crate) mod session;
 pub(crate) mod session_names;
 pub(crate) mod session_ops;

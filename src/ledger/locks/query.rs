@@ -1,16 +1,21 @@
 //! Queries of locks and sessions. They change nothing.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
 use crate::base::{Key, SessionId, Token};
 
 use super::super::command::RenewalMode;
 use super::super::component::LockHolder;
+use super::super::key_range::KeyRange;
 use super::super::outcome::{Outcome, TerminationReason};
 use super::super::view::{
-    HolderView, LockView, SessionGrant, SessionInfo, SessionStanding, WaiterView,
+    GrantId, GrantStatus, HolderView, LockView, SessionGrant, SessionInfo, SessionStanding,
+    WaiterView,
 };
 use super::common::{OpContext, granted};
 use super::session::Sessions;
-use super::slab::{GROUP, HashedKey, MANUAL, NONE, PERMITS, REENTRANT, WAITING};
+use super::slab::{GROUP, HashedKey, LockRecord, MANUAL, NONE, PERMITS, REENTRANT, WAITING};
 use super::stripe::Stripe;
 
 impl Stripe {
@@ -22,19 +27,36 @@ impl Stripe {
         session: SessionId,
         token: Token,
     ) -> bool {
-        let Some(entry) = self.find(probe) else { return false };
-        let mut at = self.entries[entry].holds;
-        while at != NONE {
-            let r = &self.records[at];
-            if r.id == token.0 {
-                return self.session_of(cx, at) == session && !r.is(REENTRANT);
-            }
-            at = r.next();
-        }
-        false
+        self.find_grant(cx, probe, session, token).is_some_and(|r| !r.is(REENTRANT))
     }
 
-    /// Returns the first holder of a key whose grant has not run out.
+    fn find_grant(
+        &self,
+        cx: &OpContext<'_>,
+        probe: &HashedKey<'_>,
+        session: SessionId,
+        token: Token,
+    ) -> Option<&LockRecord> {
+        let record = self.find_holder(self.find(probe)?, token.0)?;
+        (self.session_of(cx, record) == session).then(|| &self.records[record])
+    }
+
+    /// Returns the status of a grant, without checking whether it has expired.
+    pub(crate) fn grant_status(
+        &self,
+        cx: &OpContext<'_>,
+        probe: &HashedKey<'_>,
+        grant: &GrantId,
+    ) -> GrantStatus {
+        match self.find_grant(cx, probe, grant.session, grant.token) {
+            Some(r) if r.awaits_confirmation() => GrantStatus::Revoked,
+            Some(_) => GrantStatus::Held,
+            None if grant.token.0 > cx.common.last_token() => GrantStatus::Unknown,
+            None => GrantStatus::Ended,
+        }
+    }
+
+    /// Returns the first holder of a key whose grant has neither expired nor been revoked.
     pub(crate) fn first_holder(
         &self,
         cx: &mut OpContext<'_>,
@@ -45,7 +67,7 @@ impl Stripe {
         while at != NONE && self.lapse(cx, at, now).is_some() {
             at = self.records[at].next();
         }
-        (at != NONE).then(|| LockHolder {
+        (at != NONE && !self.records[at].awaits_confirmation()).then(|| LockHolder {
             session: self.session_of(cx, at),
             token: Token(self.records[at].id),
         })
@@ -61,26 +83,22 @@ impl Stripe {
         req: u64,
     ) -> Option<Outcome> {
         let entry = self.find(probe)?;
-        let mut at = self.first_of(session)?;
-        while at != NONE {
-            let r = &self.records[at];
-            if r.entry != entry || r.req != req || r.is(GROUP) {
-                at = r.next_in_list;
-                continue;
-            }
-            if !r.is(WAITING) {
-                let depth = if r.kind() == PERMITS { 1 } else { r.amount() };
-                let now = cx.now();
-                let remaining_ms = self.remaining(cx, at, now);
-                return (remaining_ms != 0).then(|| granted(r.id, remaining_ms, depth));
-            }
-            let (mut position, mut before) = (0, self.extra(entry)?.first);
-            while before != at && before != NONE {
-                (position, before) = (position + 1, self.records[before].next());
-            }
-            return Some(Outcome::Queued { position });
+        let record = self.find_request(entry, session, req)?;
+        let r = &self.records[record];
+        if r.is(GROUP) {
+            return None;
         }
-        None
+        if !r.is(WAITING) {
+            let depth = if r.kind() == PERMITS { 1 } else { r.amount() };
+            let now = cx.now();
+            let remaining_ms = self.remaining(cx, record, now);
+            return (remaining_ms != 0).then(|| granted(r.id, remaining_ms, depth));
+        }
+        let (mut position, mut before) = (0, self.extra(entry)?.first);
+        while before != record && before != NONE {
+            (position, before) = (position + 1, self.records[before].next());
+        }
+        Some(Outcome::Queued { position })
     }
 
     /// Returns a key's holders, waiters and lock-delay at the time of the operation; `None` when
@@ -144,11 +162,24 @@ impl Stripe {
         (!info.holders.is_empty() || !info.waiters.is_empty() || info.delay_ms != 0).then_some(info)
     }
 
-    /// Returns the first keys of this stripe that are wanted, at most `limit` of them, in no
-    /// particular order.
-    pub(crate) fn keys(&self, wanted: impl Fn(&Key) -> bool, limit: usize) -> Vec<Key> {
-        let mut keys: Vec<Key> =
-            self.entries.iter().filter_map(|e| e.name.key()).filter(wanted).collect();
+    /// Iterates over the keys in a range with their entries: in key order if the stripe has a key
+    /// index, otherwise by a full scan in no particular order.
+    pub(super) fn entries_in<'a>(
+        &'a self,
+        range: &'a KeyRange<'_>,
+    ) -> impl Iterator<Item = (Key, u32)> {
+        let indexed = range.scan(&self.index.keys).map(|(key, &entry)| (key.clone(), entry));
+        let table = self.index.keys.is_empty().then(|| self.table.iter());
+        let scanned = table.into_iter().flatten().filter_map(|&entry| {
+            Some((self.entries[entry].name.key().filter(|key| range.contains(key))?, entry))
+        });
+        indexed.chain(scanned)
+    }
+
+    /// Returns the first `limit` keys of this stripe in a range, in no particular order.
+    pub(crate) fn keys(&self, range: &KeyRange<'_>, limit: usize) -> Vec<Key> {
+        let needed = if self.index.keys.is_empty() { usize::MAX } else { limit };
+        let mut keys: Vec<Key> = self.entries_in(range).take(needed).map(|(key, _)| key).collect();
         if keys.len() > limit {
             keys.select_nth_unstable(limit);
             keys.truncate(limit);
@@ -156,22 +187,26 @@ impl Stripe {
         keys
     }
 
-    /// Returns the number of requests that wait for keys with this prefix, and the keys with the
-    /// longest queues, each with the length of its queue. With `all` also keys that nobody waits for;
-    /// without it the prefix has to be empty.
+    /// Returns the number of waiters for keys with this prefix, and the `limit` keys with the
+    /// longest queues, each with its queue length. With `all`, keys without waiters fill the list.
     pub(crate) fn busiest(&self, prefix: &[u8], limit: usize, all: bool) -> (u64, Vec<(u32, Key)>) {
-        let waiting = |entry: u32| self.extra(entry).map_or(0, |extra| extra.waiting);
-        let key = |entry: u32| {
-            self.entries[entry].name.key().filter(|key| key.as_bytes().starts_with(prefix))
+        let range = KeyRange::prefix(prefix);
+        let contended = || {
+            self.index.queues.iter().flat_map(|(&Reverse(length), keys)| {
+                range.scan(keys).map(move |(key, ())| (length, key))
+            })
         };
-        let mut queues: Vec<(u32, Key)> = if all {
-            self.table.iter().filter_map(|&entry| Some((waiting(entry), key(entry)?))).collect()
-        } else {
-            // A vacant place has no queue.
-            let busy = self.extras.iter().filter(|extra| extra.waiting != 0);
-            busy.filter_map(|extra| Some((extra.waiting, key(extra.entry)?))).collect()
+        let total = match prefix {
+            [] => self.index.waiting,
+            _ => contended().map(|(length, _)| u64::from(length)).sum(),
         };
-        let total = queues.iter().map(|(length, _)| u64::from(*length)).sum();
+        let mut queues: Vec<(u32, Key)> =
+            contended().take(limit).map(|(length, key)| (length, key.clone())).collect();
+        if all && queues.len() < limit {
+            let listed: BTreeSet<&Key> = contended().map(|(_, key)| key).collect();
+            let others = self.keys(&range, limit).into_iter().filter(|key| !listed.contains(key));
+            queues.extend(others.map(|key| (0, key)));
+        }
         sort_queues(&mut queues, limit);
         (total, queues)
     }
@@ -182,10 +217,10 @@ impl Stripe {
         if first == NONE { 0 } else { self.records[first].ttl }
     }
 
-    /// Returns the grants of a session in this stripe.
-    pub(crate) fn held_by(&self, session: SessionId) -> Vec<SessionGrant> {
+    /// Returns the first `limit` grants of a session in this stripe, ordered by token.
+    pub(crate) fn held_by(&self, session: SessionId, limit: usize) -> Vec<SessionGrant> {
         let (mut held, mut at) = (Vec::new(), self.first_of(session).unwrap_or(NONE));
-        while at != NONE {
+        while at != NONE && held.len() < limit {
             let r = &self.records[at];
             if !r.is(WAITING)
                 && let Some(key) = self.entries[r.entry].name.key()
@@ -225,6 +260,15 @@ impl Sessions {
 
     /// Returns the sessions that live at `now`, ordered by number.
     pub(crate) fn infos(&self, now: u64) -> Vec<SessionInfo> {
+        self.infos_of(self.all(), now)
+    }
+
+    /// Describes those of the given sessions that are live at `now`.
+    pub(crate) fn infos_of(
+        &self,
+        ids: impl IntoIterator<Item = SessionId>,
+        now: u64,
+    ) -> Vec<SessionInfo> {
         let info = |id| {
             let slot = self.find(id).filter(|s| s.lives(now))?;
             let remaining_ms = slot.deadline().saturating_sub(now + super::super::clock::HIDDEN_MS);
@@ -235,13 +279,8 @@ impl Sessions {
                 remaining_ms,
             })
         };
-        self.all().into_iter().filter_map(info).collect()
+        ids.into_iter().filter_map(info).collect()
     }
-}
-
-/// Returns whether a key begins with `prefix` and comes after `after`.
-pub(crate) fn follows(key: &Key, prefix: &[u8], after: Option<&Key>) -> bool {
-    key.as_bytes().starts_with(prefix) && after.is_none_or(|after| key > after)
 }
 
 /// Number of locks up to which the busiest ones include those that nobody waits for.
@@ -288,7 +327,7 @@ pub(crate) fn first_locks<E>(
             return Ok(found);
         }
         after = page.into_iter().next_back();
-        // Every call looks at all names, so there must be few.
+        // Without a key index every call scans all keys, so keep the number of calls low.
         at_once = at_once.saturating_mul(2);
     }
 }

@@ -10,7 +10,7 @@ use super::super::outcome::{Outcome, TerminationReason, WaitEnd};
 use super::common::{NEVER, OpContext, granted};
 use super::session::{SessionSlot, end_reasons};
 use super::slab::{
-    GROUP, GrantTerms, KeyDetails, MANUAL, NONE, PERMITS, REMEMBERED, SHARED, WAITING,
+    GATE, GROUP, GrantTerms, KeyDetails, MANUAL, NONE, PERMITS, REMEMBERED, SHARED, WAITING,
 };
 use super::stripe::{Requester, Stripe};
 use super::timer::ExpiryTarget;
@@ -53,6 +53,7 @@ impl Stripe {
         let (kind, amount) = (r.kind(), r.amount());
         let first = self.entries[entry].holds;
         let extra = self.extra_mut(entry);
+        extra.holders += 1;
         if kind == PERMITS {
             extra.used += amount;
         }
@@ -68,6 +69,7 @@ impl Stripe {
         let last = std::mem::replace(&mut self.extra_mut(entry).last_hold, record);
         self.records[last].set_next(record);
         self.records[record].set_prev(last);
+        self.index.add_co_holder(record, &self.records[record]);
     }
 
     /// Removes a grant from its key and discards the record.
@@ -84,7 +86,9 @@ impl Stripe {
         }
         let permits = self.records[record].kind() == PERMITS;
         if self.entries[entry].extra != NONE {
+            self.index.remove_co_holder(&self.records[record]);
             let extra = self.extra_mut(entry);
+            extra.holders -= 1;
             if next == NONE {
                 extra.last_hold = prev;
             }
@@ -103,12 +107,14 @@ impl Stripe {
         let last = std::mem::replace(&mut extra.last, record);
         extra.waiting += 1;
         extra.groups += group;
+        let waiting = extra.waiting;
         if last == NONE {
             extra.first = record;
         } else {
             self.records[last].set_next(record);
         }
         self.records[record].set_prev(last);
+        self.index_queue(entry, waiting - 1, waiting);
     }
 
     fn leave_queue(&mut self, record: u32) {
@@ -130,6 +136,8 @@ impl Stripe {
         if next == NONE {
             extra.last = prev;
         }
+        let waiting = extra.waiting;
+        self.index_queue(entry, waiting + 1, waiting);
         self.records[record].set_next(NONE);
         self.records[record].set_prev(NONE);
     }
@@ -250,23 +258,41 @@ impl Stripe {
         delay: Option<u32>,
     ) {
         let r = &self.records[record];
-        let (entry, id, own) = (r.entry, r.id, r.delay());
+        let (entry, id, is_reported) = (r.entry, r.id, r.awaits_confirmation());
+        let mut delay = delay.unwrap_or(r.delay());
+        if r.is(GATE) && why == TerminationReason::Superseded && !mutant!("takeover-frees-gate") {
+            // The holder may still be running, with its gate open.
+            delay = delay.saturating_add(self.longest_lease(cx, record));
+        }
         let (session, key) = (self.session_of(cx, record), self.entries[entry].name.key());
         self.remove_hold(cx, record);
-        let delay = delay.unwrap_or(own);
-        if delay != 0 && why != TerminationReason::Closed && !mutant!("lock-delay-forgotten") {
-            let until = at + u64::from(delay);
-            let extra = self.extra_mut(entry);
-            if until > extra.delay_until {
-                (extra.delay_until, extra.delay_id) = (until, id);
-                let what = ExpiryTarget::Delay(self.entries[entry].extra);
-                self.arm(cx, what, until);
-            }
+        if why == TerminationReason::Closed {
+            return;
         }
-        if why != TerminationReason::Closed
-            && let Some(key) = key
-        {
+        self.begin_delay(cx, entry, id, at, delay);
+        if let Some(key) = key.filter(|_| !is_reported) {
             cx.report_loss(session, key, Token(id), why);
+        }
+    }
+
+    /// Starts a lock-delay of `delay` ms at time `at`, for the loss of the grant `token`.
+    pub(super) fn begin_delay(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        entry: u32,
+        token: u64,
+        at: u64,
+        delay: u32,
+    ) {
+        if delay == 0 || mutant!("lock-delay-forgotten") {
+            return;
+        }
+        let until = at + u64::from(delay);
+        let extra = self.extra_mut(entry);
+        if until > extra.delay_until {
+            (extra.delay_until, extra.delay_id) = (until, token);
+            let what = ExpiryTarget::Delay(self.entries[entry].extra);
+            self.arm(cx, what, until);
         }
     }
 
@@ -364,6 +390,9 @@ impl Stripe {
     /// it stops at the first holder that has not run out.
     pub(crate) fn expire_holders(&mut self, cx: &mut OpContext<'_>, entry: u32, all: bool) {
         let now = cx.now();
+        // Nothing has expired before the nearest deadline, so there is no need to visit every
+        // holder.
+        let all = all && cx.common.nearest() <= now;
         let mut changed = false;
         let mut record = self.entries[entry].holds;
         while record != NONE {

@@ -12,9 +12,9 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::*};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 
-use crate::base::SessionId;
 use crate::base::codec::{Decode, Encode};
 use crate::base::sync::lock;
+use crate::base::{SessionId, work};
 
 use super::super::clock::HIDDEN_MS;
 use super::super::outcome::{Outcome, TerminationReason, WaitEnd};
@@ -346,6 +346,7 @@ impl Sessions {
     /// Returns the slot with this number, if its page exists.
     #[inline]
     pub(crate) fn at(&self, slot: u32) -> Option<&SessionSlot> {
+        work::count();
         let (branch, page, within) = place(slot);
         self.branches.get(branch)?.get()?.get(page)?.get()?.get(within)
     }
@@ -498,7 +499,7 @@ impl Sessions {
         index.open += 1;
         index.by_nonce.insert(body.nonce, id);
         slot.cancelled.store(body.cancelled.len() as u32, Relaxed);
-        slot.name.store(self.names().add_session(&body.name), Relaxed);
+        slot.name.store(self.names().add_session(&body.name, id), Relaxed);
         *slot.body() = body;
         slot.ttl.store(ttl, Relaxed);
         slot.shortest.store(ttl, Relaxed);
@@ -549,7 +550,7 @@ impl Sessions {
         if let Some(slot) = self.at(number) {
             slot.id.store(0, Release);
             let body = std::mem::take(&mut *slot.body());
-            self.names().remove_session(slot.name_number());
+            self.names().remove_session(slot.name_number(), id);
             if index.by_nonce.get(&body.nonce) == Some(&id) {
                 index.by_nonce.remove(&body.nonce);
             }

@@ -1,15 +1,18 @@
 //! Use that the sessions of each name make of the ledger. It follows from the sessions and their
 //! records, and is not stored.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use crate::base::SessionId;
+
+use super::super::key_range::KeyRange;
 use super::super::rights::ClientUsage;
 
 /// Sessions and records by the name of the session.
 #[derive(Default)]
 pub(crate) struct SessionNames {
-    /// Positions in `uses`.
-    by_name: HashMap<String, u32>,
+    /// Position in `uses` and sessions of each name.
+    by_name: BTreeMap<Vec<u8>, (u32, BTreeSet<SessionId>)>,
     uses: Vec<ClientUsage>,
     /// Positions in `uses` that are free.
     free: Vec<u32>,
@@ -17,10 +20,11 @@ pub(crate) struct SessionNames {
 
 impl SessionNames {
     /// Counts a new session. Returns the number that stands for its name.
-    pub(crate) fn add_session(&mut self, name: &str) -> u32 {
-        if let Some(&at) = self.by_name.get(name) {
-            self.uses[at as usize].sessions += 1;
-            return at;
+    pub(crate) fn add_session(&mut self, name: &str, id: SessionId) -> u32 {
+        if let Some((at, sessions)) = self.by_name.get_mut(name.as_bytes()) {
+            sessions.insert(id);
+            self.uses[*at as usize].sessions += 1;
+            return *at;
         }
         let first = ClientUsage { name: name.to_owned(), sessions: 1, locks: 0 };
         let at = match self.free.pop() {
@@ -33,19 +37,28 @@ impl SessionNames {
                 self.uses.len() as u32 - 1
             }
         };
-        self.by_name.insert(name.to_owned(), at);
+        self.by_name.insert(name.into(), (at, BTreeSet::from([id])));
         at
     }
 
     /// Removes a session that has no records left.
-    pub(crate) fn remove_session(&mut self, at: u32) {
+    pub(crate) fn remove_session(&mut self, at: u32, id: SessionId) {
         let Some(usage) = self.uses.get_mut(at as usize) else { return };
         usage.sessions -= 1;
         if usage.sessions == 0 {
-            self.by_name.remove(&usage.name);
+            self.by_name.remove(usage.name.as_bytes());
             *usage = ClientUsage::default();
             self.free.push(at);
+        } else if let Some((_, sessions)) = self.by_name.get_mut(usage.name.as_bytes()) {
+            sessions.remove(&id);
         }
+    }
+
+    /// Returns the sessions whose name is in `range` or equals `also`.
+    pub(crate) fn sessions(&self, range: &KeyRange<'_>, also: Option<&str>) -> BTreeSet<SessionId> {
+        let extra = also.and_then(|name| self.by_name.get(name.as_bytes()));
+        let names = range.scan(&self.by_name).map(|(_, value)| value).chain(extra);
+        names.flat_map(|(_, sessions)| sessions).copied().collect()
     }
 
     pub(crate) fn add_record(&mut self, at: u32) {
@@ -61,7 +74,8 @@ impl SessionNames {
     }
 
     pub(crate) fn usage(&self, name: &str) -> ClientUsage {
-        let found = self.by_name.get(name).and_then(|at| self.uses.get(*at as usize));
+        let found =
+            self.by_name.get(name.as_bytes()).and_then(|(at, _)| self.uses.get(*at as usize));
         found
             .cloned()
             .unwrap_or_else(|| ClientUsage { name: name.to_owned(), ..Default::default() })

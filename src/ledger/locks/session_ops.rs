@@ -2,12 +2,13 @@
 
 use crate::base::{SessionId, Token};
 
+use super::super::bounds::entries;
 use super::super::clock::HIDDEN_MS;
 use super::super::outcome::{Outcome, TerminationReason};
 use super::super::refusal::{LimitKind, Refusal, RequestFault};
 use super::all_stripes::{AllStripes, StripeSet};
 use super::session::Sessions;
-use super::slab::{MANUAL, NONE, WAITING};
+use super::slab::{GATE, MANUAL, NONE, WAITING};
 use super::stripe::Requester;
 
 impl<S: StripeSet> AllStripes<'_, '_, S> {
@@ -52,6 +53,7 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
         name: &str,
         ttl: u32,
         keep: bool,
+        predecessor_exited: bool,
     ) -> Outcome {
         if old == nonce {
             return Outcome::Refused(Refusal::Invalid(RequestFault::Nonce));
@@ -66,9 +68,9 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
         else {
             return Outcome::Refused(Refusal::NoSession);
         };
-        let held = if keep { self.records_of(before) } else { Vec::new() };
         let max = u64::from(common.params.max_take_over());
-        if held.len() as u64 > max {
+        let held = self.first_records_of(before, entries(max + 1));
+        if keep && held.len() as u64 > max {
             return Outcome::Refused(Refusal::Limit { kind: LimitKind::LocksPerTakeOver, max });
         }
         let outcome = self.open_session(nonce, name, ttl);
@@ -80,7 +82,13 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
         for (record_id, home, record) in held {
             let stripe = self.stripes.stripe(home);
             // The end of an earlier grant may have ended this record or granted it anew.
-            if stripe.records[record].id == record_id && !stripe.records[record].is(WAITING) {
+            if stripe.records[record].id != record_id || stripe.records[record].is(WAITING) {
+                continue;
+            }
+            if predecessor_exited {
+                stripe.records[record].clear(GATE);
+            }
+            if keep {
                 stripe.transfer(&mut self.cx, record, &asker);
             }
         }
@@ -108,14 +116,13 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
         let common = self.common();
         let sessions = common.sessions.all();
         for session in &sessions {
-            let Some(slot) = common.sessions.find(*session) else { continue };
             for (_, home, record) in self.records_of(*session) {
                 let stripe = self.stripes.stripe(home);
                 let r = &stripe.records[record];
                 if r.is(WAITING) {
                     continue;
                 }
-                let lease = r.ttl.min(slot.ttl()).saturating_add(HIDDEN_MS as u32);
+                let lease = stripe.longest_lease(&self.cx, record);
                 let (entry, delay) = (r.entry, lease.saturating_add(r.delay()));
                 let why = TerminationReason::SessionExpired;
                 stripe.lose(&mut self.cx, record, now, why, Some(delay));
@@ -141,9 +148,10 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
         let Some(slot) = common.sessions.find(session) else {
             return Outcome::Refused(Refusal::NoSession);
         };
-        if Sessions::gap(slot, now) > u64::from(slot.shortest()) {
+        if common.nearest() <= now && Sessions::gap(slot, now) > u64::from(slot.shortest()) {
             // Grants with a ttl shorter than this gap have run out, and a renewal must not
-            // revive them. Nothing else may be changed here (I-13): a replica that was restored
+            // revive them. Timers have ended them already, unless a deadline is overdue.
+            // Nothing else may be changed here (I-13): a replica that was restored
             // from a snapshot can have a larger lower bound of the ttls, and then it skips this
             // step.
             for (_, home, record) in self.records_of(session) {
@@ -178,17 +186,24 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
     /// Returns the records of a session in all stripes, ordered by id. Each item is the record's
     /// id, its stripe and its number there.
     pub(crate) fn records_of(&mut self, session: SessionId) -> Vec<(u64, usize, u32)> {
+        self.first_records_of(session, usize::MAX)
+    }
+
+    /// As [`AllStripes::records_of`], but only the first `limit` records.
+    fn first_records_of(&mut self, session: SessionId, limit: usize) -> Vec<(u64, usize, u32)> {
         let mut found = Vec::new();
         let Some(slot) = self.common().sessions.find(session) else { return found };
         for number in (0..self.stripes.count()).filter(|n| slot.may_be_in(*n)) {
             let stripe = self.stripes.stripe(number);
             let mut at = stripe.first_of(session).unwrap_or(NONE);
-            while at != NONE {
+            let end = found.len().saturating_add(limit);
+            while at != NONE && found.len() < end {
                 found.push((stripe.records[at].id, number, at));
                 at = stripe.records[at].next_in_list;
             }
         }
         found.sort_unstable();
+        found.truncate(limit);
         found
     }
 

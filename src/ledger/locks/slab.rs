@@ -3,7 +3,7 @@
 use std::ops::{Index, IndexMut};
 
 use crate::base::key::RESERVED;
-use crate::base::{Key, KeyRef};
+use crate::base::{Key, KeyRef, work};
 
 use super::super::command::{GrantMode, RenewalMode, Spec};
 
@@ -148,6 +148,7 @@ impl<T, F: FirstChunk<T>> Index<u32> for Slab<T, F> {
     type Output = T;
     #[inline(always)]
     fn index(&self, at: u32) -> &T {
+        work::count();
         let at = at as usize;
         match self.first.place(at) {
             Some(place) => place,
@@ -197,11 +198,28 @@ struct LockRecordDetails {
     /// Time of the grant or of joining the queue; [`SAME`] if that is [`LockRecord::since`].
     at: u64,
     delay: u32,
-    /// Time at which the grant is taken away if its holder has not given it back; 0 for never.
-    revoke_at: u64,
+    revocation: Option<Revocation>,
     /// Next record among the key's holders or in its queue.
     next: u32,
     prev: u32,
+}
+
+/// Progress of a forced revocation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Revocation {
+    /// The grant is revoked at this time unless its holder releases it first.
+    Scheduled { at: u64 },
+    /// A gate's lease was revoked, and its holder must confirm before this time.
+    Unconfirmed { timeout: u64 },
+}
+
+impl Revocation {
+    /// Returns the time of the next step.
+    pub(crate) fn due(self) -> u64 {
+        match self {
+            Revocation::Scheduled { at } | Revocation::Unconfirmed { timeout: at } => at,
+        }
+    }
 }
 
 /// Value of [`LockRecordDetails::at`] that stands for [`LockRecord::since`].
@@ -222,6 +240,8 @@ pub(crate) const WAITING: u8 = 16;
 pub(crate) const GROUP: u8 = 32;
 /// Flag of a record whose session remembers the answer to its request.
 pub(crate) const REMEMBERED: u8 = 64;
+/// Flag of a gate's lease; see [`RenewalMode::Gate`].
+pub(crate) const GATE: u8 = 128;
 
 /// Most permits of a semaphore, and most times that a session can hold a reentrant lock.
 pub(crate) const AMOUNT_MAX: u32 = (1 << 24) - 1;
@@ -263,7 +283,7 @@ impl LockRecord {
                 meta: Box::default(),
                 at: SAME,
                 delay: 0,
-                revoke_at: 0,
+                revocation: None,
                 next: NONE,
                 prev: NONE,
             })
@@ -317,12 +337,17 @@ impl LockRecord {
         self.rare.as_ref().map_or(0, |r| r.delay)
     }
 
-    pub(crate) fn revoke_at(&self) -> u64 {
-        self.rare.as_ref().map_or(0, |r| r.revoke_at)
+    pub(crate) fn revocation(&self) -> Option<Revocation> {
+        self.rare.as_ref()?.revocation
     }
 
-    pub(crate) fn set_revoke_at(&mut self, at: u64) {
-        self.rare().revoke_at = at;
+    pub(crate) fn set_revocation(&mut self, revocation: Revocation) {
+        self.rare().revocation = Some(revocation);
+    }
+
+    /// Returns whether this is a revoked gate lease that its holder has not released yet.
+    pub(crate) fn awaits_confirmation(&self) -> bool {
+        matches!(self.revocation(), Some(Revocation::Unconfirmed { .. }))
     }
 
     pub(crate) fn set_meta(&mut self, meta: &[u8]) {
@@ -404,14 +429,18 @@ impl<'a> GrantTerms<'a> {
             GrantMode::Shared => (SHARED, 1, 0),
             GrantMode::Permits { count, limit } => (PERMITS, count, limit),
         };
-        let manual = if spec.renew == RenewalMode::Manual { MANUAL } else { 0 };
+        let renewal = match spec.renew {
+            RenewalMode::Session => 0,
+            RenewalMode::Manual => MANUAL,
+            RenewalMode::Gate => GATE,
+        };
         let reentrant = if spec.reentrant { REENTRANT } else { 0 };
         GrantTerms {
             ttl: spec.ttl_ms,
             delay: spec.lock_delay_ms,
             amount,
             limit,
-            flags: kind | manual | reentrant | more,
+            flags: kind | renewal | reentrant | more,
             meta: &spec.metadata,
         }
     }
@@ -515,6 +544,8 @@ impl SlabItem for KeyEntry {
 pub(crate) struct KeyDetails {
     pub(crate) entry: u32,
     pub(crate) last_hold: u32,
+    /// Number of grants.
+    pub(crate) holders: u32,
     /// Permits taken.
     pub(crate) used: u32,
     /// Number of permits of the semaphore, while `permit_users` is not 0.
@@ -539,6 +570,7 @@ impl Default for KeyDetails {
         KeyDetails {
             entry: NONE,
             last_hold: NONE,
+            holders: 0,
             used: 0,
             limit: 0,
             permit_users: 0,

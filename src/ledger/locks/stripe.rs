@@ -18,10 +18,11 @@ use crate::base::SessionId;
 use super::super::clock::HIDDEN_MS;
 use super::super::outcome::TerminationReason;
 use super::common::OpContext;
+use super::index::StripeIndex;
 use super::session::{SessionLiveness, SessionSlot, Sessions, end_reasons};
 use super::slab::{
-    GrantTerms, HashedKey, InlineSlab, KeyDetails, KeyEntry, LockRecord, MANUAL, NONE, PackedKey,
-    SessionRecords, Slab, WAITING,
+    GATE, GrantTerms, HashedKey, InlineSlab, KeyDetails, KeyEntry, LockRecord, MANUAL, NONE,
+    PackedKey, SessionRecords, Slab, WAITING,
 };
 use super::timer::{ExpiryTarget, LockTimer};
 
@@ -71,6 +72,7 @@ pub(crate) struct Stripe {
     by_slot: HashTable<u32>,
     pub(crate) extras: Slab<KeyDetails>,
     pub(crate) timers: BinaryHeap<Reverse<LockTimer>>,
+    pub(super) index: StripeIndex,
 }
 
 fn slot_hash(slot: u32) -> u64 {
@@ -111,8 +113,9 @@ impl Stripe {
             at = self.extras.take();
             let first = self.entries[entry].holds;
             let armed = self.extras[at].armed;
+            let holders = u32::from(first != NONE);
             self.extras[at] =
-                KeyDetails { entry, last_hold: first, armed, ..KeyDetails::default() };
+                KeyDetails { entry, last_hold: first, holders, armed, ..KeyDetails::default() };
             self.entries[entry].extra = at;
         }
         &mut self.extras[at]
@@ -138,9 +141,11 @@ impl Stripe {
         } else {
             (session_ends, TerminationReason::SessionExpired)
         };
-        match record.revoke_at() {
-            0 => (at, why),
-            revoke_at if revoke_at < at => (revoke_at, TerminationReason::Revoked),
+        match record.revocation() {
+            // Revocation does not shorten a gate's lease; see `revocation`.
+            Some(revocation) if revocation.due() < at && !record.is(GATE) => {
+                (revocation.due(), TerminationReason::Revoked)
+            }
             _ => (at, why),
         }
     }
@@ -336,6 +341,9 @@ impl Stripe {
         self.entries[entry] = KeyEntry { name: probe.name(), holds: NONE, extra: NONE };
         let entries = &self.entries;
         self.table.insert_unique(probe.hash, entry, |&e| cx.common.hash_name(&entries[e].name));
+        if !cx.common.shared {
+            self.index_key(entry);
+        }
         entry
     }
 
@@ -357,6 +365,9 @@ impl Stripe {
             return;
         }
         let hash = cx.common.hash_name(&self.entries[entry].name);
+        if !cx.common.shared {
+            self.unindex_key(entry);
+        }
         self.forget(hash, entry);
         if extra != NONE {
             self.extras.give(extra);

@@ -43,7 +43,8 @@ impl Stripe {
                 } else if r.is(WAITING) {
                     Some((r.since, r.id))
                 } else {
-                    Some((Stripe::deadline(r, self.slot_of(cx, record)?).0, r.id))
+                    let expiry = Stripe::deadline(r, self.slot_of(cx, record)?).0;
+                    Some((r.revocation().map_or(expiry, |step| step.due().min(expiry)), r.id))
                 }
             }
             ExpiryTarget::Delay(extra) => {
@@ -106,6 +107,8 @@ impl Stripe {
                     self.end_wait(cx, record, WaitEnd::Timeout);
                 } else if let Some((at, why)) = self.lapse(cx, record, now) {
                     self.lose(cx, record, at, why, None);
+                } else {
+                    self.continue_revocation(cx, record);
                 }
                 self.grant_waiters(cx, entry);
                 self.tidy(cx, entry);

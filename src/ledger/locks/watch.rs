@@ -4,6 +4,7 @@ use crate::base::sync::lock;
 use crate::base::{Key, KeyRef, SessionId, Token};
 
 use super::super::event::Event;
+use super::super::key_range::KeyRange;
 use super::super::view::{FirstHolder, HolderChange};
 use super::common::{Common, OpContext};
 use super::slab::{HashedKey, NONE};
@@ -63,10 +64,7 @@ impl Stripe {
             return None;
         }
         let slot = self.slot_of(cx, first)?;
-        let (mut holders, mut at) = (0, first);
-        while at != NONE {
-            (holders, at) = (holders + 1, self.records[at].next());
-        }
+        let holders = self.extra(entry).map_or(1, |extra| extra.holders);
         let r = &self.records[first];
         Some(FirstHolder {
             session: slot.id(),
@@ -90,15 +88,17 @@ impl Stripe {
         }
     }
 
-    /// Returns the holders of all held keys with this prefix, as the start of a watch.
-    pub(crate) fn changes(&self, cx: &OpContext<'_>, prefix: &[u8]) -> Vec<HolderChange> {
-        let revision = cx.common.watched.revision();
-        let held = self.table.iter().filter_map(|&entry| {
-            let key =
-                self.entries[entry].name.key().filter(|key| key.as_bytes().starts_with(prefix))?;
-            let holding = self.holding(cx, entry)?;
-            Some(HolderChange { revision, key, holding: Some(holding) })
+    /// Returns the holders of at most `limit` held keys with this prefix, as the start of a watch.
+    pub(crate) fn changes(
+        &self,
+        cx: &OpContext<'_>,
+        prefix: &[u8],
+        limit: usize,
+    ) -> Vec<HolderChange> {
+        let (revision, range) = (cx.common.watched.revision(), KeyRange::prefix(prefix));
+        let held = self.entries_in(&range).filter_map(|(key, entry)| {
+            Some(HolderChange { revision, key, holding: Some(self.holding(cx, entry)?) })
         });
-        held.collect()
+        held.take(limit).collect()
     }
 }

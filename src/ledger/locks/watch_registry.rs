@@ -2,58 +2,40 @@
 //! state, and all ledgers that follow each other on one replica share it. It decides which events
 //! are made and nothing else.
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::*};
 use std::sync::{PoisonError, RwLock};
 
 use crate::base::Key;
 
+use super::super::pattern_map::PatternMap;
 use super::super::view::KeyPattern;
-
-#[derive(Debug, Default)]
-struct WatchedPatterns {
-    keys: HashMap<Key, usize>,
-    prefixes: Vec<Vec<u8>>,
-}
 
 /// Keys that are watched on one replica. Used by any thread.
 #[derive(Debug, Default)]
 pub struct WatchRegistry {
     any: AtomicBool,
     revision: AtomicU64,
-    patterns: RwLock<WatchedPatterns>,
+    /// Number of watches of each pattern.
+    patterns: RwLock<PatternMap<usize>>,
 }
 
 impl WatchRegistry {
     /// Adds a watch. Changes of its keys are reported from the next change on.
     pub fn add(&self, pattern: &KeyPattern) {
         let mut patterns = self.patterns.write().unwrap_or_else(PoisonError::into_inner);
-        match pattern {
-            KeyPattern::Key(key) => *patterns.keys.entry(key.clone()).or_default() += 1,
-            KeyPattern::Prefix(prefix) => patterns.prefixes.push(prefix.clone()),
-        }
+        *patterns.get_or_default(pattern) += 1;
         self.any.store(true, SeqCst);
     }
 
     /// Removes a watch that [`WatchRegistry::add`] has added.
     pub fn remove(&self, pattern: &KeyPattern) {
         let mut patterns = self.patterns.write().unwrap_or_else(PoisonError::into_inner);
-        match pattern {
-            KeyPattern::Key(key) => {
-                if let Some(count) = patterns.keys.get_mut(key) {
-                    *count -= 1;
-                    if *count == 0 {
-                        patterns.keys.remove(key);
-                    }
-                }
-            }
-            KeyPattern::Prefix(prefix) => {
-                if let Some(at) = patterns.prefixes.iter().position(|p| p == prefix) {
-                    patterns.prefixes.swap_remove(at);
-                }
-            }
+        let count = patterns.get_or_default(pattern);
+        *count = count.saturating_sub(1);
+        if *count == 0 {
+            patterns.remove(pattern);
         }
-        self.any.store(!(patterns.keys.is_empty() && patterns.prefixes.is_empty()), SeqCst);
+        self.any.store(!patterns.is_empty(), SeqCst);
     }
 
     /// Returns the number of the last change.
@@ -75,12 +57,11 @@ impl WatchRegistry {
     /// Returns whether the key itself is watched, and not only a prefix of it.
     pub(super) fn wants_key(&self, key: &Key) -> bool {
         let patterns = self.patterns.read().unwrap_or_else(PoisonError::into_inner);
-        patterns.keys.contains_key(key)
+        patterns.exact(key).is_some()
     }
 
     pub(super) fn wants(&self, key: &Key) -> bool {
         let patterns = self.patterns.read().unwrap_or_else(PoisonError::into_inner);
-        patterns.keys.contains_key(key)
-            || patterns.prefixes.iter().any(|p| key.as_bytes().starts_with(p))
+        patterns.matching(key).next().is_some()
     }
 }

@@ -10,6 +10,7 @@ use crate::base::{Key, Result, Token};
 use super::super::bounds::{bytes, entries};
 use super::super::clock::HIDDEN_MS;
 use super::super::component::{Component, ComponentContext, QueryContext};
+use super::super::key_range::KeyRange;
 use super::super::parts::split;
 use super::super::refusal::{LimitKind, Refusal, RequestFault};
 use super::op::{GranterLock, OfficeQuery, PromiseInfo, PromiseOp, PromiseOutcome};
@@ -64,14 +65,8 @@ pub struct Offices(BTreeMap<Key, OfficeRecord>);
 impl Offices {
     /// Returns the offices that are wanted and the promises to their holders at `now`, by name, at
     /// most `limit` of them.
-    pub(crate) fn infos(
-        &self,
-        wanted: impl Fn(&Key) -> bool,
-        limit: usize,
-        now: u64,
-    ) -> Vec<PromiseInfo> {
-        let matching = self.0.iter().filter(|(office, _)| wanted(office));
-        matching.take(limit).map(|(office, p)| p.info(office.clone(), now)).collect()
+    pub(crate) fn infos(&self, range: &KeyRange<'_>, limit: usize, now: u64) -> Vec<PromiseInfo> {
+        range.scan(&self.0).take(limit).map(|(office, p)| p.info(office.clone(), now)).collect()
     }
 
     fn epoch(&self, office: &Key) -> u64 {
@@ -176,8 +171,7 @@ impl Component for Offices {
     }
 
     fn query(&self, query: &OfficeQuery, cx: &QueryContext<'_>) -> Vec<PromiseInfo> {
-        let wanted = |office: &Key| office.as_bytes().starts_with(&query.prefix);
-        self.infos(wanted, entries(query.limit), cx.now)
+        self.infos(&KeyRange::prefix(&query.prefix), entries(query.limit), cx.now)
     }
 
     fn image(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()> {

@@ -2,7 +2,7 @@
 
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
-use crate::base::{Error, Key, Result, Status};
+use crate::base::{Error, Result, Status};
 
 use super::super::bounds::entries;
 use super::super::catalog::{self, CatalogOp, CatalogStep};
@@ -139,6 +139,9 @@ impl RightsTable {
     pub(crate) fn check_query(&self, client: Option<&str>, query: &Query) -> Result<()> {
         match query {
             Query::Lock(key) => self.require(client, Verb::Read, key.as_bytes()),
+            Query::Grants(grants) => grants
+                .iter()
+                .try_for_each(|grant| self.require(client, Verb::Read, grant.key.as_bytes())),
             Query::Component(ComponentQuery::Schedules(
                 OrchQuery::Schedule(id) | OrchQuery::History { schedule: id, .. },
             )) => self.require(client, Verb::Read, id.as_bytes()),
@@ -158,7 +161,7 @@ impl RightsTable {
             Query::Locks { .. }
             | Query::Sessions
             | Query::Counts
-            | Query::Held(_)
+            | Query::Held { .. }
             | Query::Component(
                 ComponentQuery::Offices(_)
                 | ComponentQuery::Claims(_)
@@ -199,35 +202,30 @@ impl Ledger {
         match query {
             // A limit counts only what is shown.
             Query::Locks { prefix, after, limit } => {
-                let readable = rights.readable(client, prefix);
-                let wanted = |k: &Key| {
-                    after.as_ref().is_none_or(|a| k > a) && readable.includes(k.as_bytes())
-                };
-                QueryResult::Locks(self.locks_where(wanted, entries(*limit)))
+                let readable = rights.readable(client, prefix).after(after.as_ref());
+                QueryResult::Locks(self.locks_in(&readable, entries(*limit)))
             }
             Query::Component(ComponentQuery::Offices(OfficeQuery { prefix, limit })) => {
                 let readable = rights.readable(client, prefix);
-                let wanted = |office: &Key| readable.includes(office.as_bytes());
                 let offices = lock(&self.common.components.offices);
-                let infos = offices.infos(wanted, entries(*limit), self.clock_ms());
+                let infos = offices.infos(&readable, entries(*limit), self.clock_ms());
                 QueryResult::Component(ComponentResult::Offices(infos))
             }
             Query::Component(ComponentQuery::Claims(ClaimQuery { prefix, limit })) => {
                 let readable = rights.readable(client, prefix);
-                let wanted = |job: &Key| readable.includes(job.as_bytes());
                 let claims = lock(&self.common.components.claims);
-                let infos = claims.infos(wanted, entries(*limit), self.clock_ms());
+                let infos = claims.infos(&readable, entries(*limit), self.clock_ms());
                 QueryResult::Component(ComponentResult::Claims(infos))
             }
             Query::Sessions => {
-                let mut sessions = self.sessions();
-                sessions.retain(|s| client == Some(&s.name) || sees(s.name.as_bytes()));
-                QueryResult::Sessions(sessions)
+                let sessions = &self.common.sessions;
+                let visible = sessions.names().sessions(&rights.readable(client, ALL), client);
+                QueryResult::Sessions(sessions.infos_of(visible, self.clock_ms()))
             }
-            Query::Held(_) => {
+            Query::Held { .. } => {
                 let mut result = self.query(query);
                 if let QueryResult::Held(grants) = &mut result {
-                    grants.retain(|(_, grant)| sees(grant.key.as_bytes()));
+                    grants.retain(|grant| sees(grant.key.as_bytes()));
                 }
                 result
             }
@@ -264,9 +262,11 @@ impl Ledger {
                 }
                 result
             }
-            Query::Lock(_) | Query::Counts | Query::Component(_) | Query::Busiest { .. } => {
-                self.query(query)
-            }
+            Query::Lock(_)
+            | Query::Grants(_)
+            | Query::Counts
+            | Query::Component(_)
+            | Query::Busiest { .. } => self.query(query),
         }
     }
 }

@@ -310,7 +310,7 @@ fn keys_for_gossip_are_for_those_who_take_part() {
 fn lists_have_the_names_that_may_be_read() {
     let table = table("web b/c read\nweb a read\nweb b/ lock\nweb * operate\nops z read");
     let readable = |prefix: &[u8], name: &[u8]| {
-        let includes = table.readable(Some("web"), prefix).includes(name);
+        let includes = table.readable(Some("web"), prefix).contains(&Key::new(name).unwrap());
         let allowed = table.allows(Some("web"), Verb::Read, name) && name.starts_with(prefix);
         assert_eq!(includes, allowed, "{prefix:?} {name:?}");
         includes

@@ -4,6 +4,8 @@ use crate::base::key::KEY_MAX;
 use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Result};
 
+use super::super::key_range::KeyRange;
+
 /// Longest text of rights, in bytes.
 pub const RIGHTS_MAX: usize = 64 << 10;
 /// Share of a client that no line names, percent.
@@ -218,21 +220,15 @@ impl RightsTable {
     }
 
     /// Returns the names that begin with `prefix` and that a client may read.
-    pub(super) fn readable<'a>(
-        &'a self,
-        client: Option<&str>,
-        prefix: &'a [u8],
-    ) -> ReadableNames<'a> {
+    pub(super) fn readable<'a>(&'a self, client: Option<&str>, prefix: &'a [u8]) -> KeyRange<'a> {
         if self.allows(client, Verb::Read, prefix) {
-            return ReadableNames(vec![prefix]);
+            return KeyRange::prefix(prefix);
         }
         let reads = |right: &&Right| right.client.matches(client) && right.includes(Verb::Read);
         let mut parts: Vec<&[u8]> =
             self.rights.iter().filter(reads).map(|right| right.prefix.as_bytes()).collect();
         parts.retain(|part| part.starts_with(prefix));
-        parts.sort_unstable();
-        parts.dedup_by(|part, before| part.starts_with(before));
-        ReadableNames(parts)
+        KeyRange::prefixes(parts)
     }
 
     /// Returns whether a client has any right.
@@ -245,16 +241,6 @@ impl RightsTable {
     pub(crate) fn share(&self, client: &str) -> u32 {
         let found = self.shares.iter().find(|share| share.client.matches(Some(client)));
         found.map_or(SHARE, |share| share.percent)
-    }
-}
-
-/// Names that a client may read, by their prefixes in order. No prefix begins with another.
-pub(super) struct ReadableNames<'a>(Vec<&'a [u8]>);
-
-impl ReadableNames<'_> {
-    pub(super) fn includes(&self, name: &[u8]) -> bool {
-        let after = self.0.partition_point(|prefix| *prefix <= name);
-        self.0.iter().take(after).next_back().is_some_and(|prefix| name.starts_with(prefix))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests on the simulated network: cuts, losses, restarts, and runs that repeat exactly.
 
 use super::super::simulated_network::{LinkConditions, SimulatedNetwork};
+use super::super::transport::{Duplex, TransportFuture};
 use super::*;
 
 pub struct ConnectedPair {
@@ -176,4 +177,47 @@ fn a_seed_tells_the_same_story_twice() {
         );
     }
     assert_ne!(stories[0].0, stories[1].0);
+}
+
+/// A transport whose DNS lookups take five seconds, as when the first name server is down.
+struct SlowResolver(Arc<dyn Transport>);
+
+impl Transport for SlowResolver {
+    fn resolve<'a>(&'a self, address: &'a str) -> TransportFuture<'a, Result<Vec<String>>> {
+        Box::pin(async move {
+            sleep(5 * SECOND).await;
+            self.0.resolve(address).await
+        })
+    }
+
+    fn dial<'a>(&'a self, addresses: &'a [String]) -> TransportFuture<'a, Result<Box<dyn Duplex>>> {
+        self.0.dial(addresses)
+    }
+
+    fn listen<'a>(
+        &'a self,
+        at: &'a str,
+    ) -> TransportFuture<'a, Result<Box<dyn TransportListener>>> {
+        self.0.listen(at)
+    }
+
+    fn is_refused<'a>(&'a self, address: &'a str) -> TransportFuture<'a, bool> {
+        self.0.is_refused(address)
+    }
+
+    fn is_local<'a>(&'a self, address: &'a str) -> TransportFuture<'a, bool> {
+        self.0.is_local(address)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_dns_lookup_is_reported_and_still_connects() {
+    let pair = two_hosts();
+    let transport = Arc::new(SlowResolver(pair.fabric.host("c")));
+    let process = NetProcessBuilder { transport, ..on(&pair.fabric, "c") }.done();
+    let peer = process.net.peer(Some(id("b")), vec!["b:1".to_owned()]);
+    let error = peer.connection(ConnectionClass::Control, 4 * SECOND).await.unwrap_err();
+    assert!(error.message().contains("DNS lookup of b:1"), "{error}");
+    sleep(4 * SECOND).await;
+    peer.call(ConnectionClass::Control, short(ECHO), b"").await.unwrap();
 }

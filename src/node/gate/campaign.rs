@@ -12,6 +12,9 @@ use crate::node::session::{AcquireId, Session};
 /// thread, with no lock of the gate held.
 pub(in crate::node) type ElectedCallback = Arc<dyn Fn(Token) + Send + Sync>;
 
+/// Delay before a request that failed for a transient reason is retried, ns.
+const RETRY_NS: u64 = 100_000_000;
+
 enum CampaignPhase {
     /// Not requested. The next request is due at `retry_ns`, BOOTTIME ns.
     Idle { retry_ns: u64 },
@@ -76,10 +79,10 @@ impl Office {
         }
     }
 
-    /// Takes a grant. Returns the callback that decides about it, or `None` if it opens the gate at
-    /// once.
+    /// Takes a grant. Returns the callback that decides about it, or `None` if it opens the gate
+    /// as soon as its epoch is stored.
     pub(super) fn won(&mut self, office: OfficeEntry) -> Option<ElectedCallback> {
-        self.phase = CampaignPhase::Held { office, assumed: self.on_elected.is_none() };
+        self.phase = CampaignPhase::Held { office, assumed: false };
         self.on_elected.clone()
     }
 
@@ -95,6 +98,23 @@ impl Office {
         self.phase = CampaignPhase::Idle {
             retry_ns: now.boottime_ns.saturating_add(self.options.ttl.as_nanos() as u64 / 3),
         };
+    }
+
+    /// Schedules the next request after the cluster was unreachable or the session expired.
+    pub(super) fn interrupted(&mut self, now: Moment) {
+        self.phase = CampaignPhase::Idle { retry_ns: now.boottime_ns.saturating_add(RETRY_NS) };
+    }
+
+    /// Moves the grant `token`, if it is held, into a separate value that the caller can release
+    /// later. The next request is due at once.
+    pub(super) fn detach(&mut self, token: Token) -> Option<Office> {
+        (self.held() == Some(token)).then(|| Office {
+            key: self.key.clone(),
+            candidacy: CampaignId::default(),
+            options: self.options.clone(),
+            phase: std::mem::replace(&mut self.phase, CampaignPhase::Idle { retry_ns: 0 }),
+            on_elected: None,
+        })
     }
 
     /// Returns the token while the office is held.
@@ -144,7 +164,7 @@ impl Office {
     pub(super) fn leave(self, session: &Session) {
         match self.phase {
             CampaignPhase::Held { office, .. } => {
-                session.release_later(self.key.as_bytes(), office.token);
+                session.release_later(self.key.as_bytes(), office.into_token());
             }
             CampaignPhase::Waiting(Some(op)) => drop(session.cancel(op)),
             CampaignPhase::Waiting(None) | CampaignPhase::Idle { .. } => {}
@@ -155,7 +175,7 @@ impl Office {
     pub(super) fn give_back(self, session: &Session) -> Result<()> {
         match self.phase {
             CampaignPhase::Held { office, .. } => {
-                session.release(self.key.as_bytes(), office.token)
+                session.release(self.key.as_bytes(), office.into_token())
             }
             _ => {
                 self.leave(session);

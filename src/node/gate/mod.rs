@@ -3,6 +3,7 @@
 
 mod campaign;
 mod drain;
+mod epoch_writer;
 mod grace;
 mod offices;
 #[cfg(test)]
@@ -31,7 +32,7 @@ use crate::base::{Config, Error, Key, NodeId, Result, Status, Token};
 use crate::engine::Engine;
 use crate::gate::{
     ClockReading, DenialReason, GateEvent, GateMode, GateOptions, GateRef, GateSetup, GateStatus,
-    Heartbeat, HeartbeatReply, Permit, Publisher, WriteClass,
+    Heartbeat, HeartbeatRefusal, HeartbeatReply, Permit, Publisher, WriteClass,
 };
 
 /// Gate: answers whether this process may acknowledge a write now. Clones are the same gate; any
@@ -79,7 +80,7 @@ impl Gate {
             &options,
             over_all.get("gate.watchdog")?,
             session,
-            registry.offices.clone(),
+            registry,
         ));
         registry.add(&state)?;
         for event in events {
@@ -189,13 +190,24 @@ impl Gate {
     /// that belongs to another node; [`Status::InvalidArgument`] for the ttl or for a step of
     /// the epoch that is too large; errors of storing a higher epoch.
     pub fn heartbeat(&self, beat: &Heartbeat) -> Result<HeartbeatReply> {
-        if self.state.is_silent() {
-            return self.step(|p, now, _| {
-                Ok(self.context.with_rng(|rng| p.decline_for_silence(now.moment, rng)))
-            });
+        let (received, invalidations, needs_store) = self.step(|p, now, _| {
+            let needs_store = !p.is_stored(beat.epoch) && p.accepts(beat, now.moment);
+            Ok((now.moment, p.invalidations(), needs_store))
+        })?;
+        if needs_store && !self.state.is_silent() {
+            GateState::store_epochs(&self.context, [(&*self.state, beat.epoch)])?;
         }
-        // A new epoch is stored meanwhile, which takes a while.
-        self.step(|p, now, events| p.heartbeat(beat, now, &mut self.context.rng(), events))
+        self.step(|p, now, events| {
+            let rng = &mut self.context.rng();
+            if self.state.is_silent() {
+                Ok(p.decline_heartbeat(HeartbeatRefusal::HostSilent, now.moment, rng))
+            } else if p.invalidations() != invalidations {
+                // The gate was reset while the epoch was being stored.
+                Ok(p.decline_heartbeat(HeartbeatRefusal::UnknownNonce, now.moment, rng))
+            } else {
+                p.heartbeat(beat, received, now, rng, events)
+            }
+        })
     }
 
     /// Reports that the host is alive: see the setting `gate.beat_timeout_ms`. Call it from code
@@ -221,7 +233,16 @@ impl Gate {
     pub fn observe(&self, epoch: u64, holder: &str) -> Result<()> {
         NodeId::new(holder)
             .map_err(|e| Error::new(e.status(), e.message().replace("node_id", "holder")))?;
-        self.step(|p, _, events| p.observe(epoch, holder, events))
+        let is_stored = self.step(|p, _, events| {
+            p.observe(epoch, holder, events)?;
+            Ok(p.is_stored(epoch))
+        })?;
+        // The gate is closed even if the epoch cannot be stored.
+        if is_stored {
+            Ok(())
+        } else {
+            GateState::store_epochs(&self.context, [(&*self.state, epoch)])
+        }
     }
 
     /// Resets the gate after a change of the node's role. The lease is dropped, and nonces issued so

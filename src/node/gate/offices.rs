@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::campaign::ElectedCallback;
+use super::state::GateState;
 use super::{Gate, GateRegistry};
 use crate::base::{Key, Result, Token};
 impl Gate {
@@ -85,10 +86,12 @@ impl GateRegistry {
     /// commit. The results are in the order of `offices`.
     pub(in crate::node) fn assume_offices(offices: &[(Gate, Token)]) -> Vec<Result<()>> {
         let held = offices.iter().filter(|(gate, token)| gate.office() == Some(*token));
-        let epochs: Vec<_> = held.map(|(gate, token)| (gate.name(), token.0)).collect();
         let stored = offices.first().map_or(Ok(()), |(gate, _)| {
             gate.context.check()?;
-            gate.context.epochs.persist_all(&epochs)
+            GateState::store_epochs(
+                &gate.context,
+                held.map(|(gate, token)| (&*gate.state, token.0)),
+            )
         });
         let assume = |(gate, token): &(Gate, Token)| {
             stored.clone()?;

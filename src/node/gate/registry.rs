@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
+use super::epoch_writer::EpochWriter;
 use super::state::GateState;
 use super::switchover::SwitchoverInbox;
 use crate::base::sync::lock;
@@ -15,6 +16,7 @@ pub(in crate::node) struct GateRegistry {
     /// Open gates by name.
     open: RwLock<BTreeMap<String, Arc<GateState>>>,
     pub(super) offices: Arc<OfficeIndex>,
+    pub(super) epoch_writer: Arc<EpochWriter>,
     /// Orders to hand offices over.
     pub(super) orders: SwitchoverInbox,
     /// Gates, closed ones too, with an office that is given back once no write is in flight.
@@ -29,6 +31,7 @@ impl GateRegistry {
         GateRegistry {
             open: RwLock::default(),
             offices: Arc::default(),
+            epoch_writer: Arc::default(),
             orders: SwitchoverInbox::default(),
             unfinished: Mutex::default(),
             restored,
@@ -150,6 +153,19 @@ impl GateRegistry {
         }
     }
 
+    /// Returns whether the grant is the lease of a gate.
+    pub(in crate::node) fn is_lease(&self, token: Token) -> bool {
+        self.offices.holder(token).is_some()
+    }
+
+    /// Closes the gate whose lease this is, and releases the lease once no write is in flight.
+    pub(in crate::node) fn close_and_release(&self, token: Token) {
+        if let Some(gate) = self.offices.holder(token) {
+            gate.close_revoked(token);
+            self.leave_when_idle(&gate);
+        }
+    }
+
     /// Closes the gate whose office was the lost grant, if there is one.
     pub(in crate::node) fn office_lost(&self, token: Token) {
         if let Some(gate) = self.offices.holder(token) {
@@ -184,6 +200,13 @@ impl OfficeIndex {
 pub(super) struct OfficeEntry {
     index: Arc<OfficeIndex>,
     pub(super) token: Token,
+}
+
+impl OfficeEntry {
+    /// Removes the entry from the index, which makes its grant an ordinary lock again.
+    pub(super) fn into_token(self) -> Token {
+        self.token
+    }
 }
 
 impl Drop for OfficeEntry {

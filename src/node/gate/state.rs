@@ -1,13 +1,15 @@
 //! State of a gate on its node: the steps of its publisher, its office, and its hard fences (a
 //! watchdog, and the end of the process).
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::Duration;
 
 use super::campaign::{CampaignId, Office};
+use super::epoch_writer::EpochWriter;
 use super::grace::GracePeriods;
-use super::registry::OfficeIndex;
+use super::registry::{GateRegistry, OfficeIndex};
 use super::watchdog::Watchdog;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
@@ -22,8 +24,7 @@ use crate::node::event::Event;
 use crate::node::options::LockOptions;
 use crate::node::session::{Leader, LeaderView, Session};
 
-/// Interval after which the keeper thread tries again a gate whose publisher is busy, for
-/// example with storing an epoch, ns.
+/// Interval after which the keeper thread tries again a gate whose publisher is busy, ns.
 const BUSY_NS: u64 = 2_000_000;
 
 pub(in crate::node) struct GateState {
@@ -34,9 +35,12 @@ pub(in crate::node) struct GateState {
     pub(super) office: Mutex<Option<Office>>,
     /// Index of the offices that the node's gates hold.
     offices: Arc<OfficeIndex>,
+    epoch_writer: Arc<EpochWriter>,
     pub(super) session: Session,
     /// View of the office that was campaigned for last.
     pub(super) leader_view: Mutex<Option<LeaderView>>,
+    /// Lease whose announcement failed. The keeper retries it.
+    unannounced: Mutex<Option<Key>>,
     on_expiry: OnExpiry,
     beat_timeout_ns: u64,
     /// Time of the host's last beat, BOOTTIME ns.
@@ -62,7 +66,7 @@ impl GateState {
         options: &GateOptions,
         watchdog: &str,
         session: &Session,
-        offices: Arc<OfficeIndex>,
+        registry: &GateRegistry,
     ) -> GateState {
         let context = session.context.clone();
         GateState {
@@ -80,8 +84,10 @@ impl GateState {
             cell: publisher.cell(),
             publisher: Mutex::new(publisher),
             office: Mutex::default(),
-            offices,
+            offices: registry.offices.clone(),
+            epoch_writer: registry.epoch_writer.clone(),
             leader_view: Mutex::default(),
+            unannounced: Mutex::default(),
             session: session.clone(),
             context,
         }
@@ -165,7 +171,6 @@ impl GateState {
         if self.silent.swap(false, SeqCst) {
             tracing::info!(gate = self.name, "the host is heard of again");
             self.session.state.hurry();
-            self.context.wake.raise();
         }
     }
 
@@ -251,22 +256,33 @@ impl GateState {
         if let Some((candidacy, key, options)) = campaign {
             self.campaign(&candidacy, &key, &options);
         }
+        let unannounced = lock(&self.unannounced).take();
+        if let Some(office) = unannounced {
+            self.announce(&office);
+        }
         next
     }
 
     /// Tells the ledger that a lock is the office of this gate, so that operators find it. The
     /// names of the offices of groups say so themselves.
-    fn announce(&self, office: &Key) {
+    fn announce(self: &Arc<GateState>, office: &Key) {
         if office.is_reserved() || matches!(self.context.engine, Engine::Plugged(_)) {
             return;
         }
         let op = GateOp::Campaign { office: office.clone(), gate: self.name.clone() };
         let op = Op::Component(ComponentOp::Gates(op));
         let request = Request { session: self.session.id(), seq: 0, op };
-        let gate = self.name.clone();
+        let (gate, office, session) = (Arc::downgrade(self), office.clone(), request.session);
         let told = move |answer: Result<Outcome>| {
-            if !matches!(answer, Ok(Outcome::Component(_))) {
-                tracing::debug!(gate, ?answer, "operators do not see the gate's office");
+            let Some(gate) = gate.upgrade().filter(|gate| !gate.is_closed()) else { return };
+            match answer {
+                Ok(Outcome::Component(_)) => {}
+                Err(error) if error.status() == Status::Unavailable && gate.is_of(session) => {
+                    *lock(&gate.unannounced) = Some(office);
+                }
+                answer => {
+                    tracing::debug!(gate = gate.name, ?answer, "operators do not see the lease")
+                }
             }
         };
         self.context.engine.submit(&request, Box::new(told));
@@ -285,7 +301,7 @@ impl GateState {
                 session.release_later(asked.as_bytes(), token);
             }
         });
-        match self.session.ask(vec![key.clone()], options, None, elected) {
+        match self.session.request_gate_lease(key.clone(), options, elected) {
             Ok(op) => {
                 let wanted = lock(&self.office)
                     .as_mut()
@@ -312,7 +328,11 @@ impl GateState {
         let token = match result {
             Ok(token) => *token,
             Err(error) => {
-                office.failed(self.context.now());
+                if matches!(error.status(), Status::Unavailable | Status::Expired) {
+                    office.interrupted(self.context.now());
+                } else {
+                    office.failed(self.context.now());
+                }
                 tracing::warn!(gate = self.name, %error, "the campaign for the office failed");
                 return true;
             }
@@ -330,12 +350,13 @@ impl GateState {
             return false;
         }
         match office.won(entry) {
+            None if self.context.epochs.is_on_disk() => {
+                drop(slot);
+                self.epoch_writer.submit(self, token);
+            }
             None => {
-                if !self.extend(token) {
-                    // Another node may be able to open its gate.
-                    office.failed(self.context.now());
-                    return false;
-                }
+                drop(slot);
+                self.open_with_stored_epoch(token, &Ok(()));
             }
             Some(on_elected) => {
                 drop(slot);
@@ -343,6 +364,44 @@ impl GateState {
             }
         }
         true
+    }
+
+    /// Stores epochs in one commit. No lock of a gate is held during the sync.
+    pub(super) fn store_epochs<'a>(
+        context: &NodeContext,
+        epochs: impl IntoIterator<Item = (&'a GateState, u64)>,
+    ) -> Result<()> {
+        let epochs: Vec<(&GateState, u64)> = epochs.into_iter().collect();
+        let mut highest: BTreeMap<&str, u64> = BTreeMap::new();
+        for (gate, epoch) in &epochs {
+            let entry = highest.entry(gate.name()).or_default();
+            *entry = (*entry).max(*epoch);
+        }
+        if !mutant!("epoch-not-stored") {
+            context.epochs.persist_all(&Vec::from_iter(highest))?;
+        }
+        epochs.iter().for_each(|(gate, epoch)| lock(&gate.publisher).set_stored(*epoch));
+        Ok(())
+    }
+
+    /// Opens the gate under the grant `token`, unless the grant has ended in the meantime. If the
+    /// gate cannot open, the grant is released so that another node can take it.
+    pub(super) fn open_with_stored_epoch(&self, token: Token, stored: &Result<()>) {
+        // Locked to the end, as in `elected`.
+        let mut slot = lock(&self.office);
+        let Some(office) = slot.as_mut().filter(|office| office.held() == Some(token)) else {
+            return;
+        };
+        if let Err(error) = stored {
+            tracing::warn!(gate = self.name, %error, "cannot store the epoch");
+        }
+        if stored.is_ok() && !self.is_silent() && self.extend(token) {
+            return office.assume();
+        }
+        let key = office.key.clone();
+        office.failed(self.context.now());
+        drop(slot);
+        self.session.release_later(key.as_bytes(), token);
     }
 
     /// Returns the lease of the office's grant as the session sees it: its length in ns, and the
@@ -443,6 +502,20 @@ impl GateState {
         {
             tracing::debug!(gate = self.name, %error, "the office of a gate that has ended");
         }
+    }
+
+    /// Closes the gate if the revoked grant is its lease. [`GateState::leave_offices`] releases it.
+    pub(super) fn close_revoked(&self, token: Token) {
+        let mut slot = lock(&self.office);
+        let Some(revoked) = slot.as_mut().and_then(|office| office.detach(token)) else { return };
+        let until_ns = self.step(|p, now, events| {
+            let left_ns = p.remaining_ns(now.moment);
+            if let Err(error) = p.revoke(DenialReason::Expired, events) {
+                tracing::debug!(gate = self.name, %error, "the revoked gate was closed already");
+            }
+            now.moment.boottime_ns.saturating_add(left_ns)
+        });
+        lock(&self.leaving).push((revoked, until_ns));
     }
 
     pub(in crate::node) fn poison(&self) {

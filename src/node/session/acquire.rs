@@ -19,7 +19,7 @@ use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, KeyRef, Moment, Result, SessionId, Status, Token};
 use crate::engine::Engine;
-use crate::ledger::{Op, Outcome, Request};
+use crate::ledger::{Op, Outcome, RenewalMode, Request};
 use crate::node::convert::{TokenSlot, granted, several, spec, tracked, unexpected};
 use crate::node::delivery::check_may_block;
 use crate::node::options::{LockOptions, LockTerms, Renew};
@@ -35,6 +35,9 @@ type AcquireCallback = Box<dyn FnOnce(Result<Token>) + Send>;
 /// ttl make a grant useless.
 const RENEWALS: u32 = 5;
 
+/// Lower bound of [`Session::shortest_wait`], which covers scheduling delays on a fast network.
+const RESPONSE_WAIT_MIN: Duration = Duration::from_secs(1);
+
 /// Request for locks whose result is not known yet.
 pub(super) struct AcquireRequest {
     pub(super) session: SessionId,
@@ -43,6 +46,8 @@ pub(super) struct AcquireRequest {
     /// Number by which the ledger knows the request.
     pub(super) req: u64,
     options: LockOptions,
+    /// The request is for the lease of a gate.
+    for_gate: bool,
     /// Time from which the leases of its grants count, unless their session was renewed later.
     sent: Moment,
     /// Time at which the caller asked.
@@ -54,7 +59,10 @@ pub(super) struct AcquireRequest {
 
 impl AcquireRequest {
     pub(super) fn op(&self, keys: Vec<Key>, wait_ms: Option<u64>) -> Op {
-        let (spec, req) = (spec(&self.options.terms()), self.req);
+        let (mut spec, req) = (spec(&self.options.terms()), self.req);
+        if self.for_gate {
+            spec.renew = RenewalMode::Gate;
+        }
         match <[Key; 1]>::try_from(keys) {
             Ok([key]) => Op::Acquire { key, spec, wait_ms, req },
             Err(keys) => Op::AcquireAll { keys, spec, wait_ms, req },
@@ -179,6 +187,7 @@ impl Session {
                 number: req,
                 req,
                 options: options.clone(),
+                for_gate: false,
                 sent,
                 began: sent,
                 renewals: 0,
@@ -247,7 +256,7 @@ impl Session {
             return false;
         }
         if self.state.period_ns() < period {
-            self.context.wake.raise();
+            self.state.wake_keeper();
         }
         true
     }
@@ -308,7 +317,7 @@ impl Session {
         let set = slot.clone();
         let done = Box::new(move |result| set.set(result));
         let req = self.ask(keys.clone(), options, timeout, done)?;
-        let result = match slot.wait(timeout) {
+        let result = match slot.wait(timeout.map(|timeout| timeout.max(self.shortest_wait()))) {
             Some(result) => result,
             // The ledger ends the wait by its own clock as well; this bound holds even when the
             // ledger cannot answer.
@@ -330,6 +339,16 @@ impl Session {
         }
     }
 
+    /// Returns the shortest time that a blocking request waits for the ledger's response. The
+    /// caller's timeout limits the wait in the lock's queue; a timeout below the round-trip time
+    /// must not fail a request for a free lock.
+    pub fn shortest_wait(&self) -> Duration {
+        if matches!(self.context.engine, Engine::Memory(_)) {
+            return Duration::ZERO;
+        }
+        (self.state.latency() * 4).max(RESPONSE_WAIT_MIN).min(self.request_timeout())
+    }
+
     /// Sends a request for locks. `done` receives the first token, on whatever thread ends the
     /// request.
     pub(in crate::node) fn ask(
@@ -338,6 +357,28 @@ impl Session {
         options: &LockOptions,
         timeout: Option<Duration>,
         done: Box<dyn FnOnce(Result<Token>) + Send>,
+    ) -> Result<AcquireId> {
+        self.start_request(keys, options, false, timeout, done)
+    }
+
+    /// Requests the lease of a gate, and waits in its queue without a timeout.
+    pub(in crate::node) fn request_gate_lease(
+        &self,
+        key: Key,
+        options: &LockOptions,
+        done: AcquireCallback,
+    ) -> Result<AcquireId> {
+        self.state.has_gates.store(true, SeqCst);
+        self.start_request(vec![key], options, true, None, done)
+    }
+
+    fn start_request(
+        &self,
+        keys: Vec<Key>,
+        options: &LockOptions,
+        for_gate: bool,
+        timeout: Option<Duration>,
+        done: AcquireCallback,
     ) -> Result<AcquireId> {
         let session = self.check()?;
         self.tracks(options)?;
@@ -354,6 +395,7 @@ impl Session {
             number,
             req: number,
             options: options.clone(),
+            for_gate,
             sent: now,
             began: now,
             renewals: 0,
@@ -440,7 +482,7 @@ impl Session {
                         grants.confirmed(token, sent);
                         grants.grant_renewed(token, u64::from(ttl_ms) * NS_PER_MS, sent);
                     }
-                    _ => grants.renewed(sent, this.context.now()),
+                    _ => this.state.finish_renewal(session, sent, answer.clone()),
                 }
                 this.new_renewed(&renewing, answer);
             });
@@ -580,7 +622,7 @@ impl Session {
         let request = Request { session, seq: 0, op: Op::Cancel { keys: keys.clone(), req: op.0 } };
         let done = move |answer: Result<Outcome>| {
             if answer.is_err_and(|error| in_doubt(&error)) && state.id() == session {
-                state.doubts().push(InDoubtRequest::Acquire(keys, op.0));
+                state.retry_later(InDoubtRequest::Acquire(keys, op.0));
             }
         };
         self.context.engine.submit(&request, Box::new(done));

@@ -26,6 +26,7 @@ fn late(session: &Session, keys: &[&[u8]], meanwhile: impl FnOnce(AcquireId)) ->
         number,
         req: number,
         options,
+        for_gate: false,
         sent: session.context.now(),
         began: session.context.now(),
         renewals: 0,

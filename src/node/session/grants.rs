@@ -12,8 +12,9 @@ use hashbrown::hash_map::Entry;
 use hashbrown::{HashMap, HashSet};
 
 use crate::base::clock::holder_ttl;
+use crate::base::mutant::mutant;
 use crate::base::sync::lock;
-use crate::base::{Key, Moment, Token};
+use crate::base::{Key, Moment, Token, work};
 
 /// Grant in its session's view.
 #[derive(Clone, Debug)]
@@ -82,6 +83,31 @@ struct GrantTable {
     /// Latest losses that the ledger reported for grants not in `grants`. The answers that would
     /// add those grants may still be on their way.
     early: VecDeque<Token>,
+    /// Lets scans skip this table while none of its grants can be at risk. `None`: scan.
+    quiet: Option<QuietPeriod>,
+}
+
+/// A period in which no grant of a table falls below a third of its TTL. Renewals of the session
+/// only lengthen leases, so they do not invalidate it.
+#[derive(Clone, Copy)]
+struct QuietPeriod {
+    since: Moment,
+    /// Length of the period for grants with their own deadline, ns.
+    own_ns: u64,
+    /// Shortest TTL of the grants that the session's renewals extend, and of the session, ns.
+    shortest_ns: u64,
+}
+
+impl GrantTable {
+    /// Returns whether no grant can be at risk or expired at `now`.
+    fn is_quiet(&self, renewed: Moment, now: Moment) -> bool {
+        self.grants.is_empty()
+            || self.quiet.is_some_and(|quiet| {
+                quiet.since.elapsed_ns(now) < quiet.own_ns
+                    && renewed.elapsed_ns(now)
+                        < holder_ttl(quiet.shortest_ns) - quiet.shortest_ns / 3
+            })
+    }
 }
 
 /// Part of a session's grants, on cache lines of its own: threads that take different locks of
@@ -157,6 +183,12 @@ impl Grants {
         if part.told.contains(&token) || part.early.contains(&token) {
             return false;
         }
+        match (&mut part.quiet, from) {
+            (Some(quiet), LeaseStart::Session { .. }) => {
+                quiet.shortest_ns = quiet.shortest_ns.min(ttl_ns);
+            }
+            (quiet, _) => *quiet = None,
+        }
         part.grants
             .entry(token)
             .or_insert(TrackedGrant { key, ttl_ns, times: 0, warned: !warn, from, over: false })
@@ -225,11 +257,15 @@ impl Grants {
     pub(super) fn renewed(&self, sent: Moment, now: Moment) {
         let (mut parts, mut renewed) = self.all();
         let before = *renewed;
-        for g in parts.iter_mut().flat_map(|p| p.grants.values_mut()) {
-            g.over = self.remaining(g, before, now) == 0;
-            if matches!(g.from, LeaseStart::Session { .. }) {
-                g.warned = false;
+        for part in parts.iter_mut().filter(|part| !part.is_quiet(before, now)) {
+            for g in part.grants.values_mut() {
+                g.over = self.remaining(g, before, now) == 0;
+                if matches!(g.from, LeaseStart::Session { .. }) {
+                    g.warned = false;
+                }
             }
+            // The next keeper round must find the grants that have just been marked as expired.
+            part.quiet = None;
         }
         if sent.boottime_ns >= renewed.boottime_ns {
             *renewed = sent;
@@ -274,7 +310,20 @@ impl Grants {
         let (left, ttl_ns) = match part.grants.get(&token) {
             // A grant that is taken again keeps its ttl.
             Some(g) => (self.remaining(g, renewed, now), g.ttl_ns),
-            None => (self.left(ttl_ns, from, renewed, |since| since.elapsed_ns(now)), ttl_ns),
+            None => {
+                // The grant may have expired before the session's last renewal, while its
+                // notification was delayed on a lagging replica. That renewal did not extend it.
+                let from = match from {
+                    LeaseStart::Session { asked }
+                        if ttl_ns < self.session_ns
+                            && !mutant!("late-grant-counts-from-renewal") =>
+                    {
+                        LeaseStart::Own(asked)
+                    }
+                    from => from,
+                };
+                (self.left(ttl_ns, from, renewed, |since| since.elapsed_ns(now)), ttl_ns)
+            }
         };
         left >= ttl_ns.min(self.session_ns) / 100 * FRESH_PERCENT
     }
@@ -290,10 +339,12 @@ impl Grants {
     /// Records that the renewal, sent at `sent`, of a grant with a deadline of its own was
     /// acknowledged.
     pub(in crate::node) fn grant_renewed(&self, token: Token, ttl_ns: u64, sent: Moment) {
-        if let Some(g) = self.part(token).grants.get_mut(&token)
+        let mut part = self.part(token);
+        if let Some(g) = part.grants.get_mut(&token)
             && matches!(g.from, LeaseStart::Own(last) if sent.boottime_ns >= last.boottime_ns)
         {
             (g.from, g.ttl_ns, g.warned) = (LeaseStart::Own(sent), ttl_ns, false);
+            part.quiet = None;
         }
     }
 
@@ -308,11 +359,12 @@ impl Grants {
             && self.remaining(g, renewed, sent) > holder_ttl(ttl_ns)
         {
             (g.from, g.ttl_ns) = (LeaseStart::Own(sent), ttl_ns);
+            part.quiet = None;
         }
     }
 
     /// Returns the ttl of a grant, whether the node or the caller renews it, ns.
-    pub(super) fn any_ttl_ns(&self, token: Token) -> Option<u64> {
+    pub(in crate::node) fn any_ttl_ns(&self, token: Token) -> Option<u64> {
         self.part(token).grants.get(&token).map(|g| g.ttl_ns)
     }
 
@@ -361,10 +413,24 @@ impl Grants {
         }
         let (mut parts, renewed) = self.all();
         let (mut risky, mut lost) = (Vec::new(), Vec::new());
-        for part in &mut parts {
-            let GrantTable { grants, told, .. } = &mut **part;
+        for part in parts.iter_mut().filter(|part| !part.is_quiet(*renewed, now)) {
+            let GrantTable { grants, told, quiet, .. } = &mut **part;
+            let quiet = quiet.insert(QuietPeriod {
+                since: now,
+                own_ns: u64::MAX,
+                shortest_ns: self.session_ns,
+            });
             grants.retain(|token, g| {
                 let remaining_ns = self.remaining(g, *renewed, now);
+                match g.from {
+                    LeaseStart::Session { .. } => {
+                        quiet.shortest_ns = quiet.shortest_ns.min(g.ttl_ns)
+                    }
+                    LeaseStart::Own(sent) => {
+                        let left_ns = holder_ttl(g.ttl_ns).saturating_sub(sent.elapsed_ns(now));
+                        quiet.own_ns = quiet.own_ns.min(left_ns.saturating_sub(g.ttl_ns / 3));
+                    }
+                }
                 if remaining_ns == 0 {
                     told.insert(*token);
                     let renews = matches!(g.from, LeaseStart::Session { .. });
@@ -407,7 +473,7 @@ impl Grants {
     }
 
     /// Returns all grants, sorted by token.
-    pub(super) fn list(&self) -> Vec<(Key, Token)> {
+    pub(in crate::node) fn list(&self) -> Vec<(Key, Token)> {
         let (parts, _renewed) = self.all();
         let grants = parts.iter().flat_map(|p| p.grants.iter());
         let mut all: Vec<_> = grants.map(|(token, g)| (g.key.clone(), *token)).collect();
@@ -445,6 +511,7 @@ impl Grants {
     }
 
     fn remaining(&self, g: &TrackedGrant, renewed: Moment, now: Moment) -> u64 {
+        work::count();
         if g.over { 0 } else { self.left(g.ttl_ns, g.from, renewed, |since| since.elapsed_ns(now)) }
     }
 
@@ -474,6 +541,31 @@ mod tests {
 
     fn key() -> Key {
         Key::new(b"k").unwrap()
+    }
+
+    // I-03: simulator seed 26 found this.
+    #[test]
+    fn session_renewal_does_not_refresh_a_grant_whose_notification_was_delayed() {
+        let g = Grants::new(60 * S);
+        g.renewed(at(5 * S), at(5 * S));
+        assert!(!g.is_fresh(Token(1), 2 * S, OLD, at(5 * S)), "it may have expired at 2 s");
+        assert!(g.is_fresh(Token(1), 60 * S, OLD, at(5 * S)), "it lasts as long as the session");
+    }
+
+    #[test]
+    fn renewals_and_keeper_rounds_do_not_scan_healthy_grants() {
+        let g = Grants::new(10 * S);
+        g.renewed(at(0), at(0));
+        (1..=10_000).for_each(|token| assert!(g.add(key(), Token(token), 10 * S, OLD, true)));
+        assert_eq!(g.take_alerts(at(0)), []);
+        let ((), steps) = work::measure(|| {
+            for second in (3..30).step_by(3) {
+                assert_eq!(g.take_alerts(at(second * S)), []);
+                g.renewed(at(second * S), at(second * S));
+            }
+        });
+        assert_eq!(steps, 0);
+        assert_eq!(g.take_alerts(at(37 * S)).len(), 10_000);
     }
 
     #[test]

@@ -25,6 +25,12 @@ pub(super) fn in_doubt(error: &Error) -> bool {
 }
 
 impl SessionState {
+    /// Queues a request for a retry after the next successful renewal, and advances that renewal.
+    pub(super) fn retry_later(&self, request: InDoubtRequest) {
+        self.doubts().push(request);
+        self.renew_soon();
+    }
+
     /// Sends the requests in doubt again, because the cluster answers again.
     pub(super) fn resolve_doubts(self: &Arc<SessionState>) {
         let doubts = std::mem::take(&mut *self.doubts());
@@ -53,11 +59,11 @@ impl SessionState {
                         && state.id() == request.session
                         && !mutant!("release-forgotten") =>
                 {
-                    state.doubts().push(InDoubtRequest::Release(request));
+                    state.retry_later(InDoubtRequest::Release(request));
                 }
                 Ok(Outcome::Refused(Refusal::Forgotten)) => {
                     if let Op::Release { key, token } = request.op {
-                        state.doubts().push(InDoubtRequest::ForgottenRelease(key, token));
+                        state.retry_later(InDoubtRequest::ForgottenRelease(key, token));
                     }
                     return told(Err(forgotten()));
                 }
@@ -97,7 +103,7 @@ impl SessionState {
         let op = Op::Release { key: key.clone(), token };
         let done = Box::new(move |answer: Result<Outcome>| match answer {
             Err(e) if in_doubt(&e) && state.id() == session && !mutant!("release-forgotten") => {
-                state.doubts().push(InDoubtRequest::LostGrant(key, token));
+                state.retry_later(InDoubtRequest::LostGrant(key, token));
             }
             Ok(Outcome::Released { left: 1.. }) => state.release_lost(key, token),
             Ok(_) | Err(_) => {}
@@ -114,7 +120,7 @@ impl SessionState {
         let op = Op::Cancel { keys: keys.clone(), req };
         let done = Box::new(move |answer: Result<Outcome>| match answer {
             Err(e) if in_doubt(&e) && state.id() == session => {
-                state.doubts().push(InDoubtRequest::Acquire(keys, req))
+                state.retry_later(InDoubtRequest::Acquire(keys, req))
             }
             Ok(Outcome::Cancelled { was_granted: true }) => {
                 tracing::info!(

@@ -14,7 +14,7 @@ pub use self::acquire::AcquireId;
 pub(super) use self::election::LeaderView;
 pub use self::election::{Election, Leader, Leadership};
 pub use self::grant::Grant;
-pub(super) use self::state::{SessionObserver, SessionState};
+pub(super) use self::state::{SessionObserver, SessionState, Takeover};
 
 use crate::engine::{Engine, LedgerReader};
 use std::collections::HashSet;
@@ -127,6 +127,10 @@ impl Session {
         let session = self.check()?;
         let key = Key::new(key)?;
         self.context.delivery.start()?;
+        if self.state.release_through_gate(token) {
+            self.context.delivery.complete(Box::new(move || done(Ok(()))));
+            return Ok(());
+        }
         let this = self.clone();
         let ended = Box::new(move |outcome: Result<Outcome>| {
             let result = this.answered_release(token, outcome);
@@ -146,6 +150,9 @@ impl Session {
     pub fn release(&self, key: &[u8], token: Token) -> Result<()> {
         let session = self.ready()?;
         let key = KeyRef::new(key)?;
+        if self.state.release_through_gate(token) {
+            return Ok(());
+        }
         let Engine::Memory(engine) = &self.context.engine else {
             return self.release_slow(session, key.to_key(), token);
         };
@@ -224,6 +231,10 @@ impl Session {
     /// As [`Session::release`]; [`Status::InvalidArgument`] for a lock that is not exclusive.
     pub fn hand_over(&self, key: &[u8], token: Token, to: &str) -> Result<bool> {
         let session = self.ready()?;
+        if self.state.is_gate_lease(token) {
+            let text = "cannot hand over the lease of a gate directly; use the gate's resign_to";
+            return Err(Error::new(Status::Misuse, text));
+        }
         let op = Op::HandOver { key: Key::new(key)?, token, to: to.to_owned() };
         match self.context.engine.execute(&Request { session, seq: 0, op })? {
             Outcome::NoSuccessor => Ok(false),
@@ -235,6 +246,9 @@ impl Session {
     /// and never fails. If the release is lost with a leader or a majority, it is repeated until
     /// it is answered or the session ends.
     pub fn release_later(&self, key: &[u8], token: Token) {
+        if self.state.release_through_gate(token) {
+            return;
+        }
         self.state.grants.give_back(token, 0);
         if let (Ok(session), Ok(key)) = (self.check(), Key::new(key)) {
             let request = Request { session, seq: self.next_seq(), op: Op::Release { key, token } };
@@ -330,6 +344,9 @@ impl Session {
 
     /// Takes a lock away from its holders, for operators. Nobody is granted it for `delay`.
     /// Returns false if nobody held it.
+    ///
+    /// The lease of a gate is not reassigned until its holder confirms that the gate is closed, or
+    /// until the lease expires.
     ///
     /// # Errors
     /// The errors common to all calls.

@@ -2,7 +2,7 @@
 //! its waiting requests.
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::base::interrupt;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
-use crate::engine::{Completion, LedgerReader};
+use crate::engine::LedgerReader;
 use crate::ledger::{self, Op, Outcome, RenewalMode, Request, SessionGrant};
 use crate::node::clocks::LedgerClockCheck;
 use crate::node::context::NodeContext;
@@ -28,8 +28,23 @@ const REOPEN_NS: u64 = 100 * NS_PER_MS;
 /// Time after which a session that cannot be opened causes a warning, ns. A cluster that is just
 /// starting causes none.
 const UNOPENED_NS: u64 = 5_000 * NS_PER_MS;
+/// Delay before a failed renewal is retried, ns.
+const RETRY_NS: u64 = 100 * NS_PER_MS;
+/// Maximum number of renewals in flight. A slow renewal does not delay the next one.
+const RENEWALS_IN_FLIGHT: u32 = 3;
 /// Poll interval while waiting for a session id. Each poll checks whether the node still runs.
 const LOOK: Duration = Duration::from_millis(50);
+
+/// A request to replace a live session.
+#[derive(Clone, Copy)]
+pub(in crate::node) struct Takeover {
+    /// Secret of the old session.
+    pub(in crate::node) secret: u128,
+    /// Inherit the old session's locks.
+    pub(in crate::node) keep: bool,
+    /// The old session's process is known to have exited, so its gates are closed.
+    pub(in crate::node) predecessor_exited: bool,
+}
 
 pub(super) struct PendingAcquire {
     pub(super) keys: Vec<Key>,
@@ -63,6 +78,10 @@ pub(in crate::node) trait SessionObserver: Send + Sync {
     fn clock_is_slow(&self, id: SessionId);
     /// A grant of the session is lost.
     fn grant_lost(&self, token: Token);
+    /// Returns whether the grant is the lease of a gate.
+    fn is_gate_lease(&self, token: Token) -> bool;
+    /// Closes the gate whose lease this is, and releases the lease once no write is in flight.
+    fn release_gate_lease(&self, token: Token);
     /// Returns the offices that the session's gates hold; `None` if it has no gate.
     fn offices(&self, id: SessionId) -> Option<HashSet<Token>>;
     /// Returns whether a gate of the session has missed the host's beat. The session is not
@@ -77,12 +96,21 @@ pub(in crate::node) trait SessionObserver: Send + Sync {
 pub(in crate::node) struct SessionState {
     pub(super) context: Arc<NodeContext>,
     observer: Weak<dyn SessionObserver>,
+    /// Identifies the session within its node, across ledger sessions.
+    pub(in crate::node) serial: u64,
     name: String,
     ttl_ms: u32,
     /// Id of the ledger session; 0 while there is none.
     id: AtomicU64,
     pub(super) closed: AtomicBool,
-    renewing: AtomicBool,
+    /// Set once a gate has requested a lease in this session.
+    pub(super) has_gates: AtomicBool,
+    is_opening: AtomicBool,
+    renewals_in_flight: AtomicU32,
+    /// Duration of the last successful renewal or opening, ns.
+    latency_ns: AtomicU64,
+    /// Error of the last renewal, if it failed.
+    renewal_error: Mutex<Option<Error>>,
     /// Time from which the period until the next renewal counts, BOOTTIME ns: when the last renewal
     /// or opening was sent, or later after a failed opening. [`NEVER_NS`] makes the next one due at
     /// once. Can lie before the clock's zero.
@@ -124,9 +152,8 @@ struct FailedOpening {
 struct SessionIdentity {
     /// Nonce with which the present ledger session was opened. It proves who owns the session.
     nonce: u128,
-    /// Nonce of an old session to take over, and whether to keep its locks. `None` once this
-    /// session is open.
-    before: Option<(u128, bool)>,
+    /// Old session to take over. `None` once this session is open.
+    takeover: Option<Takeover>,
     /// Largest token of the grants inherited from an old session. `None` if there are none, or
     /// the host has asked for them.
     inherited: Option<Token>,
@@ -141,8 +168,10 @@ impl SessionState {
     pub(in crate::node) fn new(
         context: &Arc<NodeContext>,
         observer: Weak<dyn SessionObserver>,
+        serial: u64,
         name: String,
         ttl_ms: u32,
+        takeover: Option<Takeover>,
     ) -> SessionState {
         // Random, so that the ledger does not take its requests for those of a session whose
         // locks it takes over.
@@ -155,11 +184,16 @@ impl SessionState {
         SessionState {
             context: context.clone(),
             observer,
+            serial,
             name,
             ttl_ms,
             id: AtomicU64::new(0),
             closed: AtomicBool::new(false),
-            renewing: AtomicBool::new(false),
+            has_gates: AtomicBool::new(false),
+            is_opening: AtomicBool::new(false),
+            renewals_in_flight: AtomicU32::new(0),
+            latency_ns: AtomicU64::new(0),
+            renewal_error: Mutex::default(),
             tried_ns: AtomicI64::new(NEVER_NS),
             next_req: AtomicU64::new(u64::from(first_req).max(1)),
             next_seq: AtomicU64::new(1),
@@ -168,7 +202,7 @@ impl SessionState {
             grants: Grants::new(lives_ns),
             cross: Mutex::default(),
             opened_signal: Default::default(),
-            identity: Mutex::default(),
+            identity: Mutex::new(SessionIdentity { takeover, ..SessionIdentity::default() }),
             unanswered: AtomicBool::new(false),
             orchestrated: AtomicBool::new(false),
             has_catalog: AtomicBool::new(false),
@@ -187,6 +221,24 @@ impl SessionState {
     /// Returns the offices that the session's gates hold; `None` if it has no gate.
     pub(super) fn offices(&self) -> Option<HashSet<Token>> {
         self.observer.upgrade().and_then(|node| node.offices(self.id()))
+    }
+
+    /// Returns whether the grant is the lease of a gate.
+    #[inline]
+    pub(super) fn is_gate_lease(&self, token: Token) -> bool {
+        self.has_gates.load(SeqCst)
+            && self.observer.upgrade().is_some_and(|node| node.is_gate_lease(token))
+    }
+
+    /// If the grant is the lease of a gate, has the gate release it and returns true. Releasing it
+    /// directly would let a successor open its gate while this one is still open.
+    #[inline]
+    pub(super) fn release_through_gate(&self, token: Token) -> bool {
+        let is_gate_lease = self.is_gate_lease(token);
+        if is_gate_lease {
+            self.tell(|node| node.release_gate_lease(token));
+        }
+        is_gate_lease
     }
 
     pub(super) fn pending(&self) -> MutexGuard<'_, HashMap<u64, PendingAcquire>> {
@@ -237,12 +289,6 @@ impl SessionState {
         lock(&self.identity)
     }
 
-    /// Prepares a takeover: when this session is opened, it replaces the session that was opened
-    /// with the nonce `old`. `keep`: it also inherits the locks of that session.
-    pub(in crate::node) fn plan_takeover(&self, old: u128, keep: bool) {
-        self.identity().before = Some((old, keep));
-    }
-
     /// Makes the request that opens the ledger session, or takes over an old one.
     fn opening(&self) -> Result<Request> {
         let nonce = self.context.nonce();
@@ -252,8 +298,10 @@ impl SessionState {
         let mut identity = self.identity();
         identity.nonce = nonce;
         let (name, ttl_ms) = (self.name.clone(), self.ttl_ms);
-        let op = match identity.before {
-            Some((old, keep)) => Op::TakeOver { old, nonce, name, ttl_ms, keep },
+        let op = match identity.takeover {
+            Some(Takeover { secret: old, keep, predecessor_exited }) => {
+                Op::TakeOver { old, nonce, name, ttl_ms, keep, predecessor_exited }
+            }
             None => Op::OpenSession { nonce, name, ttl_ms },
         };
         Ok(Request { session: SessionId(0), seq: 0, op })
@@ -272,6 +320,25 @@ impl SessionState {
     /// Makes the next renewal due at once.
     pub(in crate::node) fn hurry(&self) {
         self.tried_ns.store(NEVER_NS, SeqCst);
+        self.wake_keeper();
+    }
+
+    /// Makes the next renewal due within [`RETRY_NS`].
+    pub(super) fn renew_soon(&self) {
+        let due = self.context.now().boottime_ns.saturating_add(RETRY_NS) as i64;
+        self.tried_ns.fetch_min(due - self.period_ns() as i64, SeqCst);
+        self.wake_keeper();
+    }
+
+    /// Has the keeper visit this session at once, because its renewal schedule has changed.
+    pub(in crate::node) fn wake_keeper(&self) {
+        lock(&self.context.urgent_sessions).insert(self.serial);
+        self.context.wake.raise();
+    }
+
+    /// Returns how long the last successful renewal took.
+    pub(super) fn latency(&self) -> Duration {
+        Duration::from_nanos(self.latency_ns.load(SeqCst))
     }
 
     /// Opens the ledger session behind this one, and waits for it.
@@ -317,7 +384,7 @@ impl SessionState {
             }
             found.push((key, token));
         }
-        self.context.wake.raise();
+        self.wake_keeper();
         Ok(found)
     }
 
@@ -341,7 +408,9 @@ impl SessionState {
                 tracing::debug!(session = self.name, %key, token = token.0, "a lock ended with its session");
             }
             0..LOSSES_NAMED => {
-                tracing::warn!(session = self.name, %key, token = token.0, reason = reason.as_str(), "a lock was lost")
+                let renewal_error = lock(&self.renewal_error).as_ref().map(Error::to_string);
+                let (session, token, reason) = (self.name.as_str(), token.0, reason.as_str());
+                tracing::warn!(session, %key, token, reason, renewal_error, "a lock was lost")
             }
             LOSSES_NAMED => tracing::warn!(
                 session = self.name,
@@ -371,25 +440,38 @@ impl SessionState {
 
     /// As [`SessionState::open`], without waiting. The keeper tries again until it succeeds.
     fn open_later(self: &Arc<SessionState>) {
-        if self.renewing.swap(true, SeqCst) {
+        if self.is_opening.swap(true, SeqCst) {
             return;
         }
-        let sent = Moment::now(&*self.context.clock);
         let state = self.clone();
-        let done: Completion = Box::new(move |outcome: Result<Outcome>| {
-            state.renewing.store(false, SeqCst);
-            if let Err(error) = outcome.and_then(|o| state.opened(sent, o)) {
-                tracing::debug!(session = state.name, %error, "the session is not open yet");
-                state.note_unopened(error);
-                let again = state.context.now().boottime_ns.saturating_add(REOPEN_NS) as i64;
-                state.tried_ns.store(again - state.period_ns() as i64, SeqCst);
-            }
-            state.context.wake.raise();
-        });
-        match self.opening() {
-            Ok(request) => self.context.engine.submit(&request, done),
-            Err(error) => done(Err(error)),
+        if !self.context.stores_secret_of(&self.name) {
+            state.submit_opening();
+        } else if let Err(error) = self.context.run_disk_job(move || state.submit_opening()) {
+            self.finish_opening(Err(error));
         }
+    }
+
+    fn submit_opening(self: Arc<SessionState>) {
+        let request = match self.opening() {
+            Ok(request) => request,
+            Err(error) => return self.finish_opening(Err(error)),
+        };
+        let (sent, state) = (self.context.now(), self.clone());
+        let done = move |outcome: Result<Outcome>| {
+            state.finish_opening(outcome.and_then(|outcome| state.opened(sent, outcome)));
+        };
+        self.context.engine.submit(&request, Box::new(done));
+    }
+
+    fn finish_opening(&self, result: Result<()>) {
+        if let Err(error) = result {
+            tracing::debug!(session = self.name, %error, "the session is not open yet");
+            self.note_unopened(error);
+            let again = self.context.now().boottime_ns.saturating_add(REOPEN_NS) as i64;
+            self.tried_ns.store(again - self.period_ns() as i64, SeqCst);
+        }
+        self.is_opening.store(false, SeqCst);
+        self.wake_keeper();
     }
 
     /// Keeps why the session cannot be opened, and logs it once until the session is open.
@@ -430,7 +512,7 @@ impl SessionState {
             Outcome::Session { id, .. } => id,
             Outcome::TakenOver { id, upto, .. } => {
                 let mut identity = self.identity();
-                let keep = identity.before.is_some_and(|(_, keep)| keep);
+                let keep = identity.takeover.is_some_and(|takeover| takeover.keep);
                 identity.inherited = keep.then_some(upto);
                 id
             }
@@ -438,14 +520,17 @@ impl SessionState {
                 if other == Outcome::Refused(ledger::Refusal::NoSession) {
                     // The old session has ended by itself: there is nothing to take over, now or
                     // later.
-                    self.identity().before = None;
+                    self.identity().takeover = None;
                 }
                 return Err(unexpected(other));
             }
         };
-        self.identity().before = None;
+        self.identity().takeover = None;
         self.tried_ns.store(sent.boottime_ns as i64, SeqCst);
-        self.grants.renewed(sent, self.context.now());
+        let now = self.context.now();
+        self.latency_ns.store(sent.elapsed_ns(now), SeqCst);
+        self.grants.renewed(sent, now);
+        *lock(&self.renewal_error) = None;
         *lock(&self.failed_opening) = None;
         self.id.store(id.0, SeqCst);
         self.tell(|node| node.session_opened(self));
@@ -500,8 +585,7 @@ impl SessionState {
         self.doubts().clear();
         self.cross().clear();
         // The keeper opens a new ledger session at once.
-        self.tried_ns.store(NEVER_NS, SeqCst);
-        self.context.wake.raise();
+        self.hurry();
         for (nth, (key, token)) in self.grants.take_all().into_iter().enumerate() {
             self.tell(|node| node.grant_lost(token));
             self.log_lost(nth, &key, token, reason);
@@ -601,43 +685,70 @@ impl SessionState {
             self.open_later();
             return;
         }
-        if self.renewing.swap(true, SeqCst) {
-            // The last renewal has not been answered for as long as a period.
+        let in_flight = self.renewals_in_flight.load(SeqCst);
+        if in_flight > 0 {
+            // The previous renewal has been pending for a whole period.
             self.unanswered.store(true, SeqCst);
+        }
+        if in_flight >= RENEWALS_IN_FLIGHT {
             return;
         }
+        self.renewals_in_flight.fetch_add(1, SeqCst);
         self.tried_ns.store(sent.boottime_ns as i64, SeqCst);
         let state = self.clone();
         let done = Box::new(move |outcome: Result<Outcome>| {
-            state.renewing.store(false, SeqCst);
-            state.unanswered.store(outcome.is_err(), SeqCst);
-            match outcome {
-                Ok(Outcome::Renewed { clock_ms, .. }) => {
-                    let sent =
-                        if mutant!("deadline-from-receipt") { state.context.now() } else { sent };
-                    state.grants.renewed(sent, state.context.now());
-                    state.resolve_doubts();
-                    if state.cross().renewed(sent, state.context.now(), clock_ms) {
-                        tracing::warn!(
-                            session = state.name,
-                            "this machine's clock is slow, or stood still: gates close"
-                        );
-                        state.tell(|node| node.clock_is_slow(id));
-                    } else {
-                        state.tell(|node| node.session_renewed(state.id()));
-                    }
-                }
-                Ok(Outcome::Refused(ledger::Refusal::NoSession)) => {
-                    state.ended(id, LossReason::SessionExpired)
-                }
-                Ok(other) => tracing::error!(
-                    session = state.name,
-                    ?other,
-                    "an answer that is none to a renewal"
-                ),
-                Err(error) => tracing::warn!(session = state.name, %error, "the renewal failed"),
+            if state.renewals_in_flight.fetch_sub(1, SeqCst) == RENEWALS_IN_FLIGHT {
+                state.wake_keeper();
             }
+            state.finish_renewal(id, sent, outcome);
         });
         self.context.engine.submit(&Request { session: id, seq: 0, op: Op::RenewSession }, done);
+    }
+
+    pub(super) fn finish_renewal(
+        self: &Arc<Self>,
+        id: SessionId,
+        sent: Moment,
+        outcome: Result<Outcome>,
+    ) {
+        // Responses can arrive out of order, and after the ledger session was replaced.
+        if self.id() != id || sent.boottime_ns < self.grants.last_renewal().boottime_ns {
+            return;
+        }
+        self.unanswered.store(outcome.is_err(), SeqCst);
+        let error = outcome.as_ref().err().cloned();
+        let was_failing = std::mem::replace(&mut *lock(&self.renewal_error), error).is_some();
+        match outcome {
+            Ok(Outcome::Renewed { clock_ms, .. }) => {
+                let now = self.context.now();
+                self.latency_ns.store(sent.elapsed_ns(now), SeqCst);
+                let sent = if mutant!("deadline-from-receipt") { now } else { sent };
+                self.grants.renewed(sent, now);
+                self.resolve_doubts();
+                if self.cross().renewed(sent, self.context.now(), clock_ms) {
+                    tracing::warn!(
+                        session = self.name,
+                        "this machine's clock is slow, or stood still: gates close"
+                    );
+                    self.tell(|node| node.clock_is_slow(id));
+                } else {
+                    self.tell(|node| node.session_renewed(id));
+                }
+            }
+            Ok(Outcome::Refused(ledger::Refusal::NoSession)) => {
+                self.ended(id, LossReason::SessionExpired)
+            }
+            Ok(other) => {
+                tracing::error!(session = self.name, ?other, "unexpected response to a renewal")
+            }
+            Err(error) => {
+                if !was_failing {
+                    tracing::warn!(session = self.name, %error, "the renewal failed; retrying");
+                }
+                if !mutant!("failed-renewal-waits-a-period") {
+                    self.renew_soon();
+                }
+            }
+        }
     }
 }

@@ -23,6 +23,9 @@ impl Session {
     /// by the ledger's clock, and its lock-delay begins. A second request can bring that time
     /// forward but not put it off.
     ///
+    /// The lease of a gate is not reassigned until its holder confirms that the gate is closed, or
+    /// until the lease expires.
+    ///
     /// # Errors
     /// [`Status::InvalidArgument`] for a time above [`crate::node::TTL_MAX`] or a reason that is too
     /// long, and the errors common to all calls.

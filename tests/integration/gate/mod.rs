@@ -5,4 +5,5 @@ mod granter;
 mod inline_header;
 mod leases;
 mod native;
+mod revocation;
 mod writers;

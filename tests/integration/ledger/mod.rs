@@ -6,3 +6,4 @@ mod invariants;
 mod issued_leases;
 mod model;
 mod model_check;
+mod revocation;

@@ -276,7 +276,17 @@ impl Script {
             Act::TakeOver { old, nonce, keep } => {
                 let (old, nonce, name) =
                     (u128::from(*old), u128::from(*nonce), format!("n{nonce}"));
-                (SessionId(0), Op::TakeOver { old, nonce, name, ttl_ms: 1_000, keep: *keep })
+                (
+                    SessionId(0),
+                    Op::TakeOver {
+                        old,
+                        nonce,
+                        name,
+                        ttl_ms: 1_000,
+                        keep: *keep,
+                        predecessor_exited: false,
+                    },
+                )
             }
             Act::Promise { grant, who, office, what, epoch } => {
                 let (owner, lock, term) =

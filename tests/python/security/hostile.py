@@ -112,7 +112,7 @@ class Worst:
                 *(wire.request(owner, self.op()) for _ in range(self.rng.choice((1, 1, 5, 30))))
             )
         if kind < 8:
-            return wire.ask_locks("", self.rng.choice((10, 1_000_000)))
+            return wire.ask_locks("", self.rng.choice((10, 4_096, 1_000_000)))
         if kind == 8:
             return wire.ask_attach(*((self.rng.getrandbits(40), 1) for _ in range(50)))
         return self.rng.randbytes(100)

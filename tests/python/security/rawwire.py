@@ -18,6 +18,7 @@ from types import TracebackType
 from waiting import LIMIT, scaled_ms
 
 HELLO, WELCOME, REFUSAL, REQUEST, RESPONSE, FAILURE = 32, 33, 34, 35, 36, 37
+PING = 44
 CLIENT, MEMBER = 8, 6
 CALL, NODE_CALL = 16, 1
 CONTROL, BULK, SNAPSHOT, CLIENTS = 0, 1, 2, 3
@@ -93,7 +94,7 @@ def ask_attach(*proofs: tuple[int, int]) -> bytes:
     return number(1) + sequence([number(session) + number(secret) for session, secret in proofs])
 
 
-def ask_locks(prefix: str = "", limit: int = 1_000_000) -> bytes:
+def ask_locks(prefix: str = "", limit: int = 4_096) -> bytes:
     return number(2) + number(0) + number(1) + text(prefix) + option(None) + number(limit)
 
 

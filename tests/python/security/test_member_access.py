@@ -222,7 +222,11 @@ def test_connections_cannot_exhaust_file_descriptors(tmp_path: Path) -> None:
         resource.prlimit(cluster[0].process.pid, resource.RLIMIT_NOFILE, (limit, limit))
         idle: list[wire.Raw] = []
         with pytest.raises(wire.Refused, match="file descriptors"):
+            ping = wire.seal(wire.PING, bytes(12))
             while len(idle) < limit:
+                # The member closes connections that are silent for a few seconds.
+                for raw in idle[len(idle) % 16 :: 16]:
+                    raw.socket.sendall(ping)
                 idle.append(
                     wire.Raw(
                         cluster[0].address,

@@ -429,7 +429,8 @@ def test_a_member_has_rights_from_the_start(tmp_path: Path) -> None:
 
 def test_a_client_at_its_limits_disturbs_nobody(tmp_path: Path) -> None:
     """One client uses its whole share of everything. Another one and the members go on."""
-    with Sealed(tmp_path, 1, max_sessions=1000, max_locks=1000, **PATIENT) as cluster:
+    limits = {"max_sessions": 1000, "max_locks": 1000, "max_connections": 1000}
+    with Sealed(tmp_path, 1, **limits, **PATIENT) as cluster:
         cluster[0].set_rights("greedy share 1%")
         files = cluster.authority.client("greedy")
         with contextlib.ExitStack() as ending:
@@ -472,7 +473,7 @@ def test_a_client_at_its_limits_disturbs_nobody(tmp_path: Path) -> None:
 
                 with pytest.raises(tenure.LimitError, match="its share of 10"):
                     wait_until(learns, "another process of it learns of the share")
-            assert 30 <= connections() <= 40
+            assert 5 <= connections() <= 10
 
             usage = {one.name: one for one in other.client_usage()}
             assert usage["greedy"] == tenure.ClientUsage("greedy", 10, 10)

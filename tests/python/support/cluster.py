@@ -44,11 +44,7 @@ PATIENT: dict[str, Any] = {"request_timeout": scaled(30.0), "session_ttl": LONG_
 """Member or client settings under which requests and sessions survive stalls and elections."""
 
 FAIL_FAST: dict[str, Any] = {"request_timeout": scaled(1.5), "session_ttl": scaled(60.0)}
-"""Settings for tests that wait for a request to time out. Other requests must be retried.
-
-A request that timed out is cancelled at the next session renewal, so the renewal interval (a third
-of the session TTL) must stay well below ``LIMIT``.
-"""
+"""Settings for tests that wait for a request to time out. Other requests must be retried."""
 
 _PROGRAM = Path(__file__).with_name("member.py")
 _ports = itertools.count(7000)
@@ -395,7 +391,7 @@ def wait_for_rejection(member: Member) -> str:
     """Waits until the cluster has rejected this node. Returns the reason."""
     error = member.opened.exception(LIMIT)
     if error is not None:
-        assert isinstance(error, tenure.PoisonedError)
+        assert isinstance(error, tenure.PoisonedError | tenure.DataForeignError)
         return str(error)
     return wait_until(lambda: member.status()["poisoned"], f"{member.name} is rejected")
 

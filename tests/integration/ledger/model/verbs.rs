@@ -19,7 +19,7 @@ impl Model {
             Op::Revoke { key, token, why, force_after_ms } => {
                 return self.revoke(r.session.0, key, *token, why, *force_after_ms);
             }
-            Op::TakeOver { old, nonce, name, ttl_ms, keep } => {
+            Op::TakeOver { old, nonce, name, ttl_ms, keep, .. } => {
                 return self.take_over(*old, *nonce, name, *ttl_ms, *keep);
             }
             _ => {}
@@ -174,9 +174,14 @@ impl Model {
         }
         held.sort();
         for (token, key) in held {
-            self.counter += 1;
             let lock = self.locks.get_mut(&key).unwrap();
             let at = lock.holds.iter().position(|h| h.id == token).unwrap();
+            if lock.holds[at].revoke_at.is_some() {
+                self.lose(&key, token, self.now, TerminationReason::Superseded, None);
+                self.pump(&key);
+                continue;
+            }
+            self.counter += 1;
             let spec = lock.holds.remove(at).spec;
             let hold = Hold {
                 id: self.counter,

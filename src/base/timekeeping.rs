@@ -1,0 +1,32 @@
+//! Marks the threads that keep time: the Raft thread, a client's I/O thread and the lease keeper.
+//!
+//! If one of them waits for a disk, a slow disk causes missed heartbeats, elections and expired
+//! leases. Debug builds therefore assert that they never sync.
+
+use std::cell::Cell;
+
+thread_local! {
+    static KEEPS_TIME: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Marks the current thread as one that keeps time, until the value is dropped.
+#[must_use]
+pub(crate) struct Timekeeping(());
+
+impl Timekeeping {
+    pub(crate) fn enter() -> Timekeeping {
+        KEEPS_TIME.set(true);
+        Timekeeping(())
+    }
+}
+
+impl Drop for Timekeeping {
+    fn drop(&mut self) {
+        KEEPS_TIME.set(false);
+    }
+}
+
+/// Asserts in debug builds that the current thread may wait for a disk.
+pub(crate) fn assert_may_sync() {
+    debug_assert!(!KEEPS_TIME.get(), "a thread that keeps time must not sync");
+}

@@ -1,0 +1,158 @@
+//! Hedged requests (Dean and Barroso, "The Tail at Scale", 2013).
+//!
+//! A member that does not respond may be partitioned, or may just have a slow disk. So the client
+//! sends the request to the next member as well, but keeps waiting for the first. The first
+//! conclusive response is used. Attempts have no timeout of their own; they share the request's
+//! deadline.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::time::{Instant, sleep_until};
+
+use super::dispatch::{ConnectError, PAUSE, RequestDispatcher, now, unavailable};
+use super::targets::TargetId;
+use super::wire::{ClientRequest, ClientResponse};
+use crate::base::{Error, Result, Status};
+use crate::net::Connection;
+
+/// An event that the caller of [`HedgedCall::next`] must handle.
+pub(super) enum Progress<T> {
+    /// A connection is ready for another attempt; see [`HedgedCall::send`].
+    Connected(Connection),
+    /// The attempt with this tag has ended.
+    Finished(T, Connection, Result<ClientResponse>),
+    /// The deadline has passed.
+    Deadline,
+}
+
+enum Step<T> {
+    Connected(std::result::Result<(TargetId, Connection), ConnectError>),
+    Finished {
+        tag: T,
+        target: TargetId,
+        connection: Connection,
+        sent: Instant,
+        response: Result<ClientResponse>,
+    },
+}
+
+/// The concurrent attempts of one request. `T` tags an attempt.
+pub(super) struct HedgedCall<T> {
+    dispatcher: Arc<RequestDispatcher>,
+    steps: FuturesUnordered<BoxFuture<'static, Step<T>>>,
+    /// Numbers of the connections that have an attempt in flight.
+    busy: Vec<u64>,
+    /// Address of the latest attempt.
+    target: Option<TargetId>,
+    /// Start time of the next attempt; `None` while a connection is being chosen.
+    next_attempt: Option<Instant>,
+    last_error: Option<Error>,
+}
+
+impl<T: Send + 'static> HedgedCall<T> {
+    pub fn new(dispatcher: Arc<RequestDispatcher>) -> HedgedCall<T> {
+        let mut call = HedgedCall {
+            dispatcher,
+            steps: FuturesUnordered::new(),
+            busy: Vec::new(),
+            target: None,
+            next_attempt: None,
+            last_error: None,
+        };
+        call.connect();
+        call
+    }
+
+    fn connect(&mut self) {
+        let dispatcher = self.dispatcher.clone();
+        if let Some(previous) = self.target.take() {
+            dispatcher.targets().leave(previous);
+        }
+        self.next_attempt = None;
+        self.steps.push(async move { Step::Connected(dispatcher.connection().await) }.boxed());
+    }
+
+    /// Sends a request over the connection that [`Progress::Connected`] has just returned.
+    pub fn send(
+        &mut self,
+        tag: T,
+        connection: Connection,
+        request: ClientRequest,
+        deadline: Instant,
+    ) {
+        let (dispatcher, Some(target)) = (self.dispatcher.clone(), self.target) else { return };
+        let sent = now();
+        let timeout = deadline.saturating_duration_since(sent).max(Duration::from_millis(1));
+        self.busy.push(connection.number());
+        let attempt = async move {
+            let response = dispatcher.ask(&connection, &request, timeout).await;
+            Step::Finished { tag, target, connection, sent, response }
+        };
+        self.steps.push(attempt.boxed());
+    }
+
+    /// Records why the attempt that has just finished was not enough.
+    pub fn failed(&mut self, error: Error) {
+        self.last_error = Some(error);
+    }
+
+    /// Returns the error for a request whose deadline has passed. `outcome` is appended.
+    pub fn timed_out(&self, outcome: &str) -> Error {
+        let cause = match &self.last_error {
+            Some(error) => error.message(),
+            None if self.busy.is_empty() => "no member was reached",
+            None => "the member is slow, or has no quorum",
+        };
+        let timeout_ms = self.dispatcher.timeout.as_millis();
+        unavailable(format!(
+            "the cluster did not answer in time (request_timeout_ms = {timeout_ms}: \
+             {cause}){outcome}"
+        ))
+    }
+
+    /// Drives the attempts until the caller has to act. After [`Progress::Finished`] another
+    /// attempt follows shortly, unless the caller drops this value.
+    pub async fn next(&mut self, deadline: Instant) -> Progress<T> {
+        loop {
+            let wake = self.next_attempt.map_or(deadline, |at| at.min(deadline));
+            let step = tokio::select! {
+                biased;
+                Some(step) = self.steps.next() => step,
+                () = sleep_until(wake) => {
+                    if now() >= deadline {
+                        return Progress::Deadline;
+                    }
+                    self.connect();
+                    continue;
+                }
+            };
+            match step {
+                Step::Connected(Err(ConnectError { target, cause })) => {
+                    (self.target, self.next_attempt) = (target, Some(now() + PAUSE));
+                    self.last_error = cause.or(self.last_error.take());
+                }
+                Step::Connected(Ok((target, connection))) => {
+                    self.target = Some(target);
+                    self.next_attempt = Some(now() + self.dispatcher.hedge_delay());
+                    if !self.busy.contains(&connection.number()) {
+                        return Progress::Connected(connection);
+                    }
+                }
+                Step::Finished { tag, target, connection, sent, response } => {
+                    self.busy.retain(|number| *number != connection.number());
+                    if self.target == Some(target) {
+                        self.next_attempt = Some(now() + PAUSE);
+                    }
+                    if !response.as_ref().is_err_and(|e| e.status() == Status::Unavailable) {
+                        self.dispatcher.record_latency(sent.elapsed());
+                    }
+                    return Progress::Finished(tag, connection, response);
+                }
+            }
+        }
+    }
+}

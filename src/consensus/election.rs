@@ -1,0 +1,346 @@
+//! Heartbeats, failure detection and pre-votes.
+//!
+//! openraft's timeouts are fixed when it starts, and no fixed value suits both a rack and a link
+//! between regions. So its timers are off, its leader lease is long ([`LEADER_LEASE`]), and this
+//! module decides when an election starts:
+//!
+//! 1. The leader sends a heartbeat at every interval. openraft waits for each response before it
+//!    sends the next one, so on a slow link the leader adds keepalives. They carry the measured
+//!    round-trip time.
+//! 2. A follower suspects the leader after `election_max` plus three round trips of silence.
+//! 3. After a further random delay it requests pre-votes (Ongaro's dissertation, section 9.6). A
+//!    member grants one if it suspects the leader too, and its own log is not ahead.
+//! 4. With a quorum of pre-votes the follower starts an election. Voters that suspect the leader
+//!    tell openraft to disregard its lease.
+//!
+//! None of this affects safety: reads confirm leadership with a quorum and never rely on the lease.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use openraft::async_runtime::watch::WatchReceiver;
+use tokio::time::Instant;
+
+use super::ballot_runtime::BALLOT_LIMIT;
+use super::core::{MemberCore, RaftRole};
+use super::encoding::{LogPosition, StoredVote};
+use super::options::ElectionTiming;
+use super::runtime::{now, spawn};
+use super::wire::{MessageLane, PeerRequest, PeerResponse, number_of};
+use crate::base::mutant::mutant;
+use crate::base::sync::lock;
+use crate::base::{Rng, SeededRng};
+
+/// A leader that has had no response from a quorum for this long rejects proposals. A heartbeat's
+/// response can be two round trips old, so this supports round trips of about 500 ms.
+const LEADER_LEASE: Duration = Duration::from_millis(1_200);
+/// A reported round-trip time is ignored once a leader message arrives this long after the
+/// keepalive that carried it.
+const REPORT_VALIDITY: Duration = Duration::from_secs(2);
+/// Maximum number of times that the pause between elections doubles.
+const DOUBLINGS: u32 = 5;
+
+/// Returns the leader lease that openraft is configured with.
+pub(super) fn leader_lease(timing: ElectionTiming) -> Duration {
+    LEADER_LEASE.max(timing.election_max)
+}
+
+/// A member's view of its leader and of votes in progress.
+#[derive(Default)]
+pub(super) struct ElectionState {
+    /// Time of the leader's last accepted message.
+    led_at: Option<Instant>,
+    /// The last round-trip time that the leader reported, and when.
+    reported: Option<(Duration, Instant)>,
+    /// Term from which this member last started an election, and when. The next term becomes
+    /// visible only after the vote is on disk.
+    started: Option<(u64, Instant)>,
+    /// Number of vote requests that are waiting for the disk.
+    votes_in_progress: u32,
+    /// Estimated time to persist a vote. Reset once a leader is stable.
+    vote_latency: Duration,
+    /// This member leads, but withholds its heartbeats; see [`must_yield`].
+    is_yielding: bool,
+}
+
+impl ElectionState {
+    fn leader_round_trip(&self) -> Duration {
+        let is_current = |at: Instant| self.led_at.is_none_or(|led| led < at + REPORT_VALIDITY);
+        self.reported.filter(|(_, at)| is_current(*at)).map_or(Duration::ZERO, |(time, _)| time)
+    }
+
+    fn is_voting(&self, term: u64) -> bool {
+        let is_starting = |(from, at): (u64, Instant)| from == term && at.elapsed() < BALLOT_LIMIT;
+        self.votes_in_progress > 0 || self.started.is_some_and(is_starting)
+    }
+}
+
+/// Marks a vote request as in progress, and measures how long it takes.
+pub(super) struct VoteInProgress<'a>(&'a MemberCore, Instant);
+
+impl Drop for VoteInProgress<'_> {
+    fn drop(&mut self) {
+        let mut state = lock(&self.0.election);
+        state.votes_in_progress -= 1;
+        state.vote_latency = state.vote_latency.max(self.1.elapsed());
+    }
+}
+
+impl MemberCore {
+    /// Records that a message of the leader was accepted.
+    pub fn note_leader(&self) {
+        lock(&self.election).led_at = Some(now());
+    }
+
+    /// Handles a keepalive from the member that leads under `ballot`.
+    pub fn note_keepalive(&self, ballot: StoredVote, round_trip: Duration) {
+        if self.ballot() == Some(ballot) {
+            let mut state = lock(&self.election);
+            state.led_at = Some(now());
+            state.reported = Some((round_trip.min(LEADER_LEASE), now()));
+        }
+    }
+
+    /// Returns when this member will suspect its leader; `None` if it never had a message from one.
+    pub fn suspects_leader_at(&self) -> Option<Instant> {
+        let state = lock(&self.election);
+        Some(state.led_at? + self.options.timing.election_max + state.leader_round_trip() * 3)
+    }
+
+    /// Returns whether this member knows of a working leader, which may be itself.
+    pub fn has_live_leader(&self) -> bool {
+        match self.role() {
+            RaftRole::Leader { .. } => self.leads_majority(),
+            RaftRole::Follower { .. } => self.suspects_leader_at().is_some_and(|at| at > now()),
+            RaftRole::Leaderless => false,
+        }
+    }
+
+    /// Answers a pre-vote of a member whose log ends at `last`.
+    pub fn grants_pre_vote(&self, last: Option<LogPosition>) -> bool {
+        self.may_elect() && self.shared.log.ends().0 <= last
+    }
+
+    /// Returns whether this leader is withholding its heartbeats so that others can elect a new
+    /// one.
+    pub fn is_yielding(&self) -> bool {
+        lock(&self.election).is_yielding
+    }
+
+    pub fn begin_vote(&self) -> VoteInProgress<'_> {
+        lock(&self.election).votes_in_progress += 1;
+        VoteInProgress(self, now())
+    }
+
+    fn may_elect(&self) -> bool {
+        let term = self.term();
+        !self.has_live_leader() && !lock(&self.election).is_voting(term)
+    }
+
+    fn ballot(&self) -> Option<StoredVote> {
+        Some(StoredVote::from(&self.raft().ok()?.server_metrics().borrow_watched().vote))
+    }
+
+    fn round_trip(&self) -> Duration {
+        lock(&self.election).leader_round_trip().max(self.links.longest_round_trip())
+    }
+}
+
+/// Decides when this member next requests pre-votes.
+struct ElectionTimer {
+    rng: SeededRng,
+    term: u64,
+    role: RaftRole,
+    /// Time of the last change of term or role.
+    since: Instant,
+    /// Number of term changes since the last stable leader. Each doubles the election backoff, in
+    /// case voting takes longer than measured.
+    failed_terms: u32,
+    /// End of the pause that lets a candidate or a new leader finish.
+    pause_end: Instant,
+    last_attempt: Instant,
+    /// Random part of the election timeout, which keeps members from splitting the vote.
+    jitter: Duration,
+}
+
+impl ElectionTimer {
+    fn new(core: &MemberCore) -> ElectionTimer {
+        let mut timer = ElectionTimer {
+            rng: SeededRng::new(core.options.boot),
+            term: core.term(),
+            role: RaftRole::Leaderless,
+            since: now(),
+            failed_terms: 0,
+            pause_end: now(),
+            last_attempt: now(),
+            jitter: Duration::ZERO,
+        };
+        timer.restart(core);
+        timer
+    }
+
+    fn random_below(&mut self, bound: Duration) -> Duration {
+        Duration::from_micros(self.rng.below((bound.as_micros() as u64).max(1)))
+    }
+
+    fn restart(&mut self, core: &MemberCore) {
+        let ElectionTiming { election_min, election_max, .. } = core.options.timing;
+        let spread = election_max.saturating_sub(election_min) + core.round_trip() * 2;
+        self.jitter = election_min + self.random_below(spread);
+        self.last_attempt = now();
+    }
+
+    fn observe(&mut self, core: &MemberCore, role: RaftRole) {
+        let term = core.term();
+        if (term, role) == (self.term, self.role) {
+            if role != RaftRole::Leaderless && now() >= self.pause_end && self.failed_terms != 0 {
+                self.failed_terms = 0;
+                lock(&core.election).vote_latency = Duration::ZERO;
+            }
+            return;
+        }
+        self.failed_terms += u32::from(term != self.term);
+        let mut state = lock(&core.election);
+        if let Some((_, at)) = state.started.take_if(|(from, _)| *from != term) {
+            state.vote_latency = at.elapsed();
+        }
+        let vote_latency = state.vote_latency;
+        drop(state);
+        (self.term, self.role, self.since) = (term, role, now());
+        self.restart(core);
+        if self.failed_terms != 0 && !mutant!("elections-without-pause") {
+            let backoff =
+                core.options.timing.election_min * (1 << (self.failed_terms - 1).min(DOUBLINGS));
+            // An election takes a sync on the voters, another on the winner, and one more on each
+            // follower before it accepts the first heartbeat.
+            let measured = (vote_latency * 3 + core.round_trip() * 2).min(BALLOT_LIMIT);
+            self.pause_end = now() + backoff + self.random_below(backoff) + measured;
+        }
+    }
+
+    fn next_attempt(&self, core: &MemberCore) -> Instant {
+        let suspected = core.suspects_leader_at().filter(|_| self.role != RaftRole::Leaderless);
+        let from = suspected.map_or(self.last_attempt, |at| at.max(self.last_attempt));
+        self.pause_end.max(from + self.jitter)
+    }
+}
+
+/// Sends heartbeats while this member leads, and starts elections while nobody does. Ends with the
+/// member.
+pub(super) async fn run(core: Arc<MemberCore>) {
+    let Ok(raft) = core.raft() else { return };
+    let mut roles = raft.server_metrics();
+    let mut ended = core.ended();
+    let mut timer = ElectionTimer::new(&core);
+    while ended.borrow_and_update().is_none() {
+        let role = core.role();
+        timer.observe(&core, role);
+        let is_leader = matches!(role, RaftRole::Leader { .. });
+        let is_yielding = is_leader && must_yield(&core, timer.since);
+        lock(&core.election).is_yielding = is_yielding;
+        let wake = if is_leader {
+            if !is_yielding {
+                if raft.trigger().heartbeat().await.is_err() {
+                    return;
+                }
+                send_keepalives(&core);
+            }
+            // The proposer sends non-urgent clock ticks with a heartbeat, so followers wake only
+            // once.
+            core.queue.stirred.notify_one();
+            core.note_heartbeat()
+        } else {
+            // A sole voter has nobody to wait for.
+            let is_first = core.is_alone() && timer.failed_terms == 0;
+            if is_first || now() >= timer.next_attempt(&core) {
+                timer.restart(&core);
+                drop(spawn(campaign(core.clone())));
+            }
+            timer.next_attempt(&core)
+        };
+        core.shared.upkeep.notify_one();
+        tokio::select! {
+            biased;
+            _ = ended.changed() => {}
+            _ = roles.changed() => {}
+            () = tokio::time::sleep_until(wake.max(now() + Duration::from_millis(1))) => {}
+        }
+    }
+}
+
+/// Returns whether the leader must withhold its heartbeats.
+///
+/// A leader that can send but not receive would suppress elections forever. So after its lease has
+/// lapsed it alternates between silence, long enough for an election, and heartbeats, in case the
+/// quorum has returned.
+fn must_yield(core: &MemberCore, leader_since: Instant) -> bool {
+    let timing = core.options.timing;
+    let silence = core.quorum_silence().unwrap_or_else(|| leader_since.elapsed());
+    let period = timing.election_max * 2 + timing.heartbeat + core.round_trip() * 6;
+    let overdue = silence.checked_sub(leader_lease(timing));
+    overdue.is_some_and(|overdue| (overdue.as_micros() / period.as_micros()).is_multiple_of(2))
+}
+
+fn send_keepalives(core: &Arc<MemberCore>) {
+    let Some(ballot) = core.ballot() else { return };
+    let threshold = core.options.timing.heartbeat / 2;
+    for member in core.members() {
+        let number = number_of(member.disk);
+        let round_trip = core.links.round_trip(number);
+        if round_trip.max(core.links.silence(number)) > threshold {
+            let core = core.clone();
+            let round_trip_ms = round_trip.as_millis() as u64;
+            drop(spawn(async move {
+                let request = PeerRequest::Keepalive { ballot, round_trip_ms };
+                drop(core.ask(&member, MessageLane::Control, &request, &[], LEADER_LEASE).await);
+            }));
+        }
+    }
+}
+
+/// Requests pre-votes, and starts an election if a quorum grants them.
+async fn campaign(core: Arc<MemberCore>) {
+    let (Ok(raft), Some(ballot)) = (core.raft(), core.ballot()) else { return };
+    // Two sets during a joint consensus, each of which needs a majority.
+    let voter_sets = {
+        let metrics = raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.membership().get_joint_config().clone()
+    };
+    let voters: BTreeSet<u64> = voter_sets.iter().flatten().copied().collect();
+    if !(voters.contains(&core.number) || core.is_voter(core.number)) || !core.may_elect() {
+        return;
+    }
+    let request =
+        PeerRequest::Vote { ballot, last: core.shared.log.ends().0, transfer: false, pre: true };
+    let others = voters.iter().filter(|voter| **voter != core.number);
+    let mut responses: FuturesUnordered<_> = others
+        .filter_map(|voter| core.member(*voter))
+        .map(|voter| {
+            let (core, request) = (&core, &request);
+            async move {
+                let response = core.ask(&voter, MessageLane::Control, request, &[], BALLOT_LIMIT);
+                (number_of(voter.disk), response.await)
+            }
+        })
+        .collect();
+    let mut granted = BTreeSet::from([core.number]);
+    while !voter_sets.iter().all(|set| set.intersection(&granted).count() > set.len() / 2) {
+        match responses.next().await {
+            Some((voter, Ok(PeerResponse::Voted { granted: true, .. }))) => {
+                _ = granted.insert(voter)
+            }
+            Some(_) => {}
+            None => return,
+        }
+    }
+    // The leader may have been heard from, or another election begun, during the round trip.
+    if core.ballot() == Some(ballot) && core.may_elect() {
+        lock(&core.election).started = Some((ballot.term, now()));
+        if let Err(error) = raft.trigger().elect(false).await {
+            tracing::debug!(%error, "cannot start an election");
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Routes requests around a broken link between two members.
+//!
+//! In a partial partition a follower cannot reach the leader, although both reach a third member.
+//! Raft keeps its quorum, but the follower can neither renew the leases of its own gates nor learn
+//! of grants. So a member whose direct requests go unanswered probes the link. If the peer responds
+//! only through another member, all requests take that path until the direct link recovers.
+//!
+//! A relayed request is delivered unchanged and checked like any other, so to Raft the relay is
+//! just a slower network. A request is relayed at most once, which rules out loops. The approach
+//! is that of Nifty (Alfatafta et al., OSDI 2020).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::core::MemberCore;
+use super::errors::unavailable;
+use super::runtime::{now, spawn};
+use super::types::MemberIdentity;
+use super::wire::{self, MessageLane, PeerRequest, PeerResponse, number_of};
+use crate::base::Result;
+use crate::base::mutant::mutant;
+
+/// A link is probed after this long without a response. Also the probe timeout and the interval
+/// between probes. [`probe_interval`] adds three round trips.
+const PROBE_INTERVAL: Duration = Duration::from_millis(400);
+
+/// Sends an encoded request to a member, directly or through a relay, and returns the encoded
+/// response. Errors are those of [`super::peer_transport::PeerTransport::call`].
+pub(super) async fn call(
+    core: &Arc<MemberCore>,
+    to: &MemberIdentity,
+    lane: MessageLane,
+    body: Vec<u8>,
+    timeout: Duration,
+) -> Result<Bytes> {
+    if to.disk == 0 {
+        // A seed or an initial member that is known only by its address.
+        return core.transport.call(&to.name, &to.address, lane, body, timeout).await;
+    }
+    let number = number_of(to.disk);
+    if core.links.silence(number) > probe_interval(core)
+        && !mutant!("broken-link-not-relayed")
+        && !core.links.set_probing(number, true)
+    {
+        drop(spawn(probe(core.clone(), to.clone())));
+    }
+    match core.links.relay(number).and_then(|relay| core.member(relay)) {
+        Some(relay) => call_through(core, &relay, number, lane, body, timeout).await,
+        None => call_directly(core, to, lane, body, timeout).await,
+    }
+}
+
+fn probe_interval(core: &MemberCore) -> Duration {
+    PROBE_INTERVAL + core.links.longest_round_trip() * 3
+}
+
+async fn call_directly(
+    core: &MemberCore,
+    to: &MemberIdentity,
+    lane: MessageLane,
+    body: Vec<u8>,
+    timeout: Duration,
+) -> Result<Bytes> {
+    // A probe can outlive the member, which must send nothing after a storage failure.
+    core.check_running()?;
+    core.links.record_request(number_of(to.disk));
+    let response = core.transport.call(&to.name, &to.address, lane, body, timeout).await?;
+    core.links.record_response(number_of(to.disk));
+    Ok(response)
+}
+
+async fn call_through(
+    core: &MemberCore,
+    relay: &MemberIdentity,
+    to: u64,
+    lane: MessageLane,
+    body: Vec<u8>,
+    timeout: Duration,
+) -> Result<Bytes> {
+    let request = PeerRequest::Relay { to, lane, timeout_ms: timeout.as_millis() as u64 };
+    let body = wire::encode_request(&core.me, &request, &[body.into()])?;
+    unwrap(call_directly(core, relay, lane, body, timeout).await?).map(Bytes::from)
+}
+
+/// On the relay: passes a request on to its destination, and returns the encoded response.
+pub(super) async fn forward(
+    core: &MemberCore,
+    to: u64,
+    lane: MessageLane,
+    request: &[Bytes],
+    timeout: Duration,
+) -> Result<Vec<u8>> {
+    let to = core.member(to).ok_or_else(|| unavailable("cannot relay to an unknown member"))?;
+    let body = wire::encode_request(&core.me, &PeerRequest::Relayed, request)?;
+    unwrap(call_directly(core, &to, lane, body, timeout).await?)
+}
+
+/// Extracts the destination's response from the response of the next hop.
+fn unwrap(response: Bytes) -> Result<Vec<u8>> {
+    match wire::decode_response(response)? {
+        (_, PeerResponse::Relayed(inner)) => Ok(inner),
+        (hop, _) => Err(unavailable(format!("member {} refused a relayed request", hop.name))),
+    }
+}
+
+/// Looks for a working path to a member whose direct link is silent.
+async fn probe(core: Arc<MemberCore>, to: MemberIdentity) {
+    let (number, timeout) = (number_of(to.disk), probe_interval(&core));
+    let next_probe = now() + timeout;
+    if let Ok(body) = wire::encode_request(&core.me, &PeerRequest::Probe, &[])
+        && call_directly(&core, &to, MessageLane::Control, body.clone(), timeout).await.is_err()
+    {
+        let relay = find_relay(&core, number, &body, timeout).await;
+        if let Some(relay) = relay.as_ref().filter(|_| core.links.relay(number).is_none()) {
+            tracing::warn!(
+                member = to.name,
+                relay = relay.name,
+                "cannot reach the member directly; relaying requests through another member"
+            );
+        }
+        core.links.set_relay(number, relay.map(|relay| number_of(relay.disk)));
+        tokio::time::sleep_until(next_probe).await;
+    }
+    core.links.set_probing(number, false);
+}
+
+async fn find_relay(
+    core: &MemberCore,
+    to: u64,
+    probe: &[u8],
+    timeout: Duration,
+) -> Option<MemberIdentity> {
+    let mut candidates = core.members();
+    candidates.retain(|member| ![core.number, to].contains(&number_of(member.disk)));
+    // Prefer the current relay, because a change of path can reorder requests.
+    candidates.sort_by_key(|member| core.links.relay(to) != Some(number_of(member.disk)));
+    for relay in candidates {
+        let lane = MessageLane::Control;
+        if call_through(core, &relay, to, lane, probe.to_vec(), timeout * 2).await.is_ok() {
+            return Some(relay);
+        }
+    }
+    None
+}

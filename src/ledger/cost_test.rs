@@ -1,0 +1,377 @@
+//! Checks that every operation and query costs O(log N) plus the size of its result.
+//!
+//! Each one runs against a small and a large ledger, and the test compares the element accesses
+//! that [`work`] counts. The tables below expand to exhaustive matches, so a new operation or query
+//! does not compile until it has a row.
+//!
+//! N scales the tables that any client can fill: locks, holders of one lock, queues, sessions,
+//! watches, claims and issued leases. Schedules, shards, gate campaigns and the catalog stay small.
+
+use std::collections::BTreeMap;
+
+use super::bounds_probe::{self as probe, SESSION};
+use super::catalog::{CatalogOp, CatalogQuery};
+use super::routes::{DriveOp, GossipKeyOp, GossipSecret, RouteOp, RouteOrder, RouteQuery};
+use super::schedules::{AttemptEnd, OrchOp, OrchQuery, WindowStatus};
+use super::*;
+use crate::base::{Key, SessionId, Token, codec, work};
+
+const SIZES: [u64; 2] = [100, 100_000];
+const TTL_MS: u32 = 3_600_000;
+const SHARED: GrantMode = GrantMode::Shared;
+const PERMIT: GrantMode = GrantMode::Permits { count: 1, limit: 1_000_000 };
+
+fn key(name: impl AsRef<[u8]>) -> Key {
+    Key::new(name.as_ref()).unwrap()
+}
+
+fn spec(mode: GrantMode) -> Spec {
+    Spec { mode, ttl_ms: TTL_MS, ..Spec::default() }
+}
+
+fn acquire(name: impl AsRef<[u8]>, mode: GrantMode, wait_ms: WaitLimit, req: u64) -> Op {
+    Op::Acquire { key: key(name), spec: spec(mode), wait_ms, req }
+}
+
+fn open(nonce: u64) -> Op {
+    Op::OpenSession { nonce: nonce.into(), name: format!("client-{nonce}"), ttl_ms: TTL_MS }
+}
+
+/// A ledger in which [`SESSION`] holds N exclusive locks, N shared grants of one lock, and N
+/// permits.
+struct ScaledLedger {
+    ledger: Ledger,
+    size: u64,
+    index: u64,
+    last_nonce: u64,
+    granter: GranterLock,
+}
+
+impl ScaledLedger {
+    fn new(size: u64) -> ScaledLedger {
+        let ledger = Ledger::new(Params { slice: 16, ..Params::default() });
+        let granter = GranterLock { key: key("granter"), term: Token(0) };
+        let mut fixture = ScaledLedger { ledger, size, index: 0, last_nonce: 1_000, granter };
+        for request in probe::preparation() {
+            fixture.apply(request.session, request.op);
+        }
+        fixture.granter.term = fixture.hold("granter", GrantMode::Exclusive);
+        fixture.ledger.watched().add(&KeyPattern::Key(key("shared")));
+        let waiter = fixture.new_session();
+        for n in 0..size {
+            let name = format!("lock/{n:06}");
+            fixture.apply(SESSION, acquire(&name, GrantMode::Exclusive, None, n));
+            fixture.apply(SESSION, acquire("shared", SHARED, None, n));
+            fixture.apply(SESSION, acquire("permits", PERMIT, None, n));
+            // The remaining tables have lower limits.
+            if n % 8 == 0 {
+                fixture.new_session();
+                fixture.apply(waiter, acquire(&name, GrantMode::Exclusive, Some(u64::MAX), n));
+                fixture.apply(SESSION, ScaledLedger::claim(&name));
+                fixture.apply(SESSION, fixture.promote(&name));
+                fixture.ledger.watched().add(&KeyPattern::Prefix(format!("w{n:06}").into()));
+            }
+        }
+        assert!(fixture.ledger.counts().locks > 3 * size);
+        fixture
+    }
+
+    fn apply(&mut self, session: SessionId, op: Op) -> Outcome {
+        self.index += 1;
+        let stamp = Stamp { term: 1, instance: 1, ticks_ms: 0 };
+        let entry = LogEntry { stamp, ops: vec![Request { session, seq: 0, op }] };
+        let (at, mut outcomes) = (LogId { term: 1, index: self.index }, Vec::new());
+        self.ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
+        outcomes[0]
+    }
+
+    fn nonce(&mut self) -> u64 {
+        self.last_nonce += 1;
+        self.last_nonce
+    }
+
+    fn new_session(&mut self) -> SessionId {
+        let op = open(self.nonce());
+        match self.apply(SessionId(0), op) {
+            Outcome::Session { id, .. } => id,
+            other => unreachable!("{other:?}"),
+        }
+    }
+
+    /// Takes a lock, and so becomes its last holder, which a linear search would find last.
+    fn hold(&mut self, name: &str, mode: GrantMode) -> Token {
+        match self.apply(SESSION, acquire(name, mode, None, u64::MAX)) {
+            Outcome::Granted { token, .. } => token,
+            other => unreachable!("{other:?}"),
+        }
+    }
+
+    fn shared(&mut self) -> Token {
+        self.hold("shared", SHARED)
+    }
+
+    fn claim(job: &str) -> Op {
+        let claim = ClaimOp::Claim { job: key(job), tick_ms: 1, nonce: 1 };
+        Op::Component(ComponentOp::Claims(claim))
+    }
+
+    fn promote(&self, name: &str) -> Op {
+        let by = self.granter.clone();
+        Op::Promise(PromiseOp::Promote { by, office: key(name), holder: "h".into(), epoch: 0 })
+    }
+
+    /// Returns a prefix of the ten last locks, which a scan would reach last.
+    fn last_keys(&self) -> Vec<u8> {
+        format!("lock/{:05}", self.size / 10 - 1).into()
+    }
+}
+
+struct CostRow<T> {
+    name: &'static str,
+    build: fn(&mut ScaledLedger) -> T,
+    is_match: fn(&T) -> bool,
+}
+
+/// Builds a table from `pattern => value, ...;` lines. The patterns must be exhaustive.
+macro_rules! rows {
+    ($type:ty, $fixture:ident; $($pattern:pat => $($value:expr),+;)*) => {{
+        let _exhaustive = |value: &$type| match value { $($pattern => ()),* };
+        vec![$($(CostRow::<$type> {
+            name: stringify!($value),
+            build: |#[allow(unused_variables)] $fixture| $value,
+            is_match: |value| matches!(value, $pattern),
+        }),+),*]
+    }};
+}
+
+fn operations() -> Vec<CostRow<Op>> {
+    use {ComponentOp as C, Op::Component, Op::Orch, Op::Promise};
+    fn text() -> String {
+        "s".into()
+    }
+    rows! { Op, f;
+        Op::OpenSession { .. } => open(f.nonce());
+        Op::RenewSession => Op::RenewSession;
+        Op::CloseSession => Op::CloseSession;
+        Op::TakeOver { .. } => Op::TakeOver {
+            old: probe::SECRET, nonce: 2, name: text(), ttl_ms: TTL_MS, keep: true,
+            predecessor_exited: true,
+        };
+        Op::Acquire { .. } =>
+            acquire("free", GrantMode::Exclusive, None, 1),
+            acquire("shared", SHARED, None, 1),
+            acquire("permits", PERMIT, None, 1),
+            acquire("lock/000001", GrantMode::Exclusive, Some(1_000), 1);
+        Op::AcquireAll { .. } => Op::AcquireAll {
+            keys: vec![key("shared"), key("other")], spec: spec(SHARED), wait_ms: None, req: 2,
+        };
+        Op::Cancel { .. } => Op::Cancel { keys: vec![key("shared")], req: f.size - 1 };
+        Op::Release { .. } => Op::Release { key: key("shared"), token: f.shared() };
+        Op::ReleaseAll => Op::ReleaseAll;
+        Op::Renew { .. } => Op::Renew { key: key("shared"), token: f.shared(), ttl_ms: TTL_MS };
+        Op::ForceRelease { .. } =>
+            Op::ForceRelease { key: key("shared"), token: Some(f.shared()), delay_ms: None };
+        Op::Revoke { .. } => Op::Revoke {
+            key: key("shared"), token: Some(f.shared()), why: text(), force_after_ms: Some(1_000),
+        };
+        Op::Annotate { .. } =>
+            Op::Annotate { key: key("shared"), token: f.shared(), metadata: vec![1] };
+        Op::HandOver { .. } =>
+            Op::HandOver {
+                key: key("own"), token: f.hold("own", GrantMode::Exclusive), to: text(),
+            };
+        Op::Tick => Op::Tick;
+
+        Promise(PromiseOp::Promote { .. }) => f.promote("new");
+        Promise(PromiseOp::Extend { .. }) => Promise(PromiseOp::Extend {
+            by: f.granter.clone(), office: key("new"), epoch: 1, ttl_ms: 1_000,
+        });
+        Promise(PromiseOp::Settle { .. }) =>
+            Promise(PromiseOp::Settle { by: f.granter.clone(), office: key("new"), epoch: 1 });
+
+        Orch(OrchOp::Put { .. }) => probe::put(probe::schedule("t"));
+        Orch(OrchOp::Define { .. }) => Orch(OrchOp::Define {
+            schedule: Box::new(probe::schedule("u")), expected: None, now_ms: 1,
+        });
+        Orch(OrchOp::Remove { .. }) =>
+            Orch(OrchOp::Remove { schedule: "u".into(), expected: None });
+        Orch(OrchOp::Join { .. }) => probe::join(vec!["t".into()], BTreeMap::new());
+        Orch(OrchOp::Claim(_)) => probe::claim("s", "");
+        Orch(OrchOp::Skip { .. }) => probe::skip("s", "");
+        Orch(OrchOp::Trigger { .. }) => Orch(probe::trigger("t", "", "", None));
+        Orch(OrchOp::Assign { .. }) => Orch(OrchOp::Assign {
+            run: 2, revision: 1, worker: SESSION, now_ms: 1,
+            view: WindowStatus::Open { until_ms: i64::MAX },
+        });
+        Orch(OrchOp::Renew { .. }) => Orch(OrchOp::Renew { run: 1, token: Token(2), progress: 1 });
+        Orch(OrchOp::Checkpoint { .. }) =>
+            Orch(OrchOp::Checkpoint { run: 1, token: Token(2), task: 0, data: vec![1] });
+        Orch(OrchOp::TaskEnd { .. }) =>
+            Orch(OrchOp::TaskEnd { run: 1, token: Token(2), task: 0, ok: true });
+        Orch(OrchOp::Finish { .. }) => Orch(OrchOp::Finish {
+            run: 1, token: Token(2), end: AttemptEnd::Succeeded, message: text(), now_ms: 1,
+        });
+        Orch(OrchOp::Cancel { .. }) => Orch(OrchOp::Cancel { run: 2, reason: text(), now_ms: 1 });
+        Orch(OrchOp::Pause { .. }) =>
+            Orch(OrchOp::Pause { schedule: None, note: text(), until_ms: 9 });
+        Orch(OrchOp::Unpause { .. }) => Orch(OrchOp::Unpause { schedule: None });
+        Orch(OrchOp::Budget { .. }) => Orch(OrchOp::Budget { name: text(), limit: 1 });
+        Orch(OrchOp::Time { .. }) => Orch(OrchOp::Time { now_ms: 9 });
+        Orch(OrchOp::Reset { .. }) => Orch(OrchOp::Reset { schedule: None });
+        Orch(OrchOp::Leave) => Orch(OrchOp::Leave);
+
+        Component(C::Rights(RightsOp::Set(_))) =>
+            Component(C::Rights(RightsOp::Set("ops * operate".into())));
+        Component(C::Claims(ClaimOp::Claim { .. })) => ScaledLedger::claim("job");
+
+        Component(C::Routes(RouteOp::Join { .. })) =>
+            probe::routes(probe::join_routes("h:1".into(), BTreeMap::new()));
+        Component(C::Routes(RouteOp::Order { .. })) => probe::ordered(RouteOrder::Define(16));
+        Component(C::Routes(RouteOp::Drive { .. })) => probe::driven(DriveOp::Led);
+        Component(C::Routes(RouteOp::Rebalance { .. })) => probe::routes(RouteOp::Rebalance {
+            office: f.granter.clone(), order: RouteOrder::Confirm, expected: 0,
+        });
+        Component(C::Routes(RouteOp::Gossip { .. })) => probe::routes(RouteOp::Gossip {
+            address: "h:2".into(), secret: GossipSecret::default(),
+        });
+        Component(C::Routes(RouteOp::GossipKeys(_))) =>
+            probe::routes(RouteOp::GossipKeys(GossipKeyOp::Use(1)));
+
+        Component(C::Gates(GateOp::Campaign { .. })) =>
+            probe::gates(GateOp::Campaign { office: key("shared"), gate: text() });
+        Component(C::Gates(GateOp::Switch { .. })) => probe::gates(GateOp::Switch {
+            office: key("shared"), to: text(), within_ms: 1_000, nonce: 1,
+        });
+        Component(C::Gates(GateOp::Accept { .. })) =>
+            probe::gates(GateOp::Accept { office: key("shared"), order: 1 });
+        Component(C::Gates(GateOp::Report { .. })) => probe::gates(GateOp::Report {
+            office: key("shared"), order: 1, end: SwitchoverEnd::Failed(text()),
+        });
+
+        Component(C::Catalog(CatalogOp::Open { .. })) => probe::catalog(CatalogOp::Open {
+            number: 1, kinds: vec!["k".into()], position: None, seed: 1, checks: false,
+        });
+        Component(C::Catalog(CatalogOp::Commit { .. })) =>
+            probe::batch(vec![probe::created("k", "table", 1)]);
+        Component(C::Catalog(CatalogOp::Seen { .. })) => probe::catalog(CatalogOp::Seen {
+            opened: 1, number: 2, applied: 1, old: Vec::new(), trouble: String::new(),
+        });
+        Component(C::Catalog(CatalogOp::Close { .. })) =>
+            probe::catalog(CatalogOp::Close { opened: 1 });
+        // `HistoryOp` has no values.
+        Component(C::History(_)) => Op::Tick;
+    }
+}
+
+fn queries() -> Vec<CostRow<Query>> {
+    use {ComponentQuery as C, Query::Component};
+    rows! { Query, f;
+        Query::Lock(_) => Query::Lock(key("lock/000008")), Query::Lock(key("shared"));
+        Query::Locks { .. } =>
+            Query::Locks { prefix: Vec::new(), after: Some(key("lock/")), limit: 10 },
+            Query::Locks { prefix: f.last_keys(), after: None, limit: 10 },
+            Query::Locks { prefix: b"missing".into(), after: None, limit: 10 };
+        Query::Sessions => Query::Sessions;
+        Query::Counts => Query::Counts;
+        Query::Held { .. } => Query::Held { session: SESSION, limit: 10 };
+        Query::Grants(_) => Query::Grants(vec![
+            GrantId { session: SESSION, key: key("shared"), token: f.shared() },
+        ]);
+        Query::Busiest { .. } =>
+            Query::Busiest { prefix: Vec::new(), limit: 10 },
+            Query::Busiest { prefix: f.last_keys(), limit: 10 };
+        Component(C::Offices(_)) =>
+            Component(C::Offices(OfficeQuery { prefix: f.last_keys(), limit: 10 }));
+        Component(C::Claims(_)) =>
+            Component(C::Claims(ClaimQuery { prefix: f.last_keys(), limit: 10 }));
+        Component(C::History(_)) => Component(C::History(0));
+        Component(C::Rights(RightsQuery::Text)) => Component(C::Rights(RightsQuery::Text));
+        Component(C::Rights(RightsQuery::Usage)) => Component(C::Rights(RightsQuery::Usage));
+
+        Component(C::Schedules(OrchQuery::Schedule(_))) =>
+            Component(C::Schedules(OrchQuery::Schedule("s".into())));
+        Component(C::Schedules(OrchQuery::Schedules { .. })) =>
+            Component(C::Schedules(OrchQuery::Schedules { after: String::new(), limit: 10 }));
+        Component(C::Schedules(OrchQuery::History { .. })) =>
+            Component(C::Schedules(OrchQuery::History { schedule: "s".into(), limit: 10 }));
+        Component(C::Schedules(OrchQuery::Run(_))) => Component(C::Schedules(OrchQuery::Run(1)));
+        Component(C::Schedules(OrchQuery::Runs { .. })) =>
+            Component(C::Schedules(OrchQuery::Runs { limit: 10 }));
+        Component(C::Schedules(OrchQuery::Status)) => Component(C::Schedules(OrchQuery::Status));
+
+        Component(C::Routes(RouteQuery::Page(_))) => Component(C::Routes(RouteQuery::Page(None)));
+        Component(C::Routes(RouteQuery::Changes(_))) =>
+            Component(C::Routes(RouteQuery::Changes(0)));
+        Component(C::Routes(RouteQuery::Objections(_))) =>
+            Component(C::Routes(RouteQuery::Objections(RouteOrder::Confirm)));
+
+        Component(C::Gates(GateQuery::Offices { .. })) =>
+            Component(C::Gates(GateQuery::Offices { name: Vec::new(), after: None, limit: 10 }));
+        Component(C::Gates(GateQuery::Order(_))) => Component(C::Gates(GateQuery::Order(key("k"))));
+        Component(C::Gates(GateQuery::OrdersFor(_))) =>
+            Component(C::Gates(GateQuery::OrdersFor(SESSION)));
+
+        Component(C::Catalog(CatalogQuery::Batches(_))) =>
+            Component(C::Catalog(CatalogQuery::Batches(0)));
+        Component(C::Catalog(CatalogQuery::Objects(_))) =>
+            Component(C::Catalog(CatalogQuery::Objects(0)));
+        Component(C::Catalog(CatalogQuery::Kinds)) => Component(C::Catalog(CatalogQuery::Kinds));
+        Component(C::Catalog(CatalogQuery::WaitsFor { .. })) =>
+            Component(C::Catalog(CatalogQuery::WaitsFor { version: 1, family: 1 }));
+        Component(C::Catalog(CatalogQuery::Hosts)) => Component(C::Catalog(CatalogQuery::Hosts));
+        Component(C::Catalog(CatalogQuery::Changes(_))) =>
+            Component(C::Catalog(CatalogQuery::Changes(0)));
+        Component(C::Catalog(CatalogQuery::Position)) =>
+            Component(C::Catalog(CatalogQuery::Position));
+    }
+}
+
+/// Work for one row, and the encoded size of its result in bytes.
+struct Cost {
+    name: String,
+    steps: u64,
+    result_bytes: u64,
+}
+
+fn measure_all(size: u64) -> Vec<Cost> {
+    let (mut fixture, mut costs) = (ScaledLedger::new(size), Vec::new());
+    let rights = RightsTable::parse("admin * read operate\nguest elsewhere/ read").unwrap();
+    for row in queries() {
+        let query = (row.build)(&mut fixture);
+        assert!((row.is_match)(&query), "{}", row.name);
+        for client in ["admin", "guest"] {
+            let (result, steps) = work::measure(|| {
+                rights.check_query(Some(client), &query).ok()?;
+                Some(fixture.ledger.query_of(&rights, Some(client), &query))
+            });
+            let result_bytes = result.map_or(0, |result| codec::length(&result) as u64);
+            costs.push(Cost { name: format!("{client}: {}", row.name), steps, result_bytes });
+        }
+    }
+    let pattern = KeyPattern::Prefix(fixture.last_keys());
+    let (_, steps) = work::measure(|| fixture.ledger.watch_start(&pattern));
+    costs.push(Cost { name: "watch".into(), steps, result_bytes: 0 });
+    for row in operations() {
+        let op = (row.build)(&mut fixture);
+        assert!((row.is_match)(&op) || op == Op::Tick, "{}", row.name);
+        // These two end all locks of their session, so their results would be of size N.
+        let ends_locks = matches!(op, Op::CloseSession | Op::ReleaseAll);
+        let session = if ends_locks { fixture.new_session() } else { SESSION };
+        let (_, steps) = work::measure(|| fixture.apply(session, op));
+        costs.push(Cost { name: row.name.into(), steps, result_bytes: 0 });
+    }
+    costs
+}
+
+#[test]
+fn every_operation_and_query_costs_log_n_plus_its_result() {
+    let [small, large] = SIZES.map(measure_all);
+    // log(100,000) / log(100) is 2.5. The constant covers the uneven fill of B-tree nodes.
+    let over_budget =
+        |(small, large): &(&Cost, &Cost)| large.steps > 4 * small.steps + 100 + large.result_bytes;
+    let report = |(small, large): (&Cost, &Cost)| {
+        format!("{} steps, then {}: {}", small.steps, large.steps, small.name)
+    };
+    let failures: Vec<String> = small.iter().zip(&large).filter(over_budget).map(report).collect();
+    assert!(failures.is_empty(), "{failures:#?}");
+}

@@ -1,0 +1,104 @@
+//! Secondary indexes of a stripe. They keep operations and queries at O(log N), are derived from
+//! the records, and are not stored in snapshots.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use crate::base::Key;
+
+use super::slab::{LockRecord, NONE};
+use super::stripe::Stripe;
+
+#[derive(Default)]
+pub(crate) struct StripeIndex {
+    /// Entries in key order. Not maintained when the ledger is shared between threads: such a
+    /// ledger has no Raft thread that a scan could stall, and the index would slow down every
+    /// acquisition.
+    pub(super) keys: BTreeMap<Key, u32>,
+    /// Keys that have waiters, grouped by queue length, longest first.
+    pub(super) queues: BTreeMap<Reverse<u32>, BTreeMap<Key, ()>>,
+    /// Total length of all queues.
+    pub(super) waiting: u64,
+    /// Grants that joined other holders of their key, by token.
+    by_token: BTreeMap<u64, u32>,
+    /// The same grants by entry, session list, request number and token.
+    by_request: BTreeMap<(u32, u32, u64, u64), u32>,
+}
+
+impl StripeIndex {
+    pub(super) fn add_co_holder(&mut self, record: u32, r: &LockRecord) {
+        self.by_token.insert(r.id, record);
+        self.by_request.insert((r.entry, r.list, r.req, r.id), record);
+    }
+
+    pub(super) fn remove_co_holder(&mut self, r: &LockRecord) {
+        self.by_token.remove(&r.id);
+        self.by_request.remove(&(r.entry, r.list, r.req, r.id));
+    }
+}
+
+impl Stripe {
+    #[inline(never)]
+    pub(super) fn index_key(&mut self, entry: u32) {
+        self.index.keys.extend(self.entries[entry].name.key().map(|key| (key, entry)));
+    }
+
+    #[inline(never)]
+    pub(super) fn unindex_key(&mut self, entry: u32) {
+        if let Some(key) = self.entries[entry].name.key() {
+            self.index.keys.remove(&key);
+        }
+    }
+
+    /// Records that the length of a key's queue has changed.
+    pub(super) fn index_queue(&mut self, entry: u32, old: u32, new: u32) {
+        let Some(key) = self.entries[entry].name.key() else { return };
+        let StripeIndex { queues, waiting, .. } = &mut self.index;
+        *waiting = *waiting + u64::from(new) - u64::from(old);
+        if let Some(keys) = queues.get_mut(&Reverse(old)) {
+            keys.remove(&key);
+            if keys.is_empty() {
+                queues.remove(&Reverse(old));
+            }
+        }
+        if new != 0 {
+            queues.entry(Reverse(new)).or_default().insert(key, ());
+        }
+    }
+
+    /// Returns the grant on `entry` whose token is `token`.
+    pub(crate) fn find_holder(&self, entry: u32, token: u64) -> Option<u32> {
+        match self.entries[entry].holds {
+            NONE => None,
+            first if self.records[first].id == token => Some(first),
+            _ => {
+                self.index.by_token.get(&token).copied().filter(|&r| self.records[r].entry == entry)
+            }
+        }
+    }
+
+    /// Returns the oldest grant on `entry` issued for request `req` of the session that owns
+    /// `list`.
+    pub(super) fn find_holder_by_request(&self, entry: u32, list: u32, req: u64) -> Option<u32> {
+        match self.entries[entry].holds {
+            NONE => None,
+            first if (self.records[first].list, self.records[first].req) == (list, req) => {
+                Some(first)
+            }
+            _ => {
+                let all_tokens = (entry, list, req, 0)..=(entry, list, req, u64::MAX);
+                self.index.by_request.range(all_tokens).next().map(|(_, &record)| record)
+            }
+        }
+    }
+
+    /// Returns the grant on `entry` with this token, or all grants on `entry` if `token` is `None`.
+    pub(super) fn select_holders(&self, entry: u32, token: Option<u64>) -> Vec<u32> {
+        if let Some(token) = token {
+            return self.find_holder(entry, token).into_iter().collect();
+        }
+        let valid = |record: u32| (record != NONE).then_some(record);
+        std::iter::successors(valid(self.entries[entry].holds), |&r| valid(self.records[r].next()))
+            .collect()
+    }
+}

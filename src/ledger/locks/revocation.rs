@@ -1,0 +1,79 @@
+//! Forced revocation of a gate's lease.
+//!
+//! A gate admits writes until its lease expires, without contacting the ledger. If the ledger
+//! reassigned a revoked lease at once, a partitioned primary and its successor would both
+//! acknowledge writes. So revoking a gate's lease takes two steps:
+//!
+//! 1. The ledger reports the loss to the holder but keeps the grant. Session renewals still extend
+//!    it, because the holder may receive a renewal's response and miss the loss.
+//! 2. The grant ends when the holder confirms by releasing it, or when it expires.
+//!
+//! A holder that keeps renewing and never confirms would make the lease irrevocable. The ledger
+//! therefore ends its session after a confirmation timeout. When a session is superseded while its
+//! holder may still be running, as here or in a takeover, one TTL is added to the lock-delay of its
+//! gate leases. No renewal succeeds after that point, so the delay outlasts the holder's view of
+//! the lease.
+
+use crate::base::Token;
+use crate::base::mutant::mutant;
+
+use super::super::clock::HIDDEN_MS;
+use super::super::outcome::TerminationReason;
+use super::common::OpContext;
+use super::slab::{GATE, Revocation};
+use super::stripe::Stripe;
+use super::timer::ExpiryTarget;
+
+impl Stripe {
+    /// Takes a grant away from its holder. `delay` replaces the grant's own lock-delay.
+    pub(super) fn force(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        record: u32,
+        why: TerminationReason,
+        delay: Option<u32>,
+    ) {
+        let now = cx.now();
+        let r = &self.records[record];
+        if !r.is(GATE) || mutant!("revoked-gate-lease-reassigned") {
+            return self.lose(cx, record, now, why, delay);
+        }
+        let (entry, token, is_reported) = (r.entry, r.id, r.awaits_confirmation());
+        self.begin_delay(cx, entry, token, now, delay.unwrap_or(r.delay()));
+        if is_reported {
+            return;
+        }
+        let Some(slot) = self.slot_of(cx, record) else { return };
+        // The holder may wait one lease TTL for writes in flight before it confirms.
+        let timeout = now + u64::from(self.longest_lease(cx, record)) + u64::from(slot.ttl());
+        self.records[record].set_revocation(Revocation::Unconfirmed { timeout });
+        self.arm(cx, ExpiryTarget::Record(record), timeout);
+        // A record has one timer, which the scheduled revocation may just have used up.
+        self.arm_hold(cx, record, slot);
+        if let Some(key) = self.entries[entry].name.key() {
+            cx.report_loss(slot.id(), key, Token(token), why);
+        }
+    }
+
+    /// Takes the next step in the revocation of a gate lease that has not expired.
+    pub(super) fn continue_revocation(&mut self, cx: &mut OpContext<'_>, record: u32) {
+        match self.records[record].revocation() {
+            Some(Revocation::Scheduled { .. }) => {
+                self.force(cx, record, TerminationReason::Revoked, None);
+            }
+            Some(Revocation::Unconfirmed { .. }) => {
+                if let Some(slot) = self.slot_of(cx, record) {
+                    cx.common.sessions.supersede(slot, cx.now());
+                }
+            }
+            None => {}
+        }
+    }
+
+    /// Returns how long a holder can rely on a grant after its last renewal, ms.
+    pub(super) fn longest_lease(&self, cx: &OpContext<'_>, record: u32) -> u32 {
+        let ttl = self.records[record].ttl;
+        let session_ttl = self.slot_of(cx, record).map_or(ttl, |slot| slot.ttl());
+        ttl.min(session_ttl).saturating_add(HIDDEN_MS as u32)
+    }
+}

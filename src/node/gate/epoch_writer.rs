@@ -1,0 +1,49 @@
+//! Persists the epochs of new gate leases in the background.
+//!
+//! A gate opens only after its epoch is durable. Grants arrive on the Raft or client thread, which
+//! must not wait for a disk, and a failover can deliver thousands at once. So grants are queued
+//! here, and each commit stores all epochs that have accumulated.
+
+use std::sync::{Arc, Mutex, Weak};
+
+use super::state::GateState;
+use crate::base::sync::lock;
+use crate::base::{Result, Token};
+use crate::node::context::NodeContext;
+
+#[derive(Default)]
+pub(super) struct EpochWriter {
+    queue: Mutex<Vec<(Weak<GateState>, Token)>>,
+}
+
+impl EpochWriter {
+    /// Stores `token` as the gate's epoch, then calls [`GateState::open_with_stored_epoch`].
+    pub(super) fn submit(self: &Arc<Self>, gate: &Arc<GateState>, token: Token) {
+        let context = gate.context.clone();
+        let mut queue = lock(&self.queue);
+        queue.push((Arc::downgrade(gate), token));
+        if queue.len() > 1 {
+            // The flush for the first entry has not started, and will include this one.
+            return;
+        }
+        drop(queue);
+        let (writer, inside) = (self.clone(), context.clone());
+        if let Err(error) = context.run_disk_job(move || writer.flush(&inside, Ok(()))) {
+            self.flush(&context, Err(error));
+        }
+    }
+
+    /// Stores the queued epochs and opens their gates. If `started` is an error, fails them
+    /// instead.
+    fn flush(&self, context: &NodeContext, started: Result<()>) {
+        let queued = std::mem::take(&mut *lock(&self.queue));
+        let batch: Vec<_> =
+            queued.into_iter().filter_map(|(gate, token)| Some((gate.upgrade()?, token))).collect();
+        let stored = started.and_then(|()| {
+            GateState::store_epochs(context, batch.iter().map(|(gate, token)| (&**gate, token.0)))
+        });
+        for (gate, token) in &batch {
+            gate.open_with_stored_epoch(*token, &stored);
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Liveness in conditions that a cluster must tolerate with its default timeouts.
+//!
+//! Each of three members holds a gate's lease and watches a lock. A scenario then applies one
+//! condition, and checks that no gate closes and that every watch still fires.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::counts::Counts;
+use super::host::{Host, Timeouts, Up};
+use super::net::Net;
+use super::trace::Trace;
+use super::world::{World, name_of};
+use super::{BEGAN_MS, chance};
+use crate::base::{Config, Result, Rng, SeededRng, Token};
+use crate::node::{Gate, LockOptions, Watch};
+use crate::waiting::wait_until_virtual;
+
+const MEMBERS: usize = 3;
+const WATCHED: &[u8] = b"watched";
+const DEFAULT_TTL: Duration = Duration::from_secs(10);
+const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+const SECOND: Duration = Duration::from_secs(1);
+
+struct Member {
+    up: Arc<Up>,
+    gate: Gate,
+    /// The epoch under which the gate first opened.
+    epoch: u64,
+    watch: Watch,
+}
+
+struct Cluster {
+    net: Net,
+    hosts: Vec<Host>,
+    members: Vec<Member>,
+}
+
+impl Cluster {
+    /// Runs a scenario against a new cluster whose sessions and leases have this TTL.
+    fn run(seed: u64, ttl: Duration, scenario: impl AsyncFnOnce(&mut Cluster) + Send + 'static) {
+        chance::on_a_thread_of_its_own(seed, move || {
+            let mut runtime = tokio::runtime::Builder::new_current_thread();
+            runtime.enable_time().start_paused(true).build().unwrap().block_on(async {
+                let mut cluster = Cluster::start(seed, ttl).await;
+                scenario(&mut cluster).await;
+                cluster.check_watches().await;
+                cluster.hosts.iter_mut().for_each(|host| host.kill(&cluster.net));
+            });
+        });
+    }
+
+    async fn start(seed: u64, ttl: Duration) -> Cluster {
+        let (mut rng, counts, trace) = (SeededRng::new(seed), Counts::default(), Trace::new());
+        let net = Net::new(rng.next_u64(), counts.clone(), trace.clone());
+        let world = Arc::new(World::new(counts, trace, MEMBERS, true, false, BEGAN_MS));
+        let names: Vec<String> = (0..MEMBERS).map(name_of).collect();
+        let mut hosts: Vec<Host> =
+            names.iter().map(|name| Host::new(name, BEGAN_MS, &mut rng)).collect();
+        let mut members = Vec::new();
+        for host in &mut hosts {
+            host.timeouts = Timeouts { request: DEFAULT_REQUEST_TIMEOUT, session_ttl: ttl };
+            let up = host.boot(&names, &net, &world).await.unwrap();
+            let gate = up.node.gate("own", &Config::new()).unwrap();
+            gate.hold(host.name.as_bytes(), ttl).unwrap();
+            let watch = up.node.watch(WATCHED).unwrap();
+            members.push(Member { up, gate, epoch: 0, watch });
+        }
+        for member in &mut members {
+            wait_until_virtual("the gate opens", || member.gate.check().is_ok()).await;
+            member.epoch = member.gate.check().unwrap();
+        }
+        Cluster { net, hosts, members }
+    }
+
+    fn leader(&self) -> usize {
+        self.members.iter().position(|member| member.up.access.status().unwrap().leads).unwrap()
+    }
+
+    fn term(&self) -> u64 {
+        self.members.iter().map(|member| member.up.access.status().unwrap().term).max().unwrap()
+    }
+
+    fn cut(&self, one: usize, other: usize) {
+        for (from, to) in [(one, other), (other, one)] {
+            self.net.set(&name_of(from), &name_of(to), |way| way.cut = true);
+        }
+    }
+
+    fn isolate(&self, member: usize) {
+        (0..MEMBERS).filter(|other| *other != member).for_each(|other| self.cut(member, other));
+    }
+
+    fn set_round_trip(&self, one: usize, other: usize, round_trip: Duration) {
+        let one_way = round_trip.as_micros() as u64 / 2;
+        let range = (one_way * 98 / 100, one_way);
+        for (from, to) in [(one, other), (other, one)] {
+            self.net
+                .set(&name_of(from), &name_of(to), |way| (way.delay, way.answers) = (range, range));
+        }
+    }
+
+    /// Lets time pass, and checks that no gate closes meanwhile.
+    async fn pass(&self, time: Duration) {
+        let start = Instant::now();
+        while start.elapsed() < time {
+            for Member { up, gate, epoch, .. } in &self.members {
+                assert_eq!(gate.check(), Ok(*epoch), "{} after {:?}", up.name, start.elapsed());
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    /// Acquires a lock on each member at once, and checks that all requests succeed.
+    async fn acquire_everywhere(&self, round: u32) {
+        let results: Arc<Mutex<Vec<Result<Token>>>> = Arc::default();
+        for member in 0..MEMBERS {
+            self.acquire(member, format!("lock-{round}-{member}").as_bytes(), &results);
+        }
+        while results.lock().unwrap().len() < MEMBERS {
+            self.pass(Duration::from_millis(20)).await;
+        }
+        assert!(results.lock().unwrap().iter().all(Result::is_ok), "{results:?}");
+    }
+
+    fn acquire(&self, member: usize, key: &[u8], results: &Arc<Mutex<Vec<Result<Token>>>>) {
+        let (session, results) = (self.members[member].up.node.session(), results.clone());
+        let done = Box::new(move |result| results.lock().unwrap().push(result));
+        session.submit_acquire(key, &LockOptions::default(), None, done).unwrap();
+    }
+
+    /// Keeps acquiring locks for a while, and checks that no call fails and no election happens.
+    async fn serve_without_election(&self, time: Duration) {
+        let (term, start) = (self.term(), Instant::now());
+        for round in 0.. {
+            self.acquire_everywhere(round).await;
+            self.pass(Duration::from_millis(300)).await;
+            if start.elapsed() > time {
+                break;
+            }
+        }
+        assert_eq!(self.term(), term);
+    }
+
+    async fn check_watches(&self) {
+        self.acquire(0, WATCHED, &Arc::default());
+        for Member { watch, .. } in &self.members {
+            let has_fired =
+                || watch.try_next().unwrap().is_some_and(|event| event.holder.is_some());
+            wait_until_virtual("the watch fires", has_fired).await;
+        }
+    }
+}
+
+#[test]
+fn syncs_of_1200_ms_fail_no_call_and_close_no_gate() {
+    Cluster::run(1, DEFAULT_TTL, async |cluster| {
+        for Member { up, .. } in &cluster.members {
+            up.access.set_sync_time(Duration::from_millis(1_200));
+        }
+        cluster.serve_without_election(30 * SECOND).await;
+    });
+}
+
+#[test]
+fn round_trips_of_400_ms_cause_no_election() {
+    for seed in 0..2 {
+        Cluster::run(seed, DEFAULT_TTL, async move |cluster| {
+            let leader = cluster.leader();
+            let [one, other] = [1, 2].map(|step| (leader + step) % MEMBERS);
+            cluster.set_round_trip(leader, one, Duration::from_millis(400));
+            cluster.set_round_trip(leader, other, Duration::from_millis(400));
+            // In the second run only the leader is far away, so the followers could agree quickly.
+            if seed == 0 {
+                cluster.set_round_trip(one, other, Duration::from_millis(400));
+            }
+            cluster.serve_without_election(15 * SECOND).await;
+        });
+    }
+}
+
+#[test]
+fn follower_cut_off_from_the_leader_keeps_its_lease_and_its_watches() {
+    Cluster::run(2, DEFAULT_TTL, async |cluster| {
+        let leader = cluster.leader();
+        cluster.cut(leader, (leader + 1) % MEMBERS);
+        cluster.pass(3 * SECOND).await;
+        cluster.serve_without_election(15 * SECOND).await;
+    });
+}
+
+#[test]
+fn lease_of_60_s_survives_an_outage_of_32_s() {
+    // The worst case: the outage begins just before the renewal at 20 s.
+    Cluster::run(3, 60 * SECOND, async |cluster| {
+        cluster.pass(19 * SECOND).await;
+        cluster.isolate((cluster.leader() + 1) % MEMBERS);
+        cluster.pass(32 * SECOND).await;
+        cluster.net.heal();
+        cluster.pass(12 * SECOND).await;
+    });
+}
+
+#[test]
+fn leases_and_watches_survive_5_s_without_quorum() {
+    Cluster::run(4, DEFAULT_TTL, async |cluster| {
+        (0..MEMBERS).for_each(|member| cluster.isolate(member));
+        cluster.pass(5 * SECOND).await;
+        cluster.net.heal();
+        cluster.pass(10 * SECOND).await;
+    });
+}
