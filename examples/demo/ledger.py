@@ -16,8 +16,6 @@ from typing_extensions import Self
 import tenure
 
 NAMES = ("l1", "l2", "l3")
-# A busy machine stops a process for a second now and then, and that is no reason for an election.
-SETTINGS = {"heartbeat_ms": "200", "election_min_ms": "1500", "election_max_ms": "2500"}
 
 
 class Ledger:
@@ -25,7 +23,7 @@ class Ledger:
 
     def __init__(self, directory: Path, **settings: str) -> None:
         self.directory = directory
-        self.settings = {**SETTINGS, **settings}
+        self.settings = settings
         self.at = {name: f"127.0.0.1:{free_port()}" for name in NAMES}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
 

@@ -13,10 +13,8 @@ from ledger import Ledger
 from waiting import scaled_ms
 
 # The servers outlive many tests, so a process that is descheduled for a few seconds must lose
-# neither its leadership nor its place among the in-sync replicas.
+# neither its leases nor its place among the in-sync replicas.
 LEDGER_SETTINGS = {
-    "election_min_ms": str(scaled_ms(2_000)),
-    "election_max_ms": str(scaled_ms(3_000)),
     "session_ttl_ms": str(scaled_ms(30_000)),
     "request_timeout_ms": str(scaled_ms(30_000)),
 }
