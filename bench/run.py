@@ -97,6 +97,9 @@ SUITES = {
         **{mode: cluster(mode) for mode in ("alone", "expire", "full", "idle")},
     },
     "failover": {"all": failover("all", servers=("etcd",)), "switch": failover("switch")},
+    "envelope": {
+        "all": Benchmark("envelope/envelope.py", needs=("extension",), servers=("etcd", "faults"))
+    },
     "server": {"all": Benchmark("server/throughput.py", (rounds(21),), ("kvgate",))},
     "orchestrator": {"all": Benchmark("orchestrator/scheduling.py", needs=("extension",))},
     "shards": {

@@ -48,7 +48,10 @@ for group in "$@"; do
     native | wheel) ;;
     celery) pip_packages+=(celery==5.7.0) ;;
     clang) need_command clang clang ;;
-    etcd) need_command etcd etcd-server ;;
+    etcd)
+      need_command etcd etcd-server
+      need_command etcdctl etcd-client
+      ;;
     promtool) need_command promtool prometheus ;;
     valgrind) need_command valgrind valgrind ;;
     faults)
