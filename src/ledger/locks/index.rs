@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::base::Key;
 
+use super::common::OpContext;
 use super::slab::{LockRecord, NONE};
 use super::stripe::Stripe;
 
@@ -39,8 +40,10 @@ impl StripeIndex {
 
 impl Stripe {
     #[inline(never)]
-    pub(super) fn index_key(&mut self, entry: u32) {
-        self.index.keys.extend(self.entries[entry].name.key().map(|key| (key, entry)));
+    pub(super) fn index_key(&mut self, cx: &OpContext<'_>, entry: u32) {
+        let entries = &self.entries;
+        self.index.keys.extend(entries[entry].name.key().map(|key| (key, entry)));
+        self.table.split_if_large(|&e| cx.common.hash_name(&entries[e].name));
     }
 
     #[inline(never)]

@@ -68,13 +68,13 @@ impl Stripe {
         let entries = &self.entries;
         let same = |&e: &u32| probe.is(&entries[e].name);
         let rehash = |&e: &u32| common.hash_name(&entries[e].name);
-        match self.table.entry(probe.hash, same, rehash) {
+        match self.table.for_hash_mut(probe.hash).entry(probe.hash, same, rehash) {
             Bucket::Vacant(bucket) => {
                 let entry = self.entries.take();
                 bucket.insert(entry);
                 self.entries[entry] = KeyEntry { name: probe.name(), holds: NONE, extra: NONE };
                 if !common.shared {
-                    self.index_key(entry);
+                    self.index_key(cx, entry);
                 }
                 let token = cx.common.take_tokens(1);
                 self.grant(cx, asker, entry, token, terms)
@@ -270,7 +270,8 @@ impl Stripe {
             return refuse(Refusal::NoSession);
         };
         let entries = &self.entries;
-        let Ok(bucket) = self.table.find_entry(probe.hash, |&e| probe.is(&entries[e].name)) else {
+        let table = self.table.for_hash_mut(probe.hash);
+        let Ok(bucket) = table.find_entry(probe.hash, |&e| probe.is(&entries[e].name)) else {
             return self.not_holder(None);
         };
         let entry = *bucket.get();

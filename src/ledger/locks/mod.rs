@@ -5,6 +5,7 @@ pub(crate) mod all_stripes;
 pub(crate) mod common;
 mod component_ops;
 mod index;
+mod key_table;
 pub(crate) mod lock_ops;
 pub(crate) mod query;
 pub(crate) mod queue;

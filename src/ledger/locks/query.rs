@@ -169,7 +169,7 @@ impl Stripe {
         range: &'a KeyRange<'_>,
     ) -> impl Iterator<Item = (Key, u32)> {
         let indexed = range.scan(&self.index.keys).map(|(key, &entry)| (key.clone(), entry));
-        let table = self.index.keys.is_empty().then(|| self.table.iter());
+        let table = self.index.keys.is_empty().then(|| self.table.tables().flatten());
         let scanned = table.into_iter().flatten().filter_map(|&entry| {
             Some((self.entries[entry].name.key().filter(|key| range.contains(key))?, entry))
         });
@@ -234,7 +234,7 @@ impl Stripe {
     }
 
     pub(crate) fn key_count(&self) -> u64 {
-        self.table.len() as u64
+        self.table.tables().map(|table| table.len() as u64).sum()
     }
 
     pub(crate) fn lock_count(&self) -> u64 {

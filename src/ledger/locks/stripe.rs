@@ -19,6 +19,7 @@ use super::super::clock::HIDDEN_MS;
 use super::super::outcome::TerminationReason;
 use super::common::OpContext;
 use super::index::StripeIndex;
+use super::key_table::KeyTable;
 use super::session::{SessionLiveness, SessionSlot, Sessions, end_reasons};
 use super::slab::{
     GATE, GrantTerms, HashedKey, InlineSlab, KeyDetails, KeyEntry, LockRecord, MANUAL, NONE,
@@ -55,7 +56,7 @@ pub(crate) struct Requester<'a> {
 #[repr(C)]
 pub(crate) struct Stripe {
     /// Positions in `entries`, by the hash of the key.
-    pub(crate) table: HashTable<u32>,
+    pub(crate) table: KeyTable,
     /// The list that was used last. Often one session makes most of the requests.
     hot: u32,
     /// Number of empty lists.
@@ -88,7 +89,10 @@ impl Stripe {
 
     #[inline]
     pub(crate) fn find(&self, probe: &HashedKey<'_>) -> Option<u32> {
-        self.table.find(probe.hash, |&e| probe.is(&self.entries[e].name)).copied()
+        self.table
+            .for_hash(probe.hash)
+            .find(probe.hash, |&e| probe.is(&self.entries[e].name))
+            .copied()
     }
 
     pub(crate) fn slot_of<'a>(&self, cx: &OpContext<'a>, record: u32) -> Option<&'a SessionSlot> {
@@ -340,9 +344,11 @@ impl Stripe {
         let entry = self.entries.take();
         self.entries[entry] = KeyEntry { name: probe.name(), holds: NONE, extra: NONE };
         let entries = &self.entries;
-        self.table.insert_unique(probe.hash, entry, |&e| cx.common.hash_name(&entries[e].name));
+        self.table
+            .for_hash_mut(probe.hash)
+            .insert_unique(probe.hash, entry, |&e| cx.common.hash_name(&entries[e].name));
         if !cx.common.shared {
-            self.index_key(entry);
+            self.index_key(cx, entry);
         }
         entry
     }
@@ -375,7 +381,7 @@ impl Stripe {
     }
 
     fn forget(&mut self, hash: u64, entry: u32) {
-        if let Ok(bucket) = self.table.find_entry(hash, |&e| e == entry) {
+        if let Ok(bucket) = self.table.for_hash_mut(hash).find_entry(hash, |&e| e == entry) {
             bucket.remove();
         }
         self.entries[entry].name = PackedKey::Vacant;
@@ -444,6 +450,6 @@ impl Stripe {
     /// Returns the number of keys that the table has room for.
     #[cfg(test)]
     pub(crate) fn room(&self) -> usize {
-        self.table.capacity()
+        self.table.tables().map(HashTable::capacity).sum()
     }
 }
