@@ -4099,8 +4099,8 @@ int32_t tenure_session_release_all(struct tenure_session session,
  * event, and relies on its lease until then. With a delay of at least the holder's ttl, the
  * lock is granted again only after that lease has ended.
  *
- * The lease of a gate is not reassigned until its holder confirms that the gate is closed, or until
- * the lease expires.
+ * The lease of a gate is not reassigned until its holder confirms that the gate is closed, or
+ * until the lease expires.
  *
  * Parameters: session; key; delay_ms - time for which the lock is granted to nobody, at most
  * 3600000; out_released - true when the lock was held, may be NULL; err - may be NULL.
@@ -4747,8 +4747,8 @@ void tenure_task_free(struct tenure_task task);
  * reason. After `force_after_ms` the lock is taken away from those that still hold it, and its
  * lock-delay begins. A second request can bring that time forward, but not put it off.
  *
- * The lease of a gate is not reassigned until its holder confirms that the gate is closed, or until
- * the lease expires.
+ * The lease of a gate is not reassigned until its holder confirms that the gate is closed, or
+ * until the lease expires.
  *
  * Parameters: session; key; token - only this grant, or 0 for every holder; why - the reason,
  * at most 256 bytes of UTF-8; force_after_ms - by the ledger's clock, at most 86400000, or

@@ -183,8 +183,8 @@ class NodeOptions(TypedDict, total=False):
     clients come in by `listen` too.
     """
     max_connections: int | None
-    """Maximum number of connections to one member. The process also needs that many file
-    descriptors (`ulimit -n`).
+    """Maximum number of connections to one member. Set the file descriptor limit (`ulimit -n`)
+    to at least this value plus 192.
     """
     max_locks: int | None
     """Most lock names in use at once."""
