@@ -554,7 +554,10 @@ impl Stripe {
     ) -> CancelMatch {
         let Some(entry) = self.find(probe) else { return CancelMatch::Nothing };
         self.expire_holders(cx, entry, true);
-        let found = self.find_request(entry, session, req);
+        let slot = cx.common.sessions.find(session);
+        let found = self
+            .find_request(entry, session, req)
+            .or_else(|| self.find_nested_acquisition(entry, slot?, req));
         let result = match found {
             None => CancelMatch::Nothing,
             Some(record) if self.records[record].is(GROUP) => {
@@ -569,9 +572,14 @@ impl Stripe {
                 let r = &mut self.records[record];
                 if r.kind() == 0 && r.amount() > 1 {
                     r.set_amount(r.amount() - 1);
-                    // Without its number, a repeated cancellation does not find the grant and
-                    // cannot end the session's other holds of the lock.
-                    r.req = 0;
+                    // Forget the request in both places, so that a repeated cancellation cannot
+                    // release the session's other acquisitions of the lock.
+                    if r.req == req {
+                        r.req = 0;
+                    }
+                    if let Some(slot) = slot {
+                        slot.body().window.cancel_grant(req, Token(r.id));
+                    }
                 } else {
                     self.remove_hold(cx, record);
                     self.grant_waiters(cx, entry);
@@ -581,6 +589,14 @@ impl Stripe {
         };
         self.tidy(cx, entry);
         result
+    }
+
+    /// Returns the reentrant grant on `entry` if request `req` acquired it. The record stores only
+    /// the latest such request, so earlier ones are found in the session's cached responses.
+    fn find_nested_acquisition(&self, entry: u32, slot: &SessionSlot, req: u64) -> Option<u32> {
+        let record = Some(self.entries[entry].holds).filter(|&first| first != NONE)?;
+        let r = &self.records[record];
+        (r.is(REENTRANT) && slot.body().window.has_grant(req, Token(r.id))).then_some(record)
     }
 
     /// Returns the grant or wait that answers the request `req` of `session` on a key.

@@ -480,6 +480,27 @@ fn duplicate_cancel_releases_once() {
 }
 
 #[test]
+fn cancel_releases_an_earlier_acquisition_of_a_reentrant_lock() {
+    for is_later_released in [false, true] {
+        let mut b = Bench::new(Params::default());
+        let a = b.open(1, 10_000);
+        let reentrant = Spec { reentrant: true, ..Spec::default() };
+        let token = granted(b.numbered(a, 1, acquire("k", &reentrant, None, 7)));
+        b.numbered(a, 2, acquire("k", &reentrant, None, 8));
+        if is_later_released {
+            b.release(a, "k", token);
+        }
+        let cancel = || Op::Cancel { keys: vec![key("k")], req: 7 };
+        assert_eq!(b.ask(a, cancel()), Outcome::Cancelled { was_granted: true });
+        assert_eq!(b.ask(a, cancel()), Outcome::Cancelled { was_granted: false });
+        if !is_later_released {
+            assert_eq!(b.release(a, "k", token), Outcome::Released { left: 0 });
+        }
+        assert_eq!(b.holders("k"), []);
+    }
+}
+
+#[test]
 fn mass_expiry_is_processed_in_slices() {
     const N: u64 = 200_000;
     let mut b = Bench::new(Params { max_sessions: 1 << 10, ..Params::default() });

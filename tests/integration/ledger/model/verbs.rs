@@ -456,12 +456,28 @@ impl Model {
         let (mut found, mut was_granted) = (false, false);
         for key in keys {
             let Some(lock) = self.locks.get_mut(key) else { continue };
-            if let Some(at) = lock.holds.iter().position(|h| h.session == id && h.req == req) {
+            let answers = &mut self.sessions.get_mut(&id).unwrap().answers;
+            let is_grant = |answer: &(u64, Outcome), held: u64| {
+                answer.0 == req
+                    && matches!(answer.1, Outcome::Granted { token, .. } if token.0 == held)
+            };
+            let is_queued = lock.queue.iter().any(|p| p.session == id && p.req == req);
+            let latest = lock.holds.iter().position(|h| h.session == id && h.req == req);
+            let nested = lock.holds.iter().position(|h| {
+                !is_queued && h.spec.reentrant && answers.values().any(|a| is_grant(a, h.id))
+            });
+            if let Some(at) = latest.or(nested) {
                 (found, was_granted) = (true, true);
-                if lock.holds[at].depth > 1 {
-                    lock.holds[at].depth -= 1;
-                    // Cancelled once, the request finds nothing more.
-                    lock.holds[at].req = 0;
+                let hold = &mut lock.holds[at];
+                if hold.depth > 1 {
+                    hold.depth -= 1;
+                    // A second cancellation of the request must find nothing.
+                    if hold.req == req {
+                        hold.req = 0;
+                    }
+                    for answer in answers.values_mut().filter(|a| is_grant(a, hold.id)) {
+                        answer.1 = Outcome::WaitEnded(WaitEnd::Cancelled);
+                    }
                 } else {
                     lock.holds.remove(at);
                     self.pump(key);
