@@ -26,6 +26,10 @@ use crate::base::{Error, Result, Status};
 use crate::ledger::{Event, KeyPattern, Request, WatchStart};
 use crate::store::StateStore;
 
+/// Number of events after which the state machine yields to the other Raft tasks. During a mass
+/// expiry every entry ends a full slice of grants, and openraft applies entries in batches.
+const EVENTS_PER_TURN: usize = 512;
+
 /// Receiver of what this node has applied. Its methods are called on the consensus thread, and
 /// must not block.
 pub trait ConsensusObserver: Send + Sync {
@@ -156,7 +160,8 @@ impl LedgerStateMachine {
         LedgerStateMachine { shared, events: Vec::new() }
     }
 
-    fn apply_one(&mut self, (entry, responder): EntryResponder<TypeConfig>) -> Result<()> {
+    /// Returns the number of events that the entry produced.
+    fn apply_one(&mut self, (entry, responder): EntryResponder<TypeConfig>) -> Result<usize> {
         let at = LogPosition::from(entry.log_id);
         #[cfg(test)]
         super::simulated::applies(&entry);
@@ -204,11 +209,12 @@ impl LedgerStateMachine {
         }
         // After the answers, so that a caller knows that it has to wait before the wait can
         // end.
-        if !self.events.is_empty() {
+        let events = self.events.len();
+        if events > 0 {
             self.shared.observer.events(&mut self.events);
             self.events.clear();
         }
-        Ok(())
+        Ok(events)
     }
 }
 
@@ -225,10 +231,15 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
     where
         Strm: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
+        let mut events = 0;
         while let Some(next) = entries.try_next().await? {
-            if let Err(error) = self.apply_one(next) {
+            events += self.apply_one(next).map_err(|error| {
                 tracing::error!(%error, "an entry cannot be applied; this node stops");
-                return Err(failed(&error));
+                failed(&error)
+            })?;
+            if events >= EVENTS_PER_TURN {
+                events = 0;
+                tokio::task::yield_now().await;
             }
         }
         Ok(())

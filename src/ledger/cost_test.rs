@@ -98,6 +98,12 @@ impl ScaledLedger {
         }
     }
 
+    /// Opens a session, and returns the nonce with which it can be taken over.
+    fn new_secret(&mut self) -> u128 {
+        self.new_session();
+        self.last_nonce.into()
+    }
+
     /// Takes a lock, and so becomes its last holder, which a linear search would find last.
     fn hold(&mut self, name: &str, mode: GrantMode) -> Token {
         match self.apply(SESSION, acquire(name, mode, None, u64::MAX)) {
@@ -154,7 +160,7 @@ fn operations() -> Vec<CostRow<Op>> {
         Op::RenewSession => Op::RenewSession;
         Op::CloseSession => Op::CloseSession;
         Op::TakeOver { .. } => Op::TakeOver {
-            old: probe::SECRET, nonce: 2, name: text(), ttl_ms: TTL_MS, keep: true,
+            old: f.new_secret(), nonce: 2, name: text(), ttl_ms: TTL_MS, keep: true,
             predecessor_exited: true,
         };
         Op::Acquire { .. } =>

@@ -31,19 +31,11 @@ pub struct Params {
     pub max_ttl_ms: u32,
 }
 
-impl Params {
-    /// Most locks that move when one session takes over from another. It bounds the work of one
-    /// entry.
-    pub(super) fn max_take_over(&self) -> u32 {
-        self.slice.max(1)
-    }
-}
-
 impl Default for Params {
     fn default() -> Params {
         Params {
             max_step_ms: 2_000,
-            slice: 4_096,
+            slice: 512,
             window: 128,
             max_locks: 1 << 24,
             max_sessions: 1 << 16,

@@ -11,6 +11,9 @@ use super::session::Sessions;
 use super::slab::{GATE, MANUAL, NONE, WAITING};
 use super::stripe::Requester;
 
+/// Maximum number of locks that a session takeover transfers. It bounds the work of one entry.
+const TAKE_OVER_MAX: u64 = 4_096;
+
 impl<S: StripeSet> AllStripes<'_, '_, S> {
     pub(crate) fn open_session(&mut self, nonce: u128, name: &str, ttl: u32) -> Outcome {
         let now = self.cx.now();
@@ -68,7 +71,7 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
         else {
             return Outcome::Refused(Refusal::NoSession);
         };
-        let max = u64::from(common.params.max_take_over());
+        let max = TAKE_OVER_MAX;
         let held = self.first_records_of(before, entries(max + 1));
         if keep && held.len() as u64 > max {
             return Outcome::Refused(Refusal::Limit { kind: LimitKind::LocksPerTakeOver, max });

@@ -139,6 +139,11 @@ impl<T: SlabItem, F: FirstChunk<T>> Slab<T, F> {
         *place.next_vacant() = free;
     }
 
+    /// Returns the number of slots, occupied or vacant.
+    pub(crate) fn slots(&self) -> usize {
+        self.len as usize
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         (0..self.len).map(|at| &self[at])
     }

@@ -130,7 +130,10 @@ impl Stripe {
 
     /// Removes stale timers when there are many of them. They gather when ttls vary widely.
     pub(crate) fn prune(&mut self) {
-        if self.timers.len() < STALE_MIN || self.timers.len() < 2 * self.used as usize {
+        // A vacant slot keeps its timer for the next record, so the timers that survive are bounded
+        // by the slots, not by the records in use.
+        let slots = self.records.slots() + self.extras.slots();
+        if self.timers.len() < STALE_MIN.max(2 * slots) {
             return;
         }
         let (records, extras) = (&self.records, &self.extras);

@@ -99,7 +99,7 @@ const GOLDEN: &str = "0102030c06010001016e02060201060302060403016b00fb1027000000
 /// The stored form of a snapshot with one of everything.
 #[test]
 fn golden_digest_of_a_snapshot() {
-    let mut b = Bench::new(Params::default());
+    let mut b = Bench::new(Params { slice: 4_096, ..Params::default() });
     let (a, c, d) = (b.open(1, 10_000), b.open(2, 10_000), b.open(3, 10_000));
     b.numbered(a, 1, acquire("k", &Spec { metadata: vec![1, 2], ..manual(500) }, None, 1));
     b.hold(
