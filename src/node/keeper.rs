@@ -13,11 +13,11 @@ use super::core::NodeCore;
 use super::event::LossReason;
 use super::session::SessionState;
 use super::wake::WakeSignal;
-use crate::base::Moment;
 use crate::base::clock::NS_PER_MS;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::timekeeping::Timekeeping;
+use crate::base::{Moment, work};
 use crate::gate::DenialReason;
 
 /// Longest sleep of the keeper, ns. A missed wake-up delays a round by no more than this.
@@ -94,8 +94,10 @@ fn keep_sessions(core: &NodeCore, now: Moment) -> u64 {
     };
     // Unlocked, because a visit can deliver events to the host.
     drop(timers);
-    let visit =
-        |session: &Arc<SessionState>| (now_ns.saturating_add(session.keep(now)), session.serial);
+    let visit = |session: &Arc<SessionState>| {
+        work::count();
+        (now_ns.saturating_add(session.keep(now)), session.serial)
+    };
     let visited: Vec<(u64, u64)> = sessions.iter().map(visit).collect();
     let mut timers = lock(&core.session_timers);
     timers.due.extend(visited);
@@ -156,5 +158,32 @@ pub(super) fn run(core: &Weak<NodeCore>, wake: &WakeSignal) {
         if !wake.wait(Duration::from_nanos(next)) {
             return;
         }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::base::{Config, SeededRng, VirtualClock};
+    use crate::node::{Env, Node};
+
+    #[test]
+    fn idle_sessions_are_not_visited_in_every_round() {
+        const SESSIONS: u64 = 10_000;
+        let clock = VirtualClock::new(1_000_000_000_000);
+        let rng = Box::new(SeededRng::new(7));
+        let env = Env { clock: Arc::new(clock.clone()), rng, manual: true };
+        let node = Node::open_with(&Config::new(), env).unwrap();
+        let open = |n| node.open_session(&format!("s{n}"), Duration::from_secs(60)).unwrap();
+        let _sessions: Vec<_> = (0..SESSIONS).map(open).collect();
+        node.step();
+        let ((), visits) = work::measure(|| {
+            for _ in 0..1_000 {
+                clock.advance(NS_PER_MS);
+                node.step();
+            }
+        });
+        assert!((SESSIONS..5 * SESSIONS).contains(&visits), "{visits} visits in 1,000 rounds");
     }
 }

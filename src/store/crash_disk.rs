@@ -96,6 +96,8 @@ struct CrashDiskState {
     off: bool,
     hits: u64,
     capacity: u64,
+    /// `None` unless the disk is stalled.
+    stalled_syncs: Option<u64>,
 }
 
 /// A simulated disk. Clones are the same disk.
@@ -126,6 +128,7 @@ impl CrashDisk {
             off: false,
             hits: 0,
             capacity: u64::MAX,
+            stalled_syncs: None,
         })))
     }
 
@@ -142,6 +145,16 @@ impl CrashDisk {
     pub fn syncs(&self, name: &str) -> u64 {
         let s = self.state();
         s.inodes[s.names[name]].syncs
+    }
+
+    /// While the disk is stalled, each file sync blocks its thread.
+    pub fn set_stalled(&self, is_stalled: bool) {
+        self.state().stalled_syncs = is_stalled.then_some(0);
+    }
+
+    /// Number of syncs that the current stall has blocked.
+    pub fn stalled_syncs(&self) -> u64 {
+        self.state().stalled_syncs.unwrap_or(0)
     }
 
     /// Plans a fault for the `n`-th changing operation from now, counted from 0.
@@ -452,6 +465,12 @@ impl DiskFile for CrashFile {
     }
 
     fn sync(&self) -> io::Result<()> {
+        if let Some(count) = &mut self.disk.state().stalled_syncs {
+            *count += 1;
+        }
+        while self.disk.state().stalled_syncs.is_some() {
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
         let mut s = self.disk.state();
         if let Some(errno) = CrashDisk::strike(&mut s)? {
             // As on ext4, a failed sync marks the pages clean. A second sync would succeed

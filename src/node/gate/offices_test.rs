@@ -11,6 +11,7 @@ use crate::engine::{DurableEngine, Engine};
 use crate::gate::Verdict;
 use crate::node::{Env, LockOptions, Node, Session};
 use crate::store::crash_disk::CrashDisk;
+use crate::waiting::wait_until;
 
 const TTL: Duration = Duration::from_secs(2);
 const SOON: Duration = Duration::from_secs(60);
@@ -222,4 +223,35 @@ fn a_thousand_offices_are_assumed_in_one_commit() {
     assert_eq!(commits(&offices), 0, "all epochs are stored");
     assert!(offices.iter().all(|(gate, token)| gate.check().unwrap() == token.0));
     node.close(SOON).unwrap();
+}
+
+#[test]
+fn open_gate_is_refreshed_while_another_gate_waits_for_a_stalled_disk() {
+    let (disk, clock) = (CrashDisk::new(1), VirtualClock::new(1_000_000_000_000));
+    let node = Node::open_over(&config(), env(&clock), |sink| {
+        let engine = DurableEngine::create_on(&disk, Arc::new(clock.clone()), sink)?;
+        Ok((Engine::Durable(engine), NodeId::new("n1")?))
+    })
+    .unwrap();
+    let rig = Rig { node, clock };
+    let [open, opening] = ["open", "opening"].map(|name| {
+        let gate = rig.node.gate(name, &Config::new()).unwrap();
+        let (sender, elected) = mpsc::channel();
+        let on_grant = Arc::new(move |token| sender.send(token).unwrap());
+        gate.campaign(key(&gate), Duration::from_secs(10), b"", on_grant).unwrap();
+        rig.node.step();
+        [(gate, elected.recv_timeout(SOON).unwrap())]
+    });
+    assert!(GateRegistry::assume_offices(&open)[0].is_ok());
+
+    disk.set_stalled(true);
+    let opener = std::thread::spawn(move || GateRegistry::assume_offices(&opening));
+    wait_until("the epoch's sync stalls", || disk.stalled_syncs() > 0);
+    let [(gate, token)] = open;
+    for _ in 0..50 {
+        rig.pass(100);
+        assert_eq!(gate.check(), Ok(token.0));
+    }
+    disk.set_stalled(false);
+    assert!(opener.join().unwrap()[0].is_ok());
 }

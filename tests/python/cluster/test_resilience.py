@@ -104,7 +104,9 @@ def test_slow_response_is_used(proxied) -> None:
             with contextlib.suppress(tenure.UnavailableError):
                 return client.try_acquire("k", ttl=LONG_TTL)
 
-        wait_until(acquire, "a request succeeds")
+        grant = wait_until(acquire, "a request succeeds")
+        proxy.response_delay = 0.0
+        grant.release()
 
 
 def test_timeout_below_the_round_trip_acquires_a_free_lock(proxied) -> None:
@@ -116,7 +118,40 @@ def test_timeout_below_the_round_trip_acquires_a_free_lock(proxied) -> None:
             with contextlib.suppress(TimeoutError):
                 return client.acquire("k", timeout=0.001)
 
-        wait_until(acquire, "a request succeeds")
+        grant = wait_until(acquire, "a request succeeds")
+        proxy.response_delay = 0.0
+        grant.release()
+
+
+def test_client_returns_to_its_load_balancer_within_one_request(tmp_path: Path) -> None:
+    """The members advertise addresses that the client cannot reach, as outside a pod network."""
+    peers = {name: free_address() for name in "abc"}
+    with contextlib.ExitStack() as stack:
+        for name, address in peers.items():
+            for_clients = free_address()
+            unreachable = stack.enter_context(contextlib.closing(Proxy(for_clients)))
+            unreachable.partitioned = True
+            member = tenure.Node(
+                node_id=name,
+                data_dir=tmp_path / name,
+                peers=peers,
+                listen=address,
+                listen_clients=for_clients,
+                advertise_clients=unreachable.address,
+            )
+            stack.enter_context(member)
+        balancer = stack.enter_context(contextlib.closing(Proxy(for_clients)))
+        client = stack.enter_context(client_of(balancer.address))
+        wait_until(lambda: len(client.members()) == 3, "the client knows the advertised addresses")
+
+        def survives_a_restart() -> bool:
+            with contextlib.suppress(tenure.UnavailableError):
+                client.holder("k")
+                balancer.disconnect()
+                return client.holder("k") is None
+            return False
+
+        wait_until(survives_a_restart, "the first request after a restart succeeds")
 
 
 def test_closed_watches_do_not_count_against_the_limit(tmp_path: Path) -> None:
@@ -128,7 +163,7 @@ def test_closed_watches_do_not_count_against_the_limit(tmp_path: Path) -> None:
 
 def test_watch_fires_after_a_quorum_loss_longer_than_the_request_timeout(tmp_path: Path) -> None:
     """The client fails over to a member that cannot register the watch until the quorum is back."""
-    with Cluster(tmp_path) as cluster:
+    with Cluster(tmp_path, timing={}) as cluster:
         leader = cluster.leader()
         other, survivor = cluster.others(leader)
         settings = {"request_timeout": scaled(1.0), "session_ttl": LONG_TTL}
@@ -168,7 +203,7 @@ def test_client_rejects_another_cluster_at_the_same_address(tmp_path: Path) -> N
 
 def test_removed_member_does_not_start_again(tmp_path: Path) -> None:
     """Otherwise former members could revive the old cluster among themselves."""
-    with Cluster(tmp_path) as cluster, client_of(cluster.addresses[:2]) as client:
+    with Cluster(tmp_path, timing={}) as cluster, client_of(cluster.addresses[:2]) as client:
         cluster.kill(2)
         cluster.leader([0, 1])
         client.remove_member("n2")

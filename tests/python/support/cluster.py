@@ -184,15 +184,22 @@ class Member:
 class Cluster:
     """Cluster founded by the members ``n0``, ``n1``, ...
 
-    They are killed at the end of the block.
+    They are killed at the end of the block. ``timing={}`` selects the default timeouts.
     """
 
-    def __init__(self, where: Path, count: int = 3, wait: bool = True, **settings: Any) -> None:
+    def __init__(
+        self,
+        where: Path,
+        count: int = 3,
+        wait: bool = True,
+        timing: dict[str, Any] = TIMING,
+        **settings: Any,
+    ) -> None:
         self.where = where
         self.names = [f"n{i}" for i in range(count)]
         self.addresses = [free_address() for _ in self.names]
         self.settings = {
-            **TIMING,
+            **timing,
             "peers": dict(zip(self.names, self.addresses, strict=True)),
             **settings,
         }

@@ -16,7 +16,7 @@ class Proxy:
         name, _, port = upstream.rpartition(":")
         self._upstream = (name, int(port))
         self._listener = socket.create_server((host(), 0))
-        self._sockets = [self._listener]
+        self._sockets: list[socket.socket] = []
         self._closed = threading.Event()
         self.address = f"{host()}:{self._listener.getsockname()[1]}"
         self.response_delay = 0.0
@@ -28,7 +28,13 @@ class Proxy:
     def close(self) -> None:
         """Closes the listener and all connections."""
         self._closed.set()
-        for one in self._sockets:
+        self._sockets.append(self._listener)
+        self.disconnect()
+
+    def disconnect(self) -> None:
+        """Closes the current connections, as a restart of the proxy would."""
+        closing, self._sockets = self._sockets, []
+        for one in closing:
             with contextlib.suppress(OSError):
                 one.shutdown(socket.SHUT_RDWR)
             one.close()
