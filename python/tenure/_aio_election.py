@@ -15,6 +15,7 @@ from tenure._election import AGAIN_S, NOT_ELECTED, OUT_OF_OFFICE
 from tenure._log import say
 from tenure._sigterm import at_sigterm
 from tenure._types import Duration, Key, Leader
+from tenure._waiting import LOOK_S
 from tenure.errors import ClosedError, Error, MisuseError
 
 if TYPE_CHECKING:
@@ -101,8 +102,8 @@ class Election(Bound):
         """
         loop, terminated = asyncio.get_running_loop(), asyncio.Event()
         with at_sigterm(lambda: loop.call_soon_threadsafe(terminated.set)):
-            ends = [terminated.wait()] if stop is None else [terminated.wait(), stop.wait()]
-            await _unless(self._stand(work), *ends)
+            ends = [terminated.wait(), _poll_signals()]
+            await _unless(self._stand(work), *ends, *([] if stop is None else [stop.wait()]))
 
     async def _stand(self, work: Callable[[Leadership], Awaitable[object]]) -> None:
         while True:
@@ -165,6 +166,16 @@ class Election(Bound):
         leading, self._leading = self._leading, None
         if leading is not None:
             await leading.__aexit__(kind, error, trace)
+
+
+async def _poll_signals() -> None:
+    """Wakes the event loop periodically, so that Python runs pending signal handlers.
+
+    A signal does not interrupt the loop if it is delivered to another thread, or just before the
+    loop blocks.
+    """
+    while True:  # noqa: ASYNC110
+        await asyncio.sleep(LOOK_S)
 
 
 async def _unless(work: Coroutine[Any, Any, None], *ends: Coroutine[Any, Any, object]) -> None:

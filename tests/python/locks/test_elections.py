@@ -97,6 +97,26 @@ def test_a_program_that_leads_in_several_elections_ends(start):
     assert (ended.code, ended.out) == (0, "end\n"), ended.err
 
 
+SIGNAL_ON_ANOTHER_THREAD = """
+import asyncio, signal, threading, tenure.aio
+
+async def work(leadership):
+    threading.Timer(0.3, signal.raise_signal, [signal.SIGTERM]).start()
+    await asyncio.sleep(3600)
+
+async def main():
+    async with tenure.aio.Node() as node:
+        await node.election("e").run(work)
+
+asyncio.run(main())
+"""
+
+
+def test_sigterm_on_another_thread_stops_an_idle_event_loop(start):
+    ended = start(SIGNAL_ON_ANOTHER_THREAD).end()
+    assert ended.code == 0, ended.err
+
+
 POOL = """
 import asyncio, multiprocessing, signal, time, warnings
 import tenure, tenure.aio
