@@ -53,7 +53,7 @@ check: verify python ## format, lints, unit, virtual-time and in-process Python 
 test: verify server ## `check`, plus C, C++, the simulator and real processes
 	@echo "test: linting the feature set that make install ships"
 	@$(CARGO) clippy --features capi -- -D warnings
-	@scripts/rust-tests.sh all
+	@scripts/rust-tests.sh test
 	@$(PYTEST) --suite unit,integration
 	@echo "make test: passed"
 
@@ -67,8 +67,9 @@ test-all: ## `test`, plus every part below; PARTS="test-etcd test-sql" selects s
 
 .PHONY: test-slow test-faults test-etcd test-sql test-browser test-valgrind test-asan test-tsan
 .PHONY: test-dist test-upgrade test-sim test-mutants test-fuzz test-bench
-test-slow: server ## long-running variants of the real-process tests
+test-slow: server ## long simulations, and long-running variants of the real-process tests
 	@$(SETUP) clang celery promtool
+	@scripts/rust-tests.sh slow
 	@scripts/rust-tests.sh promtool
 	@$(PYTEST) --suite slow
 

@@ -1,6 +1,6 @@
 #!/bin/bash
 # Runs the Rust tests of one tier, or those that use an external program.
-# Usage: rust-tests.sh check|all|etcd|postgresql|promtool
+# Usage: rust-tests.sh check|test|slow|etcd|postgresql|promtool
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -23,6 +23,13 @@ sweeps=(
   members_with_slow_disks_elect_a_leader_that_stays
   what_was_acknowledged_is_there_after_any_power_cut
 )
+# `make test` leaves these to `make test-slow`.
+slow=(
+  sim::runs::three_members
+  a_million_missed_ticks_are_one_line_and_the_next_ones_run
+  a_month_of_minutes_has_the_same_journal_everywhere
+  consensus::tests::installing
+)
 
 skip() {
   echo "SKIPPED $1"
@@ -32,7 +39,8 @@ skip() {
 filters=()
 case $1 in
   check) for name in "${real_time[@]}" "${sweeps[@]}"; do filters+=(--skip "$name"); done ;;
-  all) ;;
+  test) for name in "${slow[@]}"; do filters+=(--skip "$name"); done ;;
+  slow) filters=("${slow[@]}") ;;
   etcd)
     command -v etcd >/dev/null || skip "the Rust tests of the etcd backend: etcd is not installed"
     filters=(--ignored etcd::)
@@ -58,7 +66,8 @@ if ! command -v cargo-nextest >/dev/null; then
   echo "SKIPPED per-test timeouts and the report of slow tests: cargo-nextest is not installed"
   exec cargo test -q --tests -- "${filters[@]}"
 fi
-cargo nextest run --cargo-quiet --tests -- "${filters[@]}"
+# Many tests wait more than they compute, so two of them share each core.
+cargo nextest run --cargo-quiet --tests -j "$((2 * $(nproc)))" -- "${filters[@]}"
 # nextest writes this report below the workspace, whatever CARGO_TARGET_DIR says.
 echo "slowest Rust tests:"
 sed -n 's/.*<testcase name="\([^"]*\)".* time="\([0-9.]*\)".*/\2 s  \1/p' \

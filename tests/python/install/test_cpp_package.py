@@ -38,7 +38,8 @@ def says_its_version(program: Path) -> None:
     assert run([program]).stdout.strip() == VERSION
 
 
-@pytest.mark.parametrize("static", ["OFF", pytest.param("ON", marks=SLOW)])
+@SLOW
+@pytest.mark.parametrize("static", ["OFF", "ON"])
 def test_find_package(moved, tmp_path, static):
     configure_and_build(
         CONSUMER / "find_package",
