@@ -98,6 +98,11 @@ def ask_locks(prefix: str = "", limit: int = 4_096) -> bytes:
     return number(2) + number(0) + number(1) + text(prefix) + option(None) + number(limit)
 
 
+def ask_many_locks(prefix: str = "", limit: int = 4_096) -> bytes:
+    """Returns the same query in the form whose response may span several frames."""
+    return number(6) + ask_locks(prefix, limit)[1:]
+
+
 def hello(
     name: str, node: int | None = None, lane: int = CLIENTS, cluster: str = "tenure"
 ) -> bytes:

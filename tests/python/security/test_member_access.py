@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import resource
 import socket
@@ -275,22 +276,24 @@ def test_unread_responses_are_bounded_across_clients(tmp_path: Path) -> None:
     ):
         other.wait_ready(LIMIT)
         kept = [
-            other.acquire(f"lock-{i}", ttl=LONG_TTL, metadata=b"m" * 900, timeout=LIMIT)
-            for i in range(200)
+            grant
+            for start in range(0, 2_000, 200)
+            for grant in other.acquire_all(
+                [f"lock-{i}" for i in range(start, start + 200)], ttl=LONG_TTL, metadata=b"m" * 900
+            )
         ]
         before = memory(cluster[0].process.pid)
-        greedy = [wire.Raw(cluster[0].address, f"greedy-{i}") for i in range(10)]
-        for raw in greedy:
-            raw.socket.settimeout(1)
-            try:
-                for _ in range(200):  # About 40 MB for each connection.
-                    raw.send(wire.ask_locks("lock-"))
-            except OSError:
-                continue
-        wait_until(
-            lambda: cluster[0].view()["net"]["refused"].get("Busy", 0) > 0,
-            "some of them are closed",
-        )
+        greedy: list[wire.Raw] = []
+
+        def is_closed_after_another_client() -> bool:
+            # Once its socket buffer is full, a connection holds part of one 2 MB response.
+            greedy.append(wire.Raw(cluster[0].address, f"greedy-{len(greedy)}"))
+            with contextlib.suppress(OSError):
+                for _ in range(20):
+                    greedy[-1].send(wire.ask_many_locks("lock-"))
+            return cluster[0].view()["net"]["refused"].get("Busy", 0) > 0
+
+        wait_until(is_closed_after_another_client, "some of them are closed")
         assert memory(cluster[0].process.pid) < before + 100_000_000
         assert all(grant.held for grant in kept)
         # A busy machine may forget a request before it is repeated.

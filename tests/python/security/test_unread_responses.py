@@ -13,7 +13,6 @@ from cluster import LONG_TTL, PATIENT, Cluster, connected
 pytestmark = pytest.mark.suite("integration")
 
 LOCKS, QUERIES = 2_000, 100
-LONG_QUERY = 6
 
 
 def peak_memory_mb(pid: int) -> int:
@@ -35,7 +34,7 @@ def test_unread_responses_are_not_built(tmp_path: Path) -> None:
             for start in range(0, LOCKS, 200)
         ]
         before = peak_memory_mb(cluster[0].process.pid)
-        query = wire.number(LONG_QUERY) + wire.ask_locks("lock-", LOCKS)[1:]
+        query = wire.ask_many_locks("lock-", LOCKS)
         with wire.Raw(cluster[0].address, "hostile") as raw:
             for _ in range(QUERIES):
                 raw.send(query)
