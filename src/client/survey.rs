@@ -25,8 +25,7 @@ pub struct MemberReport {
     pub counts: Result<LedgerCounts>,
     /// Time until the first answer came.
     pub round_trip: Duration,
-    /// Report of the member's process, in JSON. `None` from a member of an earlier version, and if
-    /// this client may not read it.
+    /// Report of the member's process, in JSON. `None` if this client may not read it.
     pub report: Option<Vec<u8>>,
 }
 

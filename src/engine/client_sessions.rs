@@ -9,7 +9,7 @@ use crate::base::sync::lock;
 use crate::base::{Key, Result, SessionId};
 use crate::client::SessionEvent;
 use crate::ledger::routes::is_lock_of_hosts;
-use crate::ledger::{Event, Op, PromiseOp, Request};
+use crate::ledger::{ComponentOp, Event, Op, PromiseOp, Request};
 use crate::net::Connection;
 
 #[derive(Default)]
@@ -126,7 +126,9 @@ pub(super) fn check_names(op: &Op) -> Result<()> {
     let keys = match op {
         Op::Acquire { key, .. } => std::slice::from_ref(key),
         Op::AcquireAll { keys, .. } => keys,
-        Op::Promise(PromiseOp::Promote { office, .. }) => std::slice::from_ref(office),
+        Op::Component(ComponentOp::Offices(PromiseOp::Promote { office, .. })) => {
+            std::slice::from_ref(office)
+        }
         _ => &[],
     };
     let reserved = keys.iter().find(|key| key.is_reserved() && !is_lock_of_hosts(key));

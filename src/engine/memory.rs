@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Clock, Error, Key, KeyRef, Result, SessionId, Status, Token};
-use crate::ledger::schedules::{self, OrchOp};
+use crate::ledger::schedules;
 use crate::ledger::{
     AllStripes, BusiestLocks, ClockRun, Common, FEW_LOCKS, HashedKey, KeyPattern, KeyRange,
     LedgerCounts, LedgerTime, LockView, NEVER, Op, OpContext, OpTime, Outcome, Params, Query,
@@ -244,7 +244,6 @@ impl MemoryEngine {
                 )?,
                 Op::Release { key, token } => return self.release(session, key, *token),
                 Op::RenewSession => self.common.renew_session(session, self.now()),
-                Op::Orch(op) => return self.orchestrate(session, op),
                 _ => None,
             };
             if let Some(outcome) = done {
@@ -252,16 +251,6 @@ impl MemoryEngine {
             }
         }
         self.whole(|world| self.run_whole(world, request, park))
-    }
-
-    /// Runs an operation of the orchestrator, which needs no stripe.
-    fn orchestrate(&self, session: SessionId, op: &OrchOp) -> Result<Outcome> {
-        let unwind = MemoryPanicGuard(self);
-        let mut cx = OpContext::new(&self.common, OpTime::At(self.now()), false);
-        let outcome = cx.orchestrate(session, op);
-        std::mem::forget(unwind);
-        self.finish(cx, ());
-        Ok(outcome)
     }
 
     fn run_whole(

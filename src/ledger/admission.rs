@@ -1,8 +1,7 @@
 //! Admission of operations to a log.
 //!
 //! Every field has a bound in bytes, and every entry is decoded again before it is written. So
-//! every entry of a log can be applied, put into a snapshot and read back. Entries are applied
-//! without a check of these bounds, because an earlier version may have logged longer ones.
+//! every entry of a log can be applied, put into a snapshot and read back.
 
 use crate::base::codec::{self, EnvelopeKind};
 use crate::base::ids::NODE_ID_MAX;
@@ -11,10 +10,7 @@ use crate::base::{Error, FeatureLevel, Key, Result, Status};
 use super::bounds::{ENTRY_MAX, KEYS_MAX, METADATA_MAX, OPERATION_MAX, bytes, count};
 use super::catalog::{CatalogOp, CatalogStep};
 use super::command::{LogEntry, Op, Request, Spec, WHY_MAX};
-use super::component::Component;
 use super::components::ComponentOp;
-use super::offices::Offices;
-use super::schedules::OrchestratorState;
 
 /// Metadata that make an [`Op::Annotate`] an operation of the latest level, in unit tests only.
 #[cfg(test)]
@@ -40,8 +36,6 @@ impl Request {
                 | Op::RenewSession
                 | Op::Cancel { .. }
                 | Op::Tick => true,
-                Op::Promise(op) => Offices::may_repeat(op),
-                Op::Orch(op) => OrchestratorState::may_repeat(op),
                 Op::Component(op) => op.may_repeat(),
                 _ => false,
             }
@@ -67,8 +61,6 @@ impl Op {
     pub fn is_new_work(&self) -> bool {
         match self {
             Op::OpenSession { .. } | Op::Acquire { .. } | Op::AcquireAll { .. } => true,
-            Op::Promise(op) => Offices::is_new_work(op),
-            Op::Orch(op) => OrchestratorState::is_new_work(op),
             Op::Component(op) => op.is_new_work(),
             _ => false,
         }
@@ -80,8 +72,6 @@ impl Op {
         match self {
             #[cfg(test)]
             Op::Annotate { metadata, .. } if metadata == LATEST => FeatureLevel::OWN,
-            Op::Promise(op) => Offices::since(op),
-            Op::Orch(op) => OrchestratorState::since(op),
             Op::Component(op) => op.since(),
             _ => FeatureLevel::FIRST,
         }
@@ -109,8 +99,6 @@ impl Request {
             Op::Revoke { why, .. } => bytes("why", why, WHY_MAX),
             Op::Annotate { metadata, .. } => bytes("metadata", metadata, METADATA_MAX),
             Op::HandOver { to, .. } => bytes("to", to, NODE_ID_MAX),
-            Op::Promise(op) => Offices::check(op),
-            Op::Orch(op) => OrchestratorState::check(op),
             Op::Component(op) => op.check(),
             // Keys have a bound of their own, see `Key::new`.
             Op::Release { .. }

@@ -68,10 +68,10 @@ pub(crate) fn preparation() -> Vec<Request> {
     [
         Op::OpenSession { nonce: SECRET, name: "s".into(), ttl_ms: 3_600_000 },
         Op::Acquire { key: key(0), spec, wait_ms: None, req: 1 },
-        Op::Orch(join),
+        Op::from(join),
         put(schedule("s")),
-        Op::Orch(trigger("s", "", "", None)),
-        Op::Orch(assign),
+        Op::from(trigger("s", "", "", None)),
+        Op::from(assign),
     ]
     .map(asked)
     .into()
@@ -108,7 +108,7 @@ pub(super) fn schedule(id: &str) -> Schedule {
 }
 
 pub(super) fn put(schedule: Schedule) -> Op {
-    Op::Orch(OrchOp::Put { schedule: Box::new(schedule), expected: None, now_ms: 1 })
+    Op::from(OrchOp::Define { schedule: Box::new(schedule), expected: None, now_ms: 1 })
 }
 
 pub(super) fn trigger(schedule: &str, target: &str, key: &str, params: Option<String>) -> OrchOp {
@@ -119,7 +119,7 @@ pub(super) fn trigger(schedule: &str, target: &str, key: &str, params: Option<St
 pub(super) fn claim(schedule: &str, target: &str) -> Op {
     let view = WindowStatus::Open { until_ms: i64::MAX };
     let (schedule, target) = (schedule.into(), target.into());
-    Op::Orch(OrchOp::Claim(Box::new(Claim {
+    Op::from(OrchOp::Claim(Box::new(Claim {
         schedule,
         target,
         revision: 1,
@@ -134,7 +134,7 @@ pub(super) fn claim(schedule: &str, target: &str) -> Op {
 pub(super) fn skip(schedule: &str, target: &str) -> Op {
     let (schedule, target) = (schedule.into(), target.into());
     let (from_ms, upto_ms, count, reason) = (i64::MIN, 5, u64::MAX, SkipReason::Misfire);
-    Op::Orch(OrchOp::Skip {
+    Op::from(OrchOp::Skip {
         schedule,
         target,
         revision: 1,
@@ -147,7 +147,7 @@ pub(super) fn skip(schedule: &str, target: &str) -> Op {
 }
 
 pub(super) fn join(kinds: Vec<String>, labels: BTreeMap<String, String>) -> Op {
-    Op::Orch(OrchOp::Join { kinds, labels, version: 0, capacity: 0, now_ms: 1 })
+    Op::from(OrchOp::Join { kinds, labels, version: 0, capacity: 0, now_ms: 1 })
 }
 
 pub(super) fn routes(op: RouteOp) -> Op {
@@ -277,7 +277,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         name: "holder",
         most: NODE_ID_MAX,
         op: |n| {
-            Op::Promise(PromiseOp::Promote {
+            Op::from(PromiseOp::Promote {
                 by: GranterLock { key: key(0), term: LOCK },
                 office: key(n),
                 holder: text(n),
@@ -548,7 +548,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     BoundedField {
         name: "schedule",
         most: NAME_MAX,
-        op: |n| Op::Orch(OrchOp::Remove { schedule: text(n), expected: None }),
+        op: |n| Op::from(OrchOp::Remove { schedule: text(n), expected: None }),
     },
     BoundedField {
         name: "kinds",
@@ -577,35 +577,35 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     BoundedField {
         name: "schedule",
         most: NAME_MAX,
-        op: |n| Op::Orch(trigger(&text(n), "", "", None)),
+        op: |n| Op::from(trigger(&text(n), "", "", None)),
     },
     BoundedField {
         name: "target",
         most: NAME_MAX,
-        op: |n| Op::Orch(trigger("s", &text(n), "", None)),
+        op: |n| Op::from(trigger("s", &text(n), "", None)),
     },
     BoundedField {
         name: "key",
         most: NAME_MAX,
-        op: |n| Op::Orch(trigger("s", "", &text(n), None)),
+        op: |n| Op::from(trigger("s", "", &text(n), None)),
     },
     BoundedField {
         name: "params",
         most: PARAMS_MAX,
-        op: |n| Op::Orch(trigger("s", "", "", Some(text(n)))),
+        op: |n| Op::from(trigger("s", "", "", Some(text(n)))),
     },
     BoundedField {
         name: "checkpoint",
         most: CHECKPOINT_MAX,
         op: |n| {
-            Op::Orch(OrchOp::Checkpoint { run: RUN, token: ATTEMPT, task: 0, data: vec![7; n] })
+            Op::from(OrchOp::Checkpoint { run: RUN, token: ATTEMPT, task: 0, data: vec![7; n] })
         },
     },
     BoundedField {
         name: "message",
         most: TEXT_MAX,
         op: |n| {
-            Op::Orch(OrchOp::Finish {
+            Op::from(OrchOp::Finish {
                 run: RUN,
                 token: ATTEMPT,
                 end: AttemptEnd::Failed,
@@ -617,45 +617,34 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     BoundedField {
         name: "reason",
         most: TEXT_MAX,
-        op: |n| Op::Orch(OrchOp::Cancel { run: RUN, reason: text(n), now_ms: 1 }),
+        op: |n| Op::from(OrchOp::Cancel { run: RUN, reason: text(n), now_ms: 1 }),
     },
     BoundedField {
         name: "note",
         most: TEXT_MAX,
-        op: |n| Op::Orch(OrchOp::Pause { schedule: Some("s".into()), note: text(n), until_ms: 9 }),
+        op: |n| Op::from(OrchOp::Pause { schedule: Some("s".into()), note: text(n), until_ms: 9 }),
     },
     BoundedField {
         name: "schedule",
         most: NAME_MAX,
         op: |n| {
-            Op::Orch(OrchOp::Pause { schedule: Some(text(n)), note: String::new(), until_ms: 9 })
+            Op::from(OrchOp::Pause { schedule: Some(text(n)), note: String::new(), until_ms: 9 })
         },
     },
     BoundedField {
         name: "schedule",
         most: NAME_MAX,
-        op: |n| Op::Orch(OrchOp::Unpause { schedule: Some(text(n)) }),
+        op: |n| Op::from(OrchOp::Unpause { schedule: Some(text(n)) }),
     },
     BoundedField {
         name: "schedule",
         most: NAME_MAX,
-        op: |n| Op::Orch(OrchOp::Reset { schedule: Some(text(n)) }),
-    },
-    BoundedField {
-        name: "id",
-        most: NAME_MAX,
-        op: |n| {
-            Op::Orch(OrchOp::Define {
-                schedule: Box::new(schedule(&text(n))),
-                expected: None,
-                now_ms: 1,
-            })
-        },
+        op: |n| Op::from(OrchOp::Reset { schedule: Some(text(n)) }),
     },
     BoundedField {
         name: "name",
         most: NAME_MAX,
-        op: |n| Op::Orch(OrchOp::Budget { name: text(n), limit: 9 }),
+        op: |n| Op::from(OrchOp::Budget { name: text(n), limit: 9 }),
     },
     BoundedField {
         name: "gate",

@@ -67,15 +67,17 @@ fn every_field_is_taken_at_its_bound_and_refused_beyond() {
 // The whole operation is too long, though each of its fields is within its bound.
 #[test]
 fn an_operation_has_a_bound_as_a_whole() {
-    let Some(Op::Orch(super::schedules::OrchOp::Put { schedule, .. })) =
-        FIELDS.iter().find(|f| f.name == "tasks").map(|f| (f.op)(f.most))
+    let Some(Op::Component(super::ComponentOp::Schedules(super::schedules::OrchOp::Define {
+        schedule,
+        ..
+    }))) = FIELDS.iter().find(|f| f.name == "tasks").map(|f| (f.op)(f.most))
     else {
         panic!("no schedule with many tasks");
     };
     let with = |bytes: usize| {
         let mut schedule = schedule.clone();
         schedule.tasks.iter_mut().for_each(|task| task.params = "p".repeat(bytes));
-        asked(Op::Orch(super::schedules::OrchOp::Put { schedule, expected: None, now_ms: 1 }))
+        asked(Op::from(super::schedules::OrchOp::Define { schedule, expected: None, now_ms: 1 }))
             .admit()
     };
     assert!(with(15_000).unwrap() > 950_000);

@@ -9,8 +9,6 @@ use crate::base::{Key, SessionId, Token};
 
 use super::clock::Stamp;
 use super::components::ComponentOp;
-use super::offices::PromiseOp;
-use super::schedules::OrchOp;
 
 /// One log entry: a stamp and the operations that were proposed together, in the order in which
 /// they are applied.
@@ -26,7 +24,7 @@ pub struct LogEntry {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Request {
     /// Session that asks; 0 where none is needed: [`Op::OpenSession`], [`Op::TakeOver`],
-    /// [`Op::ForceRelease`], [`Op::Revoke`], [`Op::Tick`], and most of [`Op::Orch`].
+    /// [`Op::ForceRelease`], [`Op::Revoke`], [`Op::Tick`], and most of [`Op::Component`].
     pub session: SessionId,
     /// Number of this operation within its session, increasing. A request with the same number
     /// as an earlier one gets the same answer and has no second effect. 0 asks for no such
@@ -183,11 +181,6 @@ pub enum Op {
     },
     /// Moves the clock and does nothing else.
     Tick,
-    /// Records until when the holder of an office may act.
-    Promise(PromiseOp),
-    /// An operation of the orchestrator. [`OrchOp::Join`], [`OrchOp::Leave`] and
-    /// [`OrchOp::Time`] need a session, the others do not.
-    Orch(OrchOp),
     /// Asks the holders of a lock to give it back. Each holder is told by
     /// [`super::event::Event::RevokeRequested`].
     Revoke {
@@ -242,6 +235,7 @@ pub enum Op {
         /// the lock.
         to: String,
     },
-    /// An operation of a component that has no variant of its own here. Needs no session.
+    /// An operation of a component. The component decides whether it needs a session, but a request
+    /// with a sequence number always does.
     Component(ComponentOp),
 }

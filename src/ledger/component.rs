@@ -208,6 +208,8 @@ pub struct QueryContext<'a> {
 pub struct ComponentContext<'a> {
     /// The ledger's clock, ms.
     pub(super) now: u64,
+    /// The session that the request names, even if it has ended; 0 for none.
+    pub(super) session: SessionId,
     /// The asking session and its name; `None` when there is none or it has ended.
     pub(super) asker: Option<(SessionId, String)>,
     /// Result of the check of [`Component::required_lock`]. The error is the token of the lock's

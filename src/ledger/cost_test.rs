@@ -123,7 +123,7 @@ impl ScaledLedger {
 
     fn promote(&self, name: &str) -> Op {
         let by = self.granter.clone();
-        Op::Promise(PromiseOp::Promote { by, office: key(name), holder: "h".into(), epoch: 0 })
+        Op::from(PromiseOp::Promote { by, office: key(name), holder: "h".into(), epoch: 0 })
     }
 
     /// Returns a prefix of the ten last locks, which a scan would reach last.
@@ -151,7 +151,7 @@ macro_rules! rows {
 }
 
 fn operations() -> Vec<CostRow<Op>> {
-    use {ComponentOp as C, Op::Component, Op::Orch, Op::Promise};
+    use {ComponentOp as C, Op::Component};
     fn text() -> String {
         "s".into()
     }
@@ -188,43 +188,47 @@ fn operations() -> Vec<CostRow<Op>> {
             };
         Op::Tick => Op::Tick;
 
-        Promise(PromiseOp::Promote { .. }) => f.promote("new");
-        Promise(PromiseOp::Extend { .. }) => Promise(PromiseOp::Extend {
+        Component(C::Offices(PromiseOp::Promote { .. })) => f.promote("new");
+        Component(C::Offices(PromiseOp::Extend { .. })) => Op::from(PromiseOp::Extend {
             by: f.granter.clone(), office: key("new"), epoch: 1, ttl_ms: 1_000,
         });
-        Promise(PromiseOp::Settle { .. }) =>
-            Promise(PromiseOp::Settle { by: f.granter.clone(), office: key("new"), epoch: 1 });
+        Component(C::Offices(PromiseOp::Settle { .. })) =>
+            Op::from(PromiseOp::Settle { by: f.granter.clone(), office: key("new"), epoch: 1 });
 
-        Orch(OrchOp::Put { .. }) => probe::put(probe::schedule("t"));
-        Orch(OrchOp::Define { .. }) => Orch(OrchOp::Define {
-            schedule: Box::new(probe::schedule("u")), expected: None, now_ms: 1,
-        });
-        Orch(OrchOp::Remove { .. }) =>
-            Orch(OrchOp::Remove { schedule: "u".into(), expected: None });
-        Orch(OrchOp::Join { .. }) => probe::join(vec!["t".into()], BTreeMap::new());
-        Orch(OrchOp::Claim(_)) => probe::claim("s", "");
-        Orch(OrchOp::Skip { .. }) => probe::skip("s", "");
-        Orch(OrchOp::Trigger { .. }) => Orch(probe::trigger("t", "", "", None));
-        Orch(OrchOp::Assign { .. }) => Orch(OrchOp::Assign {
+        Component(C::Schedules(OrchOp::Define { .. })) =>
+            probe::put(probe::schedule("t")), probe::put(probe::schedule("u"));
+        Component(C::Schedules(OrchOp::Remove { .. })) =>
+            Op::from(OrchOp::Remove { schedule: "u".into(), expected: None });
+        Component(C::Schedules(OrchOp::Join { .. })) =>
+            probe::join(vec!["t".into()], BTreeMap::new());
+        Component(C::Schedules(OrchOp::Claim(_))) => probe::claim("s", "");
+        Component(C::Schedules(OrchOp::Skip { .. })) => probe::skip("s", "");
+        Component(C::Schedules(OrchOp::Trigger { .. })) =>
+            Op::from(probe::trigger("t", "", "", None));
+        Component(C::Schedules(OrchOp::Assign { .. })) => Op::from(OrchOp::Assign {
             run: 2, revision: 1, worker: SESSION, now_ms: 1,
             view: WindowStatus::Open { until_ms: i64::MAX },
         });
-        Orch(OrchOp::Renew { .. }) => Orch(OrchOp::Renew { run: 1, token: Token(2), progress: 1 });
-        Orch(OrchOp::Checkpoint { .. }) =>
-            Orch(OrchOp::Checkpoint { run: 1, token: Token(2), task: 0, data: vec![1] });
-        Orch(OrchOp::TaskEnd { .. }) =>
-            Orch(OrchOp::TaskEnd { run: 1, token: Token(2), task: 0, ok: true });
-        Orch(OrchOp::Finish { .. }) => Orch(OrchOp::Finish {
+        Component(C::Schedules(OrchOp::Renew { .. })) =>
+            Op::from(OrchOp::Renew { run: 1, token: Token(2), progress: 1 });
+        Component(C::Schedules(OrchOp::Checkpoint { .. })) =>
+            Op::from(OrchOp::Checkpoint { run: 1, token: Token(2), task: 0, data: vec![1] });
+        Component(C::Schedules(OrchOp::TaskEnd { .. })) =>
+            Op::from(OrchOp::TaskEnd { run: 1, token: Token(2), task: 0, ok: true });
+        Component(C::Schedules(OrchOp::Finish { .. })) => Op::from(OrchOp::Finish {
             run: 1, token: Token(2), end: AttemptEnd::Succeeded, message: text(), now_ms: 1,
         });
-        Orch(OrchOp::Cancel { .. }) => Orch(OrchOp::Cancel { run: 2, reason: text(), now_ms: 1 });
-        Orch(OrchOp::Pause { .. }) =>
-            Orch(OrchOp::Pause { schedule: None, note: text(), until_ms: 9 });
-        Orch(OrchOp::Unpause { .. }) => Orch(OrchOp::Unpause { schedule: None });
-        Orch(OrchOp::Budget { .. }) => Orch(OrchOp::Budget { name: text(), limit: 1 });
-        Orch(OrchOp::Time { .. }) => Orch(OrchOp::Time { now_ms: 9 });
-        Orch(OrchOp::Reset { .. }) => Orch(OrchOp::Reset { schedule: None });
-        Orch(OrchOp::Leave) => Orch(OrchOp::Leave);
+        Component(C::Schedules(OrchOp::Cancel { .. })) =>
+            Op::from(OrchOp::Cancel { run: 2, reason: text(), now_ms: 1 });
+        Component(C::Schedules(OrchOp::Pause { .. })) =>
+            Op::from(OrchOp::Pause { schedule: None, note: text(), until_ms: 9 });
+        Component(C::Schedules(OrchOp::Unpause { .. })) =>
+            Op::from(OrchOp::Unpause { schedule: None });
+        Component(C::Schedules(OrchOp::Budget { .. })) =>
+            Op::from(OrchOp::Budget { name: text(), limit: 1 });
+        Component(C::Schedules(OrchOp::Time { .. })) => Op::from(OrchOp::Time { now_ms: 9 });
+        Component(C::Schedules(OrchOp::Reset { .. })) => Op::from(OrchOp::Reset { schedule: None });
+        Component(C::Schedules(OrchOp::Leave)) => Op::from(OrchOp::Leave);
 
         Component(C::Rights(RightsOp::Set(_))) =>
             Component(C::Rights(RightsOp::Set("ops * operate".into())));

@@ -78,8 +78,6 @@ pub use rights::{
     Verb,
 };
 pub use snapshot::Restore;
-#[cfg(test)]
-pub(crate) use snapshot::tests::{cut_by_counts, large_schedules};
 pub use state::{Ledger, LogId};
 pub use view::{
     BusiestLocks, FirstHolder, GrantId, GrantStatus, HolderChange, HolderView, KeyPattern,

@@ -10,7 +10,6 @@ use crate::base::{SessionId, Token, WireError};
 use super::components::ComponentOutcome;
 use super::offices::PromiseOutcome;
 use super::refusal::Refusal;
-use super::schedules::OrchAnswer;
 
 /// Result of an operation, in the form that is sent between processes.
 pub type OpResult = std::result::Result<Outcome, WireError>;
@@ -124,10 +123,6 @@ pub enum Outcome {
     Ticked,
     /// The operation was refused and nothing was done.
     Refused(Refusal),
-    /// Answer to an operation on a promise.
-    Promise(PromiseOutcome),
-    /// The answer to an operation of the orchestrator.
-    Orch(OrchAnswer),
     /// The holders were asked to give the lock back.
     Revoking {
         /// Number of holders that were asked.
@@ -148,7 +143,7 @@ pub enum Outcome {
     /// No session with the name given to `HandOver` waits for this lock alone, so nothing was
     /// done.
     NoSuccessor,
-    /// The answer to an operation of a component that has no variant of its own here.
+    /// The outcome of a component's operation.
     Component(ComponentOutcome),
 }
 
@@ -157,9 +152,11 @@ impl Outcome {
     pub(crate) fn without_holder(self) -> Outcome {
         match self {
             Outcome::NotHolder { .. } => Outcome::NotHolder { current: Token(0) },
-            Outcome::Promise(PromiseOutcome::NotGranter { .. }) => {
-                Outcome::Promise(PromiseOutcome::NotGranter { current: Token(0) })
-            }
+            Outcome::Component(ComponentOutcome::Offices(PromiseOutcome::NotGranter {
+                ..
+            })) => Outcome::Component(ComponentOutcome::Offices(PromiseOutcome::NotGranter {
+                current: Token(0),
+            })),
             other => other,
         }
     }

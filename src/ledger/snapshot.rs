@@ -11,7 +11,6 @@ use crate::base::sync::lock;
 use crate::base::{Error, FeatureLevel, Key, Result, SessionId, Status};
 
 use super::clock::ReplicatedClock;
-use super::component::Component;
 use super::components::ComponentImage;
 use super::locks::all_stripes::stripe_of;
 use super::locks::common::{KeyGroup, NEVER, OpContext, OpTime};
@@ -19,18 +18,14 @@ use super::locks::session::{EndedSession, SessionDetails, Sessions};
 use super::locks::slab::{GrantTerms, NONE, PERMITS, Revocation, WAITING};
 use super::locks::stripe::Requester;
 use super::locks::timer::ExpiryTarget;
-use super::offices::Offices;
 use super::params::Params;
 use super::parts::{PART_BYTES, split};
-use super::schedules::OrchestratorState;
 use super::state::{Ledger, LogId};
 
 /// Most records in one part.
 const PART: usize = 512;
-/// Most ended sessions in one part.
-const DYING: usize = 1 << 17;
-/// Longest part that is read, in bytes. Earlier versions cut parts by counts only, so their
-/// parts can be this long.
+/// Longest part that is read, in bytes. A single item, such as a schedule with its history, can
+/// exceed [`PART_BYTES`].
 const PART_MAX: usize = 64 << 20;
 
 #[derive(Debug, Encode, Decode)]
@@ -51,24 +46,14 @@ enum SnapshotPart {
     Sessions(Vec<SessionImage>),
     Records(Vec<LockRecordImage>),
     Delays(Vec<DelayImage>),
-    Groups(Vec<KeyGroupImage>),
-    /// Ended sessions that have not been cleared away, and the digest of all parts before.
-    /// Always the last part.
+    Group(KeyGroupImage),
+    Component(ComponentImage),
+    /// Ended sessions that have not been cleared away.
+    Dying(Vec<EndedSession>),
+    /// The digest of all earlier parts. Always the last part.
     End {
-        dying: Vec<EndedSession>,
         digest: u64,
     },
-    /// Image of [`ComponentImage::Offices`], in the form in which older snapshots have it.
-    Offices(<Offices as Component>::Image),
-    /// Image of [`ComponentImage::Schedules`], in the form in which older snapshots have it.
-    Schedules(<OrchestratorState as Component>::Image),
-    /// Grants that will be taken away. After the records and before the end; left out when there
-    /// are none.
-    Revocations(Vec<RevocationImage>),
-    /// Ended sessions that are too many for the last part.
-    Dying(Vec<EndedSession>),
-    /// Image of a component that has no variant of its own here.
-    Component(ComponentImage),
     /// Level that a release needs to read the ledger. Always the first part; left out for the first
     /// level, so that the first release can read the snapshot.
     Level(FeatureLevel),
@@ -96,6 +81,7 @@ struct LockRecordImage {
     limit: u32,
     flags: u8,
     meta: Vec<u8>,
+    revocation: Option<Revocation>,
 }
 
 #[derive(Debug, Encode, Decode)]
@@ -103,14 +89,6 @@ struct DelayImage {
     id: u64,
     key: Key,
     until: u64,
-}
-
-#[derive(Debug, Encode, Decode)]
-struct RevocationImage {
-    id: u64,
-    key: Key,
-    at: u64,
-    awaits_confirmation: bool,
 }
 
 #[derive(Debug, Encode, Decode)]
@@ -162,14 +140,11 @@ impl Ledger {
         out(&buffer)?;
         self.parts(&mut |part| {
             buffer.clear();
-            let part = match part {
-                SnapshotPart::End { dying, .. } => SnapshotPart::End { dying, digest: digest.0 },
-                other => other,
-            };
             codec::encode_into(EnvelopeKind::SnapshotPart, &part, &mut buffer)?;
             digest.add(&buffer);
             out(&buffer)
-        })
+        })?;
+        out(&codec::encode(EnvelopeKind::SnapshotPart, &SnapshotPart::End { digest: digest.0 })?)
     }
 
     /// Returns a digest of the whole state. It is equal on all replicas that have applied the
@@ -236,47 +211,15 @@ impl Ledger {
             PART,
             |part| out(SnapshotPart::Records(part)),
         )?;
-        for part in records.chunks(PART) {
-            let image = |&(id, stripe, at): &(u64, u32, u32)| {
-                let stripe = &self.stripes[stripe as usize];
-                let r = &stripe.records[at];
-                let at = r.revocation()?.due();
-                let key = stripe.entries[r.entry].name.key()?;
-                Some(RevocationImage { id, key, at, awaits_confirmation: r.awaits_confirmation() })
-            };
-            let images: Vec<_> = part.iter().filter_map(image).collect();
-            if !images.is_empty() {
-                out(SnapshotPart::Revocations(images))?;
-            }
-        }
         delays.sort_unstable_by_key(|d| d.id);
-        while !delays.is_empty() {
-            let rest = delays.split_off(delays.len().min(PART));
-            out(SnapshotPart::Delays(std::mem::replace(&mut delays, rest)))?;
-        }
+        split(delays, PART, |part| out(SnapshotPart::Delays(part)))?;
         let groups = self.common.groups().clone();
-        let image = |(first, g): (u64, KeyGroup)| KeyGroupImage {
-            first,
-            session: g.session,
-            req: g.req,
-            keys: g.keys,
-        };
-        for group in groups.into_iter().map(image) {
-            out(SnapshotPart::Groups(vec![group]))?;
+        for (first, KeyGroup { session, req, keys }) in groups {
+            out(SnapshotPart::Group(KeyGroupImage { first, session, req, keys }))?;
         }
-        self.common.components.image(&mut |image| {
-            out(match image {
-                ComponentImage::Offices(part) => SnapshotPart::Offices(part),
-                ComponentImage::Schedules(part) => SnapshotPart::Schedules(part),
-                newer => SnapshotPart::Component(newer),
-            })
-        })?;
-        let dying: Vec<EndedSession> = self.common.sessions.index().dying.iter().copied().collect();
-        let (more, dying) = dying.split_at(dying.len().saturating_sub(DYING));
-        for part in more.chunks(DYING) {
-            out(SnapshotPart::Dying(part.to_vec()))?;
-        }
-        out(SnapshotPart::End { dying: dying.to_vec(), digest: 0 })
+        self.common.components.image(&mut |image| out(SnapshotPart::Component(image)))?;
+        let dying = self.common.sessions.index().dying.clone();
+        split(dying, PART, |part| out(SnapshotPart::Dying(part)))
     }
 
     fn record_image(&self, stripe: u32, at: u32) -> Option<LockRecordImage> {
@@ -295,6 +238,7 @@ impl Ledger {
             limit: if r.kind() == PERMITS { stripe.extra(r.entry)?.limit } else { 0 },
             flags: r.flags(),
             meta: r.meta().to_vec(),
+            revocation: r.revocation(),
         })
     }
 }
@@ -409,19 +353,8 @@ impl Restore {
                 ledger.load(images)?;
             }
             SnapshotPart::Delays(images) => ledger.load_delays(images),
-            SnapshotPart::Revocations(images) => ledger.load_revocations(&images)?,
-            SnapshotPart::Groups(images) => {
-                let mut groups = ledger.common.groups();
-                for g in images {
-                    groups
-                        .insert(g.first, KeyGroup { session: g.session, req: g.req, keys: g.keys });
-                }
-            }
-            SnapshotPart::Offices(part) => {
-                ledger.common.components.load(ComponentImage::Offices(part));
-            }
-            SnapshotPart::Schedules(part) => {
-                ledger.common.components.load(ComponentImage::Schedules(part));
+            SnapshotPart::Group(KeyGroupImage { first, session, req, keys }) => {
+                ledger.common.groups().insert(first, KeyGroup { session, req, keys });
             }
             SnapshotPart::Component(part) => ledger.common.components.load(part),
             SnapshotPart::Level(level) if level > FeatureLevel::OWN => {
@@ -436,12 +369,11 @@ impl Restore {
             }
             SnapshotPart::Level(level) => ledger.level = level,
             SnapshotPart::Dying(more) => self.dying.extend(more),
-            SnapshotPart::End { dying, digest } => {
+            SnapshotPart::End { digest } => {
                 if digest != before {
                     return Err(corrupt("its digest differs"));
                 }
                 let serial = self.header.as_ref().map_or(0, |h| h.serial);
-                self.dying.extend(dying);
                 ledger.common.sessions.restored(serial, std::mem::take(&mut self.dying));
                 self.done = true;
             }
@@ -509,27 +441,13 @@ impl Ledger {
             stripe.records[record].set_since(image.since);
             if image.flags & WAITING == 0 {
                 stripe.arm_hold(&mut cx, record, slot);
+                if let Some(revocation) = image.revocation {
+                    stripe.records[record].set_revocation(revocation);
+                    stripe.arm(&mut cx, ExpiryTarget::Record(record), revocation.due());
+                }
             } else if image.since != NEVER {
                 stripe.arm(&mut cx, ExpiryTarget::Record(record), image.since);
             }
-        }
-        Ok(())
-    }
-
-    fn load_revocations(&mut self, images: &[RevocationImage]) -> Result<()> {
-        let count = self.stripes.len();
-        let mut cx = OpContext::new(&self.common, OpTime::At(self.clock.now()), false);
-        for image in images {
-            let probe = self.common.hash_key(image.key.borrowed());
-            let stripe = &mut self.stripes[stripe_of(probe.hash, count)];
-            let record = stripe.find(&probe).and_then(|entry| stripe.find_holder(entry, image.id));
-            let record = record.ok_or_else(|| corrupt("a revocation has no grant"))?;
-            stripe.records[record].set_revocation(if image.awaits_confirmation {
-                Revocation::Unconfirmed { timeout: image.at }
-            } else {
-                Revocation::Scheduled { at: image.at }
-            });
-            stripe.arm(&mut cx, ExpiryTarget::Record(record), image.at);
         }
         Ok(())
     }
@@ -551,4 +469,4 @@ impl Ledger {
 
 #[cfg(test)]
 #[path = "snapshot_test.rs"]
-pub(super) mod tests;
+mod tests;

@@ -1,14 +1,12 @@
-//! Snapshots of large states, snapshots of earlier versions, and headers that claim too much.
+//! Snapshots of large states, and headers that claim too much.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use super::*;
-use crate::ledger::schedules::{
-    OrchAnswer, OrchImage, OrchOp, RunScope, Schedule, TEXT_BYTES_MAX, Task,
-};
-use crate::ledger::{LogEntry, Op, Outcome, Request, Stamp};
+use crate::ledger::schedules::{OrchAnswer, OrchOp, RunScope, Schedule, TEXT_BYTES_MAX, Task};
+use crate::ledger::{ComponentOutcome, LogEntry, Op, Outcome, Request, Stamp};
 
 /// Returns operations that write `count` schedules of about 950 KB each.
-pub(crate) fn large_schedules(count: usize) -> impl Iterator<Item = Request> {
+fn large_schedules(count: usize) -> impl Iterator<Item = Request> {
     let task = |n: usize| Task {
         name: format!("t{n}"),
         kind: "t".into(),
@@ -23,7 +21,8 @@ pub(crate) fn large_schedules(count: usize) -> impl Iterator<Item = Request> {
             tasks: tasks.clone(),
             ..Schedule::default()
         };
-        let op = Op::Orch(OrchOp::Put { schedule: Box::new(schedule), expected: None, now_ms: 1 });
+        let op =
+            Op::from(OrchOp::Define { schedule: Box::new(schedule), expected: None, now_ms: 1 });
         Request { session: SessionId(0), seq: 0, op }
     })
 }
@@ -51,55 +50,6 @@ fn a_snapshot_names_the_level_that_it_needs() {
     assert_eq!(refused.status(), Status::DataVersion, "{refused}");
 }
 
-/// Returns the snapshot as earlier versions wrote it, without a bound in bytes: up to 64
-/// schedules in a part.
-pub(crate) fn cut_by_counts(ledger: &Ledger) -> Vec<u8> {
-    let (mut stream, mut digest, mut schedules) = (Vec::new(), SnapshotDigest::new(), Vec::new());
-    let mut write = |kind: EnvelopeKind, part: &dyn Fn(&mut Vec<u8>, u64)| {
-        let start = stream.len();
-        part(&mut stream, digest.0);
-        assert_eq!(stream[start + 3], kind as u8);
-        digest.add(&stream[start..]);
-    };
-    write(EnvelopeKind::Snapshot, &|out, _| {
-        codec::encode_into(EnvelopeKind::Snapshot, &ledger.header(), out).unwrap()
-    });
-    ledger
-        .parts(&mut |part| {
-            match part {
-                SnapshotPart::Schedules(image) if image.schedules().is_some() => {
-                    schedules.extend(image.schedules().unwrap().iter().cloned())
-                }
-                part => {
-                    for many in std::mem::take(&mut schedules).chunks(64) {
-                        let many =
-                            SnapshotPart::Schedules(Box::new(OrchImage::Schedules(many.to_vec())));
-                        write(EnvelopeKind::SnapshotPart, &|out, _| {
-                            codec::encode_into(EnvelopeKind::SnapshotPart, &many, out).unwrap()
-                        });
-                    }
-                    let dying = if let SnapshotPart::End { dying, .. } = &part {
-                        Some(dying.clone())
-                    } else {
-                        None
-                    };
-                    write(EnvelopeKind::SnapshotPart, &|out, digest| match &dying {
-                        Some(dying) => codec::encode_into(
-                            EnvelopeKind::SnapshotPart,
-                            &SnapshotPart::End { dying: dying.clone(), digest },
-                            out,
-                        )
-                        .unwrap(),
-                        None => codec::encode_into(EnvelopeKind::SnapshotPart, &part, out).unwrap(),
-                    });
-                }
-            }
-            Ok(())
-        })
-        .unwrap();
-    stream
-}
-
 fn with(requests: impl Iterator<Item = Request>) -> Ledger {
     let mut ledger = Ledger::new(Params::default());
     for (request, index) in requests.zip(1..) {
@@ -111,7 +61,7 @@ fn with(requests: impl Iterator<Item = Request>) -> Ledger {
 }
 
 #[test]
-fn parts_are_cut_by_bytes_and_longer_ones_of_before_are_read() {
+fn parts_are_cut_by_bytes() {
     let ledger = with(large_schedules(36));
     let (mut longest, mut restore) = (0, Restore::new());
     ledger
@@ -122,16 +72,12 @@ fn parts_are_cut_by_bytes_and_longer_ones_of_before_are_read() {
         .unwrap();
     assert!((900_000..=PART_BYTES + 64).contains(&longest), "the longest part has {longest} bytes");
     assert_eq!(restore.finish().unwrap().state_hash().unwrap(), ledger.state_hash().unwrap());
-    let old = cut_by_counts(&ledger);
-    let mut restore = Restore::new();
-    old.chunks(512 << 10).try_for_each(|piece| restore.push(piece)).unwrap();
-    assert_eq!(restore.finish().unwrap().state_hash().unwrap(), ledger.state_hash().unwrap());
 }
 
 // Budgets are in lists that exist once, not for each schedule. These lists are cut too.
 #[test]
 fn many_budgets_are_cut_too() {
-    let budget = |n: u32| Op::Orch(OrchOp::Budget { name: format!("{n:0>128}"), limit: 1 });
+    let budget = |n: u32| Op::from(OrchOp::Budget { name: format!("{n:0>128}"), limit: 1 });
     let ledger =
         with((0..40_000).map(|n| Request { session: SessionId(0), seq: 0, op: budget(n) }));
     let (mut parts, mut restore) = (0, Restore::new());
@@ -173,9 +119,9 @@ fn workers_whose_sessions_were_closed_or_taken_over_are_gone_everywhere() {
         let requests = [
             of(SessionId(0), open(1, 1_000)),
             of(SessionId(0), open(2, 80_000)),
-            of(id(1), Op::Orch(OrchOp::Time { now_ms: 1 })),
-            of(id(1), Op::Orch(join())),
-            of(id(2), Op::Orch(join())),
+            of(id(1), Op::from(OrchOp::Time { now_ms: 1 })),
+            of(id(1), Op::from(join())),
+            of(id(2), Op::from(join())),
             of(id(1), end),
         ];
         let mut ledger = with(requests.into_iter());
@@ -231,12 +177,13 @@ fn schedules_and_their_runs_have_a_bound_together() {
         ledger.apply(LogId { term: 1, index }, &entry, &mut outcomes, &mut Vec::new());
         outcomes[0]
     };
-    let limit = Outcome::Orch(OrchAnswer::Limit { max: TEXT_BYTES_MAX });
+    let limit =
+        Outcome::Component(ComponentOutcome::Schedules(OrchAnswer::Limit { max: TEXT_BYTES_MAX }));
     for put in large_schedules(100) {
         assert_ne!(apply(&mut ledger, put.op), limit);
     }
     let trigger = || {
-        Op::Orch(OrchOp::Trigger {
+        Op::from(OrchOp::Trigger {
             schedule: "s0".into(),
             target: String::new(),
             key: String::new(),
@@ -258,7 +205,7 @@ fn schedules_and_their_runs_have_a_bound_together() {
     ledger.snapshot(&mut |part| restore.push(part)).unwrap();
     assert_eq!(text(&restore.finish().unwrap()), text(&ledger));
 
-    let remove = Op::Orch(OrchOp::Remove { schedule: "s0".into(), expected: None });
+    let remove = Op::from(OrchOp::Remove { schedule: "s0".into(), expected: None });
     apply(&mut ledger, remove);
     assert_ne!(apply(&mut ledger, more), limit, "the runs ended with their schedule");
 }

@@ -18,7 +18,9 @@ use super::options::{LockOptions, ttl_ms};
 use super::session::Session;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, NodeId, Result, SessionId, Status, Token};
-use crate::ledger::{self, GranterLock, Op, Outcome, PromiseOp, PromiseOutcome, Request};
+use crate::ledger::{
+    self, ComponentOutcome, GranterLock, Op, Outcome, PromiseOp, PromiseOutcome, Request,
+};
 
 /// Lease to be sent to the holder of an office, which gives it to [`super::Gate::heartbeat`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -126,13 +128,11 @@ impl Granter {
             SessionId(0) => return Err(self.replaced(Token(0))),
             id => id,
         };
-        match self.session.context.engine.execute(&Request {
-            session,
-            seq: 0,
-            op: Op::Promise(op),
-        })? {
-            Outcome::Promise(PromiseOutcome::NotGranter { current }) => Err(self.replaced(current)),
-            Outcome::Promise(promised) => Ok(promised),
+        match self.session.context.engine.execute(&Request { session, seq: 0, op: Op::from(op) })? {
+            Outcome::Component(ComponentOutcome::Offices(PromiseOutcome::NotGranter {
+                current,
+            })) => Err(self.replaced(current)),
+            Outcome::Component(ComponentOutcome::Offices(promised)) => Ok(promised),
             Outcome::Refused(ledger::Refusal::NoSession) => Err(self.replaced(Token(0))),
             other => Err(unexpected(other)),
         }
@@ -294,7 +294,7 @@ impl Granter {
 }
 
 fn misfit(promised: PromiseOutcome) -> Error {
-    unexpected(Outcome::Promise(promised))
+    unexpected(Outcome::Component(ComponentOutcome::Offices(promised)))
 }
 
 /// Lists the offices whose names begin with `prefix`, sorted by name, at most `limit`.

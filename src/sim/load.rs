@@ -297,7 +297,7 @@ impl Client {
 
     /// As [`Client::takes`], for an operation of the orchestrator.
     pub async fn asks(&mut self, op: OrchOp) -> Outcome {
-        self.takes(Op::Orch(op)).await
+        self.takes(Op::from(op)).await
     }
 
     /// Repeats an operation until it is answered.

@@ -15,7 +15,7 @@ use crate::ledger::schedules::{
     MisfirePolicy, OrchAnswer, OrchOp, OverlapPolicy, RetryPolicy, RunScope, Schedule, Task,
     TimeWindow, WindowClosePolicy,
 };
-use crate::ledger::{Op, Outcome, Request};
+use crate::ledger::{ComponentOutcome, Op, Outcome, Request};
 use crate::node::orchestrator::{Handler, Stop, TaskContext};
 
 /// Kind of all tasks.
@@ -87,9 +87,9 @@ impl Client {
         for schedule in schedules {
             let now_ms = self.world.wall_ms();
             self.world.ticks.lock().unwrap().hears(now_ms);
-            let op = OrchOp::Put { now_ms, schedule: Box::new(schedule), expected: Some(0) };
+            let op = OrchOp::Define { now_ms, schedule: Box::new(schedule), expected: Some(0) };
             match self.asks(op).await {
-                Outcome::Orch(OrchAnswer::Written { .. }) => {}
+                Outcome::Component(ComponentOutcome::Schedules(OrchAnswer::Written { .. })) => {}
                 other => panic!("a schedule is answered {other:?}"),
             }
         }
@@ -134,10 +134,10 @@ async fn work(world: Arc<World>, up: Arc<Up>, context: TaskContext, mut rng: See
 
 async fn ask(up: &Up, op: OrchOp) -> Option<OrchAnswer> {
     let (tell, told) = oneshot::channel();
-    let request = Request { session: SessionId(0), seq: 0, op: Op::Orch(op) };
+    let request = Request { session: SessionId(0), seq: 0, op: Op::from(op) };
     up.access.submit_early(request, TIMEOUT, Box::new(move |answer| drop(tell.send(answer))));
     match timeout(TIMEOUT + ms(500), told).await {
-        Ok(Ok(Ok(Outcome::Orch(answer)))) => Some(answer),
+        Ok(Ok(Ok(Outcome::Component(ComponentOutcome::Schedules(answer))))) => Some(answer),
         _ => None,
     }
 }
@@ -154,7 +154,7 @@ pub async fn asker(world: Arc<World>, up: Arc<Up>, mut rng: SeededRng) {
                 let mut all = schedules(world.began_ms);
                 let mut schedule = all.swap_remove(rng.below(4) as usize);
                 schedule.priority = rng.below(4) as u8;
-                if ask(&up, OrchOp::Put { schedule: Box::new(schedule), expected: None, now_ms })
+                if ask(&up, OrchOp::Define { schedule: Box::new(schedule), expected: None, now_ms })
                     .await
                     .is_some()
                 {

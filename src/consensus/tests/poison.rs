@@ -1,4 +1,4 @@
-//! Entries that no member can decode. Earlier versions have let such entries into the log.
+//! Entries that no member can decode.
 
 use super::super::roster::RosterChange;
 use super::super::types::RaftCommand;

@@ -19,9 +19,6 @@ mod durable_test;
 mod open;
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]
-mod poison_test;
-#[cfg(test)]
-#[allow(clippy::unwrap_used, clippy::panic)]
 mod threads_test;
 mod upkeep;
 mod write;

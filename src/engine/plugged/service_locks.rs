@@ -303,7 +303,8 @@ impl ServiceLocks {
             Op::OpenSession { name, ttl_ms, .. } => self.open(name, *ttl_ms, done, out),
             Op::Tick => out.answer(done, Outcome::Ticked),
             Op::ForceRelease { .. } => out.fail(done, unsupported("force_release")),
-            Op::Orch(_) => out.fail(done, unsupported("orchestrator")),
+            Op::Component(ComponentOp::Schedules(_)) => out.fail(done, unsupported("orchestrator")),
+            Op::Component(ComponentOp::Offices(_)) => out.fail(done, unsupported("promises")),
             Op::Component(ComponentOp::Claims(_)) => out.fail(done, unsupported("once")),
             Op::Component(_) => out.fail(done, unsupported("set_rights")),
             Op::Revoke { .. } => out.fail(done, unsupported("revoke")),
@@ -321,7 +322,6 @@ impl ServiceLocks {
                 self.acquire(session, key, spec, *wait_ms, *req, done, now, out)
             }
             Op::AcquireAll { .. } => out.fail(done, unsupported("acquire_all")),
-            Op::Promise(_) => out.fail(done, unsupported("promises")),
             Op::Cancel { keys, req } => self.cancel(session, keys, *req, done, now, out),
             Op::Release { key, token } => self.release(session, key, *token, done, now, out),
             Op::ReleaseAll => self.release_all(session, done, false, now, out),

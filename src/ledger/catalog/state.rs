@@ -288,8 +288,7 @@ impl CatalogState {
             if let Some(CatalogStep::Schedule { op, .. }) = steps.get(*at as usize)
                 && let Some(schedules) = &mut schedules
             {
-                let answer = schedules.apply(op, cx);
-                debug_assert!(answer.is_ok(), "it was judged before");
+                schedules.answer(op, cx);
             }
         }
         drop(schedules);

@@ -77,6 +77,7 @@ impl Story {
         let mut catalog = (*self.catalog).clone();
         let mut cx = ComponentContext {
             now: 0,
+            session: self.sessions[host].unwrap_or_default(),
             asker: self.sessions[host].map(|session| (session, String::new())),
             lock_check: Ok(()),
             lock_holders: Vec::new(),

@@ -64,8 +64,8 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         let common = self.common();
         let outcome = match &request.op {
             Op::Tick => Outcome::Ticked,
-            Op::Orch(op) if request.session.0 == 0 => self.cx.orchestrate(request.session, op),
-            Op::Component(op) => self.execute_component(request.session, op),
+            // A numbered request goes through its session, which deduplicates retries.
+            Op::Component(op) if request.seq == 0 => self.execute_component(request.session, op),
             Op::OpenSession { nonce, name, ttl_ms } => self.open_session(*nonce, name, *ttl_ms),
             Op::ForceRelease { key, token, delay_ms } => {
                 let (home, probe) = self.home(key);
@@ -169,10 +169,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
                 let (home, probe) = self.home(key);
                 self.stripes.stripe(home).renew(&mut self.cx, &probe, session, *token, *ttl_ms)
             }
-            Op::Promise(op) => self
-                .apply_component(&self.common().components.offices, session, op)
-                .map_or_else(Outcome::Refused, Outcome::Promise),
-            Op::Orch(op) => self.cx.orchestrate(session, op),
+            Op::Component(op) => self.execute_component(session, op),
             Op::Annotate { key, token, metadata } => {
                 let (home, probe) = self.home(key);
                 self.stripes.stripe(home).annotate(&mut self.cx, &probe, session, *token, metadata)
@@ -185,7 +182,6 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
             | Op::TakeOver { .. }
             | Op::ForceRelease { .. }
             | Op::Revoke { .. }
-            | Op::Component(_)
             | Op::Tick => Outcome::Ticked,
         }
     }

@@ -15,7 +15,7 @@ use super::super::outcome::{Outcome, TerminationReason};
 use super::super::params::Params;
 use super::super::refusal::Refusal;
 use super::super::rights::ClientUsage;
-use super::super::schedules::{OrchOp, OrchestratorState};
+use super::super::schedules::OrchestratorState;
 use super::all_stripes::{AllStripes, StripeSet};
 use super::common::{Common, OpContext};
 
@@ -51,16 +51,17 @@ impl OpContext<'_> {
     fn with_component<C: Component + ?Sized, R>(
         &mut self,
         component: &Mutex<C>,
-        asker: SessionId,
+        session: SessionId,
         reads: LockReads,
         act: impl FnOnce(&mut C, &mut ComponentContext<'_>) -> R,
     ) -> R {
         let (now, common) = (self.now(), self.common);
         let mut state = lock(component);
-        let slot = common.sessions.living(asker, now);
-        let asker = slot.map(|slot| (asker, slot.body().name.clone()));
+        let slot = common.sessions.living(session, now);
+        let asker = slot.map(|slot| (session, slot.body().name.clone()));
         let mut cx = ComponentContext {
             now,
+            session,
             asker,
             lock_check: reads.check,
             lock_holders: reads.holders,
@@ -87,13 +88,6 @@ impl OpContext<'_> {
         self.events.extend(to_wake.into_iter().map(|session| Event::Wake { session }));
         self.events.extend(cx.has_order.map(|session| Event::OfficeOrdered { session }));
         result
-    }
-
-    /// Applies an operation on schedules. It requires no lock of the ledger, and so no stripe.
-    pub(crate) fn orchestrate(&mut self, session: SessionId, op: &OrchOp) -> Outcome {
-        let schedules = &self.common.components.schedules;
-        self.with_component(schedules, session, LockReads::NONE, |state, cx| state.apply(op, cx))
-            .map_or_else(Outcome::Refused, Outcome::Orch)
     }
 
     /// Adds an event to the history, and tells its watches.
@@ -163,30 +157,6 @@ impl OpContext<'_> {
 
 impl<S: StripeSet> AllStripes<'_, '_, S> {
     /// Applies an operation of a component, for a session or for none.
-    pub(super) fn apply_component<C: Component>(
-        &mut self,
-        component: &Mutex<C>,
-        session: SessionId,
-        op: &C::Op,
-    ) -> Result<C::Outcome, Refusal> {
-        let check = match C::required_lock(op) {
-            None => Ok(()),
-            Some(required) => {
-                let (home, probe) = self.home(&required.key);
-                self.stripes.stripe(home).holds(&mut self.cx, &probe, session, required.term)
-            }
-        };
-        let keys = lock(component).locks_read(op);
-        let holders = keys.iter().map(|key| {
-            let (home, probe) = self.home(key);
-            self.stripes.stripe(home).first_holder(&mut self.cx, &probe)
-        });
-        let reads = LockReads { check, holders: holders.collect() };
-        self.cx.with_component(component, session, reads, |state, cx| state.apply(op, cx))
-    }
-
-    /// As [`AllStripes::apply_component`], for a component whose operations have no variant of
-    /// their own in [`super::super::Op`].
     pub(super) fn execute_component(&mut self, session: SessionId, op: &ComponentOp) -> Outcome {
         let components = &self.common().components;
         components
@@ -220,7 +190,21 @@ impl<S: StripeSet> ComponentRunner for SessionRunner<'_, '_, '_, S> {
         component: &Mutex<C>,
         op: &C::Op,
     ) -> Result<C::Outcome, Refusal> {
-        self.stripes.apply_component(component, self.session, op)
+        let (all, session) = (&mut *self.stripes, self.session);
+        let check = match C::required_lock(op) {
+            None => Ok(()),
+            Some(required) => {
+                let (home, probe) = all.home(&required.key);
+                all.stripes.stripe(home).holds(&mut all.cx, &probe, session, required.term)
+            }
+        };
+        let keys = lock(component).locks_read(op);
+        let holders = keys.iter().map(|key| {
+            let (home, probe) = all.home(key);
+            all.stripes.stripe(home).first_holder(&mut all.cx, &probe)
+        });
+        let reads = LockReads { check, holders: holders.collect() };
+        all.cx.with_component(component, session, reads, |state, cx| state.apply(op, cx))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::ops::{Index, IndexMut};
 
+use crate::base::codec::{Decode, Encode};
 use crate::base::key::RESERVED;
 use crate::base::{Key, KeyRef, work};
 
@@ -210,7 +211,7 @@ struct LockRecordDetails {
 }
 
 /// Progress of a forced revocation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Revocation {
     /// The grant is revoked at this time unless its holder releases it first.
     Scheduled { at: u64 },

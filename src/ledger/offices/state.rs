@@ -138,6 +138,7 @@ impl Component for Offices {
         op: &PromiseOp,
         cx: &mut ComponentContext<'_>,
     ) -> std::result::Result<PromiseOutcome, Refusal> {
+        cx.asker.as_ref().ok_or(Refusal::NoSession)?;
         if let Err(current) = cx.lock_check
             && !mutant!("replaced-granter-obeyed")
         {

@@ -63,15 +63,17 @@ impl RightsTable {
             Op::AcquireAll { keys, .. } => {
                 keys.iter().try_for_each(|key| self.require(client, Verb::Lock, key.as_bytes()))
             }
-            Op::Promise(
+            Op::Component(ComponentOp::Offices(
                 PromiseOp::Promote { office, .. }
                 | PromiseOp::Extend { office, .. }
                 | PromiseOp::Settle { office, .. },
-            ) => self.require(client, Verb::Lock, office.as_bytes()),
+            )) => self.require(client, Verb::Lock, office.as_bytes()),
             Op::ForceRelease { key, .. } | Op::Revoke { key, .. } => {
                 self.require(client, Verb::Revoke, key.as_bytes())
             }
-            Op::Orch(op) => self.require(client, Verb::Schedule, schedule(op).as_bytes()),
+            Op::Component(ComponentOp::Schedules(op)) => {
+                self.require(client, Verb::Schedule, schedule(op).as_bytes())
+            }
             Op::Component(ComponentOp::Rights(_)) => self.require(client, Verb::Operate, ALL),
             Op::Component(ComponentOp::Routes(op)) => match op {
                 RouteOp::Join { .. } => self.require(client, Verb::Lock, OFFICES),
@@ -121,11 +123,11 @@ impl RightsTable {
     pub(crate) fn hides_holder(&self, client: Option<&str>, op: &Op) -> bool {
         let key = match op {
             Op::Release { key, .. } | Op::Renew { key, .. } | Op::Annotate { key, .. } => key,
-            Op::Promise(
+            Op::Component(ComponentOp::Offices(
                 PromiseOp::Promote { by, .. }
                 | PromiseOp::Extend { by, .. }
                 | PromiseOp::Settle { by, .. },
-            ) => &by.key,
+            )) => &by.key,
             _ => return false,
         };
         !self.allows(client, Verb::Read, key.as_bytes())
@@ -297,7 +299,7 @@ fn forbidden(client: Option<&str>, why: &str) -> Error {
 /// only a worker or the planning node makes.
 fn schedule(op: &OrchOp) -> &str {
     match op {
-        OrchOp::Put { schedule, .. } | OrchOp::Define { schedule, .. } => &schedule.id,
+        OrchOp::Define { schedule, .. } => &schedule.id,
         OrchOp::Remove { schedule, .. } | OrchOp::Trigger { schedule, .. } => schedule,
         OrchOp::Pause { schedule, .. }
         | OrchOp::Unpause { schedule }

@@ -95,7 +95,7 @@ fn protected() -> Vec<(Verb, Op)> {
     let (key, token) = (key("x"), Token(1));
     let by = GranterLock { key: key.clone(), term: token };
     let spec = Spec::default();
-    let orch = |op| (Verb::Schedule, Op::Orch(op));
+    let orch = |op| (Verb::Schedule, Op::from(op));
     let gates = |op| Op::Component(ComponentOp::Gates(op));
     let switch =
         GateOp::Switch { office: key.clone(), to: String::new(), within_ms: 1_000, nonce: 1 };
@@ -103,13 +103,10 @@ fn protected() -> Vec<(Verb, Op)> {
         (Verb::Lock, Op::Acquire { key: key.clone(), spec: spec.clone(), wait_ms: None, req: 1 }),
         (Verb::Lock, Op::AcquireAll { keys: vec![key.clone()], spec, wait_ms: None, req: 1 }),
         (Verb::Lock, Op::HandOver { key: key.clone(), token, to: "a".into() }),
+        (Verb::Lock, Op::from(PromiseOp::Settle { by: by.clone(), office: key.clone(), epoch: 1 })),
         (
             Verb::Lock,
-            Op::Promise(PromiseOp::Settle { by: by.clone(), office: key.clone(), epoch: 1 }),
-        ),
-        (
-            Verb::Lock,
-            Op::Promise(PromiseOp::Extend { by, office: key.clone(), epoch: 1, ttl_ms: 1000 }),
+            Op::from(PromiseOp::Extend { by, office: key.clone(), epoch: 1, ttl_ms: 1000 }),
         ),
         (
             Verb::Lock,

@@ -18,7 +18,6 @@ use super::state::{
     ScheduleEntry, Worker, length,
 };
 use super::tasks::{TaskRecord, without_success};
-use super::time::ClusterTime;
 
 /// Most names of workers that are remembered. Above this number only the names of living workers
 /// stay.
@@ -33,11 +32,14 @@ pub fn cut(text: &str) -> String {
 
 impl OrchestratorState {
     /// Applies an operation, and returns the answer.
-    pub(super) fn answer(&mut self, op: &OrchOp, cx: &mut ComponentContext<'_>) -> OrchAnswer {
+    pub(in crate::ledger) fn answer(
+        &mut self,
+        op: &OrchOp,
+        cx: &mut ComponentContext<'_>,
+    ) -> OrchAnswer {
         let before = self.version;
         self.present_ms = self.time.at(cx.now);
         let answer = match op {
-            OrchOp::Put { schedule, expected, now_ms } => self.put(schedule, *expected, *now_ms),
             OrchOp::Define { schedule, expected, now_ms } => {
                 self.define(schedule, *expected, *now_ms)
             }
@@ -90,24 +92,15 @@ impl OrchestratorState {
     // ---- schedules -----------------------------------------------------------------------------
 
     fn define(&mut self, schedule: &Schedule, expected: Option<u64>, now_ms: i64) -> OrchAnswer {
-        match self.schedules.get(&schedule.id) {
-            Some(entry)
-                if *entry.definition == *schedule
-                    && expected.is_none_or(|e| e == entry.revision) =>
-            {
-                OrchAnswer::Written { revision: entry.revision }
-            }
-            _ => self.put(schedule, expected, now_ms),
-        }
-    }
-
-    fn put(&mut self, schedule: &Schedule, expected: Option<u64>, now_ms: i64) -> OrchAnswer {
         if schedule.check().is_err() {
             return OrchAnswer::Invalid(OrchFault::Schedule);
         }
         let current = self.schedules.get(&schedule.id).map_or(0, |e| e.revision);
         if expected.is_some_and(|e| e != current) {
             return OrchAnswer::StaleRevision { current };
+        }
+        if self.schedules.get(&schedule.id).is_some_and(|entry| *entry.definition == *schedule) {
+            return OrchAnswer::Written { revision: current };
         }
         if current == 0 && self.schedules.len() as u64 >= SCHEDULES_MAX {
             return OrchAnswer::Limit { max: SCHEDULES_MAX };
@@ -573,16 +566,14 @@ impl OrchestratorState {
         }
     }
 
-    /// Returns whether the session of a worker or of a clock report has ended. Always false in a
-    /// ledger without clock reports, so that logs of earlier versions have the same result as
-    /// before.
+    /// Returns whether the session of a worker or of a clock report has ended.
     pub(super) fn has_gone(&self, lives: &dyn Fn(SessionId) -> bool) -> bool {
         let mut known = self
             .workers
             .keys()
             .map(|id| SessionId(*id))
             .chain(self.time.said.values().map(|said| said.session));
-        self.time != ClusterTime::default() && known.any(|session| !lives(session))
+        known.any(|session| !lives(session))
     }
 
     /// Returns the number of runs of a schedule and target that have not ended, and one of these

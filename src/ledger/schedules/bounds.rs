@@ -44,7 +44,7 @@ fn schedule(s: &Schedule) -> Result<()> {
 /// [`crate::base::Status::InvalidArgument`] with the name of the field and its bound.
 pub(super) fn check(op: &OrchOp) -> Result<()> {
     match op {
-        OrchOp::Put { schedule: s, .. } | OrchOp::Define { schedule: s, .. } => schedule(s),
+        OrchOp::Define { schedule: s, .. } => schedule(s),
         OrchOp::Remove { schedule, .. } => names("schedule", [schedule]),
         OrchOp::Join { kinds, labels, .. } => {
             count("kinds", kinds.len(), KINDS_MAX)?;

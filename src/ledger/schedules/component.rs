@@ -34,6 +34,10 @@ impl Component for OrchestratorState {
         op: &OrchOp,
         cx: &mut ComponentContext<'_>,
     ) -> std::result::Result<OrchAnswer, Refusal> {
+        // A planner whose session has ended may have been replaced.
+        if cx.session.0 != 0 && cx.asker.is_none() {
+            return Err(Refusal::NoSession);
+        }
         Ok(self.answer(op, cx))
     }
 

@@ -14,12 +14,10 @@ use super::time::ClusterTime;
 /// Most schedules or runs in one part.
 const PART: usize = 64;
 
-/// One part of the orchestrator's state in a snapshot. Its size in memory does not matter,
-/// because few exist and none for long.
-#[allow(clippy::large_enum_variant)]
+/// One part of the orchestrator's state in a snapshot.
 #[derive(Debug, Encode, Decode)]
 pub enum OrchImage {
-    /// Numbers and lists that exist once. Always the first part.
+    /// Values that exist once.
     Common {
         /// Version, revisions, last run, journal, and version of the last common change.
         numbers: [u64; 5],
@@ -29,8 +27,6 @@ pub enum OrchImage {
         counts: OrchCounts,
         /// Pause of everything.
         paused: Option<Pause>,
-        /// Beginning of the lists. The rest is in [`OrchImage::More`].
-        lists: OrchestratorLists,
     },
     /// Schedules by id.
     Schedules(Vec<ScheduleEntry>),
@@ -40,55 +36,19 @@ pub enum OrchImage {
     Time(ClusterTime),
     /// Ticks that were started ahead of their time: schedule, target and ticks.
     Early(Vec<(String, String, BTreeSet<i64>)>),
-    /// Continuation of the lists in `Common`, when they are too long for one part.
-    More(OrchestratorLists),
+    /// Items that belong to no schedule or run.
+    Items(Vec<OrchestratorItem>),
 }
 
-/// Lists that belong to no schedule or run. The order of the fields is part of the stored form.
-#[derive(Debug, Default, Encode, Decode)]
-pub struct OrchestratorLists {
-    workers: Vec<Worker>,
-    /// Names of workers, with the time at which each was first seen, UTC ms.
-    names: BTreeMap<String, i64>,
-    budgets: BTreeMap<String, RunBudget>,
-    /// Removed schedules, by the version of their removal.
-    removed: BTreeMap<u64, String>,
-}
-
-/// One item of [`OrchestratorLists`].
-#[derive(Encode)]
-enum OrchestratorListItem {
+/// An item of the state that belongs to no schedule or run.
+#[derive(Debug, Encode, Decode)]
+pub enum OrchestratorItem {
     Worker(Worker),
+    /// The name of a worker and the time at which it was first seen, UTC ms.
     Name(String, i64),
     Budget(String, RunBudget),
+    /// The version at which a schedule was removed, and its ID.
     Removed(u64, String),
-}
-
-impl OrchestratorLists {
-    fn of(items: Vec<OrchestratorListItem>) -> OrchestratorLists {
-        let mut lists = OrchestratorLists::default();
-        for item in items {
-            match item {
-                OrchestratorListItem::Worker(worker) => lists.workers.push(worker),
-                OrchestratorListItem::Name(name, since) => drop(lists.names.insert(name, since)),
-                OrchestratorListItem::Budget(name, budget) => {
-                    lists.budgets.insert(name, budget);
-                }
-                OrchestratorListItem::Removed(version, id) => {
-                    lists.removed.insert(version, id);
-                }
-            }
-        }
-        lists
-    }
-}
-
-#[cfg(test)]
-impl OrchImage {
-    /// Returns the schedules of a part that holds schedules.
-    pub(crate) fn schedules(&self) -> Option<&[ScheduleEntry]> {
-        if let OrchImage::Schedules(entries) = self { Some(entries) } else { None }
-    }
 }
 
 impl OrchestratorState {
@@ -97,33 +57,27 @@ impl OrchestratorState {
         if self.is_empty() {
             return Ok(());
         }
-        let workers = self.workers.values().cloned().map(OrchestratorListItem::Worker);
+        let workers = self.workers.values().cloned().map(OrchestratorItem::Worker);
         let names = self
             .first_seen
             .iter()
-            .map(|(name, since)| OrchestratorListItem::Name(name.clone(), *since));
+            .map(|(name, since)| OrchestratorItem::Name(name.clone(), *since));
         let budgets = self
             .budgets
             .iter()
-            .map(|(name, budget)| OrchestratorListItem::Budget(name.clone(), *budget));
+            .map(|(name, budget)| OrchestratorItem::Budget(name.clone(), *budget));
         let removed = self
             .removed
             .iter()
-            .map(|(version, id)| OrchestratorListItem::Removed(*version, id.clone()));
-        let mut lists = Vec::new();
-        split(workers.chain(names).chain(budgets).chain(removed), usize::MAX, |part| {
-            lists.push(OrchestratorLists::of(part));
-            Result::Ok(())
-        })?;
-        let mut lists = lists.into_iter();
+            .map(|(version, id)| OrchestratorItem::Removed(*version, id.clone()));
         out(OrchImage::Common {
             numbers: [self.version, self.revisions, self.last_run, self.journal, self.common],
             nominal_ms: self.nominal_ms,
             counts: self.counts,
             paused: self.paused.clone(),
-            lists: lists.next().unwrap_or_default(),
         })?;
-        lists.try_for_each(|more| out(OrchImage::More(more)))?;
+        let items = workers.chain(names).chain(budgets).chain(removed);
+        split(items, usize::MAX, |part| out(OrchImage::Items(part)))?;
         split(self.schedules.values().cloned(), PART, |part| out(OrchImage::Schedules(part)))?;
         split(self.runs.values().cloned(), PART, |part| out(OrchImage::Runs(part)))?;
         if self.time != ClusterTime::default() {
@@ -138,22 +92,23 @@ impl OrchestratorState {
         split(self.early.iter().flat_map(of), PART, |part| out(OrchImage::Early(part)))
     }
 
-    fn load_lists(&mut self, lists: OrchestratorLists) {
-        self.workers.extend(lists.workers.into_iter().map(|w| (w.session.0, w)));
-        self.first_seen.extend(lists.names);
-        self.budgets.extend(lists.budgets);
-        self.removed.extend(lists.removed);
+    fn load_item(&mut self, item: OrchestratorItem) {
+        match item {
+            OrchestratorItem::Worker(worker) => _ = self.workers.insert(worker.session.0, worker),
+            OrchestratorItem::Name(name, since) => _ = self.first_seen.insert(name, since),
+            OrchestratorItem::Budget(name, budget) => _ = self.budgets.insert(name, budget),
+            OrchestratorItem::Removed(version, id) => _ = self.removed.insert(version, id),
+        }
     }
 
     /// Adds one part of a snapshot to the state.
     pub(super) fn read_part(&mut self, part: OrchImage) {
         match part {
-            OrchImage::Common { numbers, nominal_ms, counts, paused, lists } => {
+            OrchImage::Common { numbers, nominal_ms, counts, paused } => {
                 [self.version, self.revisions, self.last_run, self.journal, self.common] = numbers;
                 (self.nominal_ms, self.counts, self.paused) = (nominal_ms, counts, paused);
-                self.load_lists(lists);
             }
-            OrchImage::More(lists) => self.load_lists(lists),
+            OrchImage::Items(items) => items.into_iter().for_each(|item| self.load_item(item)),
             OrchImage::Schedules(entries) => {
                 for entry in entries {
                     self.changes.insert(entry.changed, entry.definition.id.clone());

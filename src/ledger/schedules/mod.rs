@@ -27,8 +27,6 @@ mod time;
 
 pub use apply::cut;
 pub(in crate::ledger) use batch::{ScheduleJudge, ScheduleObjection};
-#[cfg(test)]
-pub(crate) use image::OrchImage;
 pub use op::{
     AttemptEnd, CHECKPOINT_MAX, Claim, MESSAGE_MAX, OrchAnswer, OrchFault, OrchOp, SkipReason,
     WindowStatus,

@@ -123,9 +123,8 @@ pub enum AttemptEnd {
 /// An operation of the orchestrator. Every `now_ms` is the proposer's wall clock, UTC ms.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum OrchOp {
-    /// Writes a schedule under a new revision, even if the definition is the same. Older logs
-    /// have it; [`OrchOp::Define`] has replaced it.
-    Put {
+    /// Writes a schedule. If the definition is the same as before, the revision does not change.
+    Define {
         /// The schedule.
         schedule: Box<Schedule>,
         /// Revision that the operation replaces: 0 if there must be no such schedule, `None` for
@@ -138,7 +137,7 @@ pub enum OrchOp {
     Remove {
         /// Id of the schedule.
         schedule: String,
-        /// As in `Put`.
+        /// As in `Define`.
         expected: Option<u64>,
     },
     /// Makes the asking session a worker.
@@ -294,15 +293,6 @@ pub enum OrchOp {
         /// The schedule; `None` for all.
         schedule: Option<String>,
     },
-    /// Writes a schedule. If the definition is the same as before, the revision does not change.
-    Define {
-        /// The schedule.
-        schedule: Box<Schedule>,
-        /// As in `Put`.
-        expected: Option<u64>,
-        /// The proposer's wall clock.
-        now_ms: i64,
-    },
 }
 
 impl OrchOp {
@@ -311,8 +301,7 @@ impl OrchOp {
     pub(crate) fn is_new_work(&self) -> bool {
         matches!(
             self,
-            OrchOp::Put { .. }
-                | OrchOp::Define { .. }
+            OrchOp::Define { .. }
                 | OrchOp::Claim(_)
                 | OrchOp::Trigger { .. }
                 | OrchOp::Checkpoint { .. }

@@ -6,9 +6,9 @@
 //! counts. The driver's own clock may differ from this time by [`STEP_MS`]. If it differs by
 //! more, the ledger's time is used instead.
 //!
-//! The time can go back: after a clock was corrected, or after an update from a version that
-//! used the latest time of any node. Then ticks that were left out ahead of the new time are due
-//! again. Ticks that were started ahead of it are remembered and are not started a second time.
+//! The time can go back: after a clock was corrected, or at the first clock report. Then ticks
+//! that were left out ahead of the new time are due again. Ticks that were started ahead of it are
+//! remembered and are not started a second time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -89,7 +89,7 @@ impl OrchestratorState {
             return OrchAnswer::Invalid(OrchFault::Worker);
         };
         let before = self.time.offset_ms;
-        // Earlier versions kept workers whose sessions had ended.
+        // Expiry may lag behind, and reports of ended sessions must not affect the median.
         self.strike_off(&|session| !cx.lives(session));
         let offset_ms = now_ms.clamp(0, LATEST_MS).saturating_sub(cx.now as i64);
         let first = self.time.said.insert(name, ClockReport { session, offset_ms }).is_none();

@@ -10,7 +10,7 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Result, Token};
 use crate::ledger::schedules::{OrchAnswer, OrchOp, Schedule};
-use crate::ledger::{Op, Outcome};
+use crate::ledger::{ComponentOutcome, Op, Outcome};
 use crate::node::convert::unexpected;
 use crate::node::elected::{ElectedPlanner, LOOK_NS, Proposal};
 use crate::orchestrator::planner::{LedgerChanges, Planner};
@@ -71,12 +71,12 @@ impl Proposal for OrchOp {
     type Answer = OrchAnswer;
 
     fn into_op(self) -> Op {
-        Op::Orch(self)
+        Op::from(self)
     }
 
     fn answer(outcome: Outcome) -> Result<OrchAnswer> {
         match outcome {
-            Outcome::Orch(answer) => Ok(answer),
+            Outcome::Component(ComponentOutcome::Schedules(answer)) => Ok(answer),
             other => Err(unexpected(other)),
         }
     }

@@ -416,12 +416,12 @@ impl OrchestratorCore {
 
     fn execute_as(&self, session: SessionId, op: OrchOp) -> Result<OrchAnswer> {
         self.session.context.check()?;
-        OrchOp::answer(self.engine().execute(&Request { session, seq: 0, op: Op::Orch(op) })?)
+        OrchOp::answer(self.engine().execute(&Request { session, seq: 0, op: Op::from(op) })?)
     }
 
     fn submit(&self, op: OrchOp) {
         self.engine()
-            .submit(&Request { session: SessionId(0), seq: 0, op: Op::Orch(op) }, Box::new(|_| {}));
+            .submit(&Request { session: SessionId(0), seq: 0, op: Op::from(op) }, Box::new(|_| {}));
     }
 
     /// Sends an operation to the ledger, for `session` or with number 0 for no session. `done`
@@ -517,7 +517,7 @@ impl OrchestratorCore {
         let session = self.session.id();
         if session.0 != 0 {
             self.engine().submit(
-                &Request { session, seq: 0, op: Op::Orch(OrchOp::Leave) },
+                &Request { session, seq: 0, op: Op::from(OrchOp::Leave) },
                 Box::new(|_| {}),
             );
         }
@@ -575,7 +575,7 @@ impl Orchestrator {
                 let _ = shared.execute_as(session, OrchOp::Leave);
             } else {
                 let (tell, told) = std::sync::mpsc::channel();
-                let leave = Request { session, seq: 0, op: Op::Orch(OrchOp::Leave) };
+                let leave = Request { session, seq: 0, op: Op::from(OrchOp::Leave) };
                 shared.engine().submit(&leave, Box::new(move |_| _ = tell.send(())));
                 // Runs are told before the wait, which takes all the time while there is no
                 // majority.

@@ -18,7 +18,7 @@ use crate::base::{Clock, Moment, Token, process};
 use crate::ledger::schedules::{
     self, AttemptEnd, OrchAnswer, OrchOp, RunState, Schedule, TaskRecord, WindowClosePolicy,
 };
-use crate::ledger::{Op, Outcome, Request};
+use crate::ledger::{ComponentOutcome, Op, Outcome, Request};
 use crate::orchestrator::dag::{DagDecision, TaskStage, advance, pause_ms, tries_again};
 
 /// Progress of one task of an attempt.
@@ -400,7 +400,9 @@ impl OrchestratorCore {
             match answer {
                 // The first renewal may have been sent several times. Its first answer counts.
                 _ if attempt.is_confirmed() => {}
-                Ok(Outcome::Orch(OrchAnswer::Renewed { .. })) => {
+                Ok(Outcome::Component(ComponentOutcome::Schedules(OrchAnswer::Renewed {
+                    ..
+                }))) => {
                     if attempt.confirm(now) {
                         // The attempt counts as started now. Only gates and locks of the host
                         // can still delay it.
@@ -417,7 +419,7 @@ impl OrchestratorCore {
             shared.wake.raise();
         });
         self.engine().submit(
-            &Request { session: crate::base::SessionId(0), seq: 0, op: Op::Orch(op) },
+            &Request { session: crate::base::SessionId(0), seq: 0, op: Op::from(op) },
             done,
         );
     }
@@ -497,13 +499,13 @@ impl OrchestratorCore {
             let Some(shared) = weak.upgrade() else { return };
             // Either the end is recorded, or another attempt has the run: there is nothing left
             // to send.
-            if let Ok(Outcome::Orch(_)) = answer {
+            if let Ok(Outcome::Component(ComponentOutcome::Schedules(_))) = answer {
                 shared.forget(&mut lock(&shared.runs), key);
             }
             shared.wake.raise();
         });
         self.engine().submit(
-            &Request { session: crate::base::SessionId(0), seq: 0, op: Op::Orch(op) },
+            &Request { session: crate::base::SessionId(0), seq: 0, op: Op::from(op) },
             done,
         );
     }
@@ -545,7 +547,10 @@ impl OrchestratorCore {
             let done = Box::new(move |answer: crate::base::Result<Outcome>| {
                 let Some(shared) = weak.upgrade() else { return };
                 match answer {
-                    Ok(Outcome::Orch(OrchAnswer::Renewed { cancel, .. })) => {
+                    Ok(Outcome::Component(ComponentOutcome::Schedules(OrchAnswer::Renewed {
+                        cancel,
+                        ..
+                    }))) => {
                         own.renewed(now);
                         if cancel {
                             own.tell(Stop::Cancelled);
@@ -560,7 +565,7 @@ impl OrchestratorCore {
                 }
             });
             self.engine().submit(
-                &Request { session: crate::base::SessionId(0), seq: 0, op: Op::Orch(op) },
+                &Request { session: crate::base::SessionId(0), seq: 0, op: Op::from(op) },
                 done,
             );
         }

@@ -4,8 +4,8 @@
 use tenure::base::codec::{self, EnvelopeKind};
 use tenure::base::{Key, SessionId, Token};
 use tenure::ledger::{
-    GranterLock, Ledger, LogEntry, LogId, Op, Outcome, Params, PromiseOp, PromiseOutcome, Request,
-    Restore, Spec, Stamp,
+    ComponentOutcome, GranterLock, Ledger, LogEntry, LogId, Op, Outcome, Params, PromiseOp,
+    PromiseOutcome, Request, Restore, Spec, Stamp,
 };
 
 struct Bench {
@@ -73,8 +73,8 @@ impl Bench {
     }
 
     fn promise(&mut self, session: SessionId, op: PromiseOp) -> PromiseOutcome {
-        match self.ask(session, 0, Op::Promise(op)) {
-            Outcome::Promise(promised) => promised,
+        match self.ask(session, 0, Op::from(op)) {
+            Outcome::Component(ComponentOutcome::Offices(promised)) => promised,
             other => panic!("{other:?}"),
         }
     }
@@ -105,7 +105,7 @@ fn only_the_holder_of_the_granters_lock_records_anything() {
     // Its time is over, whether or not anything has noticed: at this entry it is the granter no
     // more.
     b.ticks_ms += 60_002;
-    assert!(matches!(b.ask(first, 0, Op::Promise(extend(term, 1, 1_000))), Outcome::Refused(_)));
+    assert!(matches!(b.ask(first, 0, Op::from(extend(term, 1, 1_000))), Outcome::Refused(_)));
     let (next, later) = b.granter(3);
     assert_eq!(
         b.promise(next, extend(term, 1, 1_000)),
@@ -143,11 +143,14 @@ fn a_promise_is_never_shortened_but_by_the_holder() {
 fn a_retry_gets_the_same_answer() {
     let mut b = Bench::new();
     let (s, term) = b.granter(1);
-    let op = Op::Promise(promote(term, "shard", "a", 0));
+    let op = Op::from(promote(term, "shard", "a", 0));
     let once = b.ask(s, 5, op.clone());
     assert_eq!(
         (once, b.ask(s, 5, op)),
-        (Outcome::Promise(PromiseOutcome::Promoted { epoch: 1 }), once)
+        (
+            Outcome::Component(ComponentOutcome::Offices(PromiseOutcome::Promoted { epoch: 1 })),
+            once
+        )
     );
     assert_eq!(b.ledger.promises(b"", 9)[0].epoch, 1);
 }

@@ -302,7 +302,7 @@ impl Script {
                     2 => PromiseOp::Extend { by, office, epoch, ttl_ms: 100 + epoch as u32 * 300 },
                     _ => PromiseOp::Settle { by, office, epoch },
                 };
-                (who.map_or(owner, session), Op::Promise(op))
+                (who.map_or(owner, session), Op::from(op))
             }
             Act::Retry { back } => return nth(&self.sent, *back).into_iter().collect(),
             Act::Tick => (SessionId(0), Op::Tick),
@@ -487,7 +487,7 @@ proptest! {
             let (at, stamp) = stamper.next(step);
             let mut ops: Vec<Request> = step.acts.iter().flat_map(|a| script.request(a, step.numbered)).collect();
             // The model has none; whose replicas are compared below have.
-            ops.retain(|r| !matches!(r.op, Op::Promise(_)));
+            ops.retain(|r| !matches!(r.op, Op::Component(_)));
             let entry = LogEntry { stamp, ops };
             let want = model.apply(at.term, &stamp, &entry.ops);
             let got = apply(&mut one, at, &entry);
@@ -583,7 +583,7 @@ proptest! {
             events.iter().for_each(|e| script.hear(e));
             script.sees(&model.session_infos(), &model.infos());
             for request in step.acts.iter().flat_map(|a| script.request(a, false)).collect::<Vec<_>>() {
-                if matches!(request.op, Op::Tick | Op::Promise(_)) || script.waits(&request) {
+                if matches!(request.op, Op::Tick | Op::Component(_)) || script.waits(&request) {
                     continue;
                 }
                 let want = model.execute(&request);

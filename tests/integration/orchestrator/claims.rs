@@ -8,7 +8,9 @@ use tenure::base::{SessionId, Token};
 use tenure::ledger::schedules::{
     AttemptEnd, Claim, OrchAnswer, OrchFault, OrchOp, Schedule, WindowStatus,
 };
-use tenure::ledger::{Ledger, LogEntry, LogId, Op, Outcome, Params, Request, Stamp};
+use tenure::ledger::{
+    ComponentOutcome, Ledger, LogEntry, LogId, Op, Outcome, Params, Request, Stamp,
+};
 
 /// 2026-01-01T00:00:00Z.
 const START: i64 = 1_767_225_600_000;
@@ -49,7 +51,10 @@ impl World {
                 capacity: 1,
                 now_ms: START,
             };
-            assert_eq!(world.request(id, Op::Orch(join)), Outcome::Orch(OrchAnswer::Done));
+            assert_eq!(
+                world.request(id, Op::from(join)),
+                Outcome::Component(ComponentOutcome::Schedules(OrchAnswer::Done))
+            );
             world.workers.push(id);
         }
         world
@@ -72,8 +77,8 @@ impl World {
     }
 
     fn orch(&mut self, op: OrchOp) -> OrchAnswer {
-        match self.request(SessionId(0), Op::Orch(op)) {
-            Outcome::Orch(answer) => answer,
+        match self.request(SessionId(0), Op::from(op)) {
+            Outcome::Component(ComponentOutcome::Schedules(answer)) => answer,
             other => panic!("{other:?}"),
         }
     }
@@ -82,8 +87,11 @@ impl World {
         let mut schedule = json!({"id": id, "scope": "singleton", "every_ms": 1_000, "min_version": 2, "tasks": [{"kind": "work"}]});
         schedule.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
         let schedule: Schedule = serde_json::from_value(schedule).unwrap();
-        match self.orch(OrchOp::Put { schedule: Box::new(schedule), expected: None, now_ms: START })
-        {
+        match self.orch(OrchOp::Define {
+            schedule: Box::new(schedule),
+            expected: None,
+            now_ms: START,
+        }) {
             OrchAnswer::Written { revision } => revision,
             other => panic!("{other:?}"),
         }
@@ -327,7 +335,7 @@ fn ticks_from_before_a_schedule_was_enabled_are_not_made_up_for() {
     world.put("s", json!({"enabled": false}));
     let schedule = json!({"id": "s", "scope": "singleton", "every_ms": 1_000, "min_version": 2, "tasks": [{"kind": "work"}]});
     let schedule = Box::new(serde_json::from_value(schedule).unwrap());
-    let enabled = OrchOp::Put { schedule, expected: None, now_ms: START + 10_000 };
+    let enabled = OrchOp::Define { schedule, expected: None, now_ms: START + 10_000 };
     let OrchAnswer::Written { revision } = world.orch(enabled) else { panic!("not written") };
     let old = world.propose(world.claim("s", revision, 0, 10));
     assert!(!matches!(old, OrchAnswer::Claimed { .. }), "{old:?}");

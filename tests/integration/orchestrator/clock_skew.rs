@@ -9,7 +9,9 @@ use tenure::base::{Clock, SessionId};
 use tenure::ledger::schedules::{
     Claim, OrchAnswer, OrchOp, OrchQuery, Schedule, SkipReason, WindowStatus,
 };
-use tenure::ledger::{Ledger, LogEntry, LogId, Op, Outcome, Params, Request, Restore, Stamp};
+use tenure::ledger::{
+    ComponentOutcome, Ledger, LogEntry, LogId, Op, Outcome, Params, Request, Restore, Stamp,
+};
 use tenure::node::orchestrator::{OrchestratorOptions, RunNow};
 
 use super::workers::{MINUTE, SECOND, START, Workers, calm};
@@ -156,7 +158,7 @@ fn a_schedule_that_is_written_after_a_long_sleep_has_no_past() {
     assert_eq!(workers.run(10 * MINUTE).len(), 1);
 }
 
-/// A ledger as an earlier version left it: no node has said what its clock shows.
+/// A ledger to which no node has reported its wall clock yet.
 struct Old {
     ledger: Ledger,
     index: u64,
@@ -181,7 +183,7 @@ impl Old {
         assert_eq!(old.orch(join), OrchAnswer::Done);
         let schedule = json!({"id": "s", "scope": "singleton", "every_ms": 1_000, "tasks": [{"kind": "work"}]});
         let schedule: Schedule = serde_json::from_value(schedule).unwrap();
-        old.orch(OrchOp::Put {
+        old.orch(OrchOp::Define {
             schedule: Box::new(schedule),
             expected: None,
             now_ms: START as i64,
@@ -205,8 +207,8 @@ impl Old {
     }
 
     fn orch(&mut self, op: OrchOp) -> OrchAnswer {
-        match self.request(Op::Orch(op)) {
-            Outcome::Orch(answer) => answer,
+        match self.request(Op::from(op)) {
+            Outcome::Component(ComponentOutcome::Schedules(answer)) => answer,
             other => panic!("{other:?}"),
         }
     }
@@ -235,9 +237,9 @@ impl Old {
     }
 }
 
-// G1, D7: a directory whose time an earlier version has driven far into the future.
+// G1, D7: before the first clock report, any proposer can move the time far ahead.
 #[test]
-fn what_an_earlier_version_drove_into_the_future_comes_back() {
+fn first_clock_report_rewinds_a_time_in_the_future() {
     let (mut old, start) = (Old::new(), START as i64);
     assert!(matches!(
         old.claim(i64::MIN, start + 1_000, start + 1_000),
@@ -269,7 +271,6 @@ fn what_an_earlier_version_drove_into_the_future_comes_back() {
         (old.marks(), old.status()["counts"]["missed"].clone()),
         (json!({"": far}), json!(10_000))
     );
-    // This version: a node says what its clock shows.
     assert_eq!(old.orch(OrchOp::Time { now_ms: start + 3_000 }), OrchAnswer::Done);
     assert_eq!(
         (old.marks(), old.status()["counts"]["missed"].clone()),
@@ -316,10 +317,8 @@ fn an_operator_resets_what_the_records_cannot_tell() {
     assert_eq!(old.orch(OrchOp::Reset { schedule: Some("none".to_owned()) }), OrchAnswer::NotFound);
 }
 
-// An earlier version kept workers whose sessions were closed. When they go must not depend on what
-// a replica has been through.
 #[test]
-fn replicas_agree_on_workers_that_an_earlier_version_has_left() {
+fn closed_worker_is_removed_before_any_clock_report() {
     let mut old = Old::new();
     let node = old.worker;
     let open = Op::OpenSession { nonce: 2, name: "b".to_owned(), ttl_ms: 1_000 };
@@ -335,7 +334,7 @@ fn replicas_agree_on_workers_that_an_earlier_version_has_left() {
     assert_eq!(old.orch(join), OrchAnswer::Done);
     assert_eq!(old.request(Op::CloseSession), Outcome::Closed);
     let workers = |old: &Old| old.ledger.orch(|state| state.workers().count());
-    assert_eq!(workers(&old), 2, "as it was");
+    assert_eq!(workers(&old), 1);
     let mut restore = Restore::new();
     old.ledger.snapshot(&mut |piece| restore.push(piece)).unwrap();
     let mut restored = Old { ledger: restore.finish().unwrap(), worker: node, ..old };

@@ -12,7 +12,9 @@ use tenure::ledger::schedules::{
     AttemptEnd, MisfirePolicy, OrchAnswer, OrchOp, OverlapPolicy, RunScope, RunState, Schedule,
     Task,
 };
-use tenure::ledger::{Ledger, LogEntry, LogId, Op, Outcome, Params, Request, Restore, Stamp};
+use tenure::ledger::{
+    ComponentOutcome, Ledger, LogEntry, LogId, Op, Outcome, Params, Request, Restore, Stamp,
+};
 use tenure::orchestrator::calendar::Calendar;
 use tenure::orchestrator::planner::{LedgerChanges, Planner};
 
@@ -137,7 +139,7 @@ impl World {
             };
             world.nodes.push(node);
         }
-        let put = OrchOp::Put {
+        let put = OrchOp::Define {
             schedule: Box::new(world.schedule.clone()),
             expected: Some(0),
             now_ms: START_MS,
@@ -162,8 +164,8 @@ impl World {
     }
 
     fn orch(&mut self, op: OrchOp) -> OrchAnswer {
-        match self.request(SessionId(0), Op::Orch(op)) {
-            Outcome::Orch(answer) => answer,
+        match self.request(SessionId(0), Op::from(op)) {
+            Outcome::Component(ComponentOutcome::Schedules(answer)) => answer,
             other => panic!("{other:?}"),
         }
     }
@@ -229,7 +231,7 @@ impl World {
                 capacity: 0,
                 now_ms,
             };
-            self.request(id, Op::Orch(join));
+            self.request(id, Op::from(join));
             let n = &mut self.nodes[node];
             (n.session, n.renew_at, n.told, n.planner) =
                 (id, self.now + 3_000, (i64::MIN, 0), Planner::new());
@@ -255,7 +257,7 @@ impl World {
         }
         let (session, now_ms) = (n.session, self.wall(node));
         self.nodes[node].told = (n.offset_ms, self.now);
-        self.request(session, Op::Orch(OrchOp::Time { now_ms }));
+        self.request(session, Op::from(OrchOp::Time { now_ms }));
     }
 
     fn give_out(&mut self, node: usize) {

@@ -283,13 +283,12 @@ impl Model {
                 }
             }
             Op::HandOver { key, token, to } => self.hand_over(id, key, *token, to),
-            Op::Orch(_) | Op::Component(_) => unreachable!("the model of locks is given none"),
+            Op::Component(_) => unreachable!("the model of locks is given none"),
             Op::OpenSession { .. }
             | Op::TakeOver { .. }
             | Op::ForceRelease { .. }
             | Op::Revoke { .. }
-            | Op::Tick
-            | Op::Promise(_) => {
+            | Op::Tick => {
                 unreachable!()
             }
         }
