@@ -13,12 +13,12 @@ use super::catalog::{
 use super::command::{Op, Request, Spec, WHY_MAX};
 use super::components::ComponentOp;
 use super::gates::{GateOp, SWITCHOVER_FAILURE_MAX, SwitchoverEnd};
+use super::gossip::{GOSSIP_ADDRESS_MAX, GossipOp, GossipSecret};
 use super::offices::{GranterLock, PromiseOp};
 use super::rights::{RIGHTS_MAX, RightsOp};
 use super::routes::{
-    DriveOp, GROUP_NAME_MAX, GossipSecret, GroupOrder, KeptData, MEMBERS_MAX, MISSING_MAX,
-    NODE_LABELS_MAX, NODE_TEXT_MAX, NOTE_MAX, ORDER_NODES_MAX, RUNS_MAX, RouteOp, RouteOrder,
-    ShardRun,
+    DriveOp, GROUP_NAME_MAX, GroupOrder, KeptData, MEMBERS_MAX, MISSING_MAX, NODE_LABELS_MAX,
+    NODE_TEXT_MAX, NOTE_MAX, ORDER_NODES_MAX, RUNS_MAX, RouteOp, RouteOrder, ShardRun,
 };
 use super::schedules::{
     AttemptEnd, CHECKPOINT_MAX, Claim, NAME_MAX, OrchOp, PARAMS_MAX, RunScope, Schedule,
@@ -321,11 +321,8 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     },
     BoundedField {
         name: "gossip",
-        most: NODE_TEXT_MAX,
-        op: |n| {
-            let (address, secret) = (text(n), GossipSecret::default());
-            routes(RouteOp::Gossip { address, secret })
-        },
+        most: GOSSIP_ADDRESS_MAX,
+        op: |n| GossipOp::Join { address: text(n), secret: GossipSecret::default() }.into(),
     },
     BoundedField {
         name: "group",

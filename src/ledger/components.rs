@@ -13,6 +13,7 @@ use super::claims::Claims;
 use super::command::Op;
 use super::component::{Component, QueryContext};
 use super::gates::GateOffices;
+use super::gossip::GossipRegistry;
 use super::history::History;
 use super::offices::Offices;
 use super::refusal::Refusal;
@@ -179,4 +180,5 @@ components! {
     History(history: History),
     Gates(gates: GateOffices),
     Catalog(catalog: CatalogState),
+    Gossip(gossip: GossipRegistry),
 }

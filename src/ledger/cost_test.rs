@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 
 use super::bounds_probe::{self as probe, SESSION};
 use super::catalog::{CatalogOp, CatalogQuery};
-use super::routes::{DriveOp, GossipKeyOp, GossipSecret, RouteOp, RouteOrder, RouteQuery};
+use super::gossip::{GossipKeyOp, GossipOp, GossipSecret};
+use super::routes::{DriveOp, RouteOp, RouteOrder, RouteQuery};
 use super::schedules::{AttemptEnd, OrchOp, OrchQuery, WindowStatus};
 use super::*;
 use crate::base::{Key, SessionId, Token, codec, work};
@@ -241,11 +242,10 @@ fn operations() -> Vec<CostRow<Op>> {
         Component(C::Routes(RouteOp::Rebalance { .. })) => probe::routes(RouteOp::Rebalance {
             office: f.granter.clone(), order: RouteOrder::Confirm, expected: 0,
         });
-        Component(C::Routes(RouteOp::Gossip { .. })) => probe::routes(RouteOp::Gossip {
-            address: "h:2".into(), secret: GossipSecret::default(),
-        });
-        Component(C::Routes(RouteOp::GossipKeys(_))) =>
-            probe::routes(RouteOp::GossipKeys(GossipKeyOp::Use(1)));
+
+        Component(C::Gossip(GossipOp::Join { .. })) =>
+            GossipOp::Join { address: "h:2".into(), secret: GossipSecret::default() }.into();
+        Component(C::Gossip(GossipOp::Keys(_))) => GossipOp::Keys(GossipKeyOp::Use(1)).into();
 
         Component(C::Gates(GateOp::Campaign { .. })) =>
             probe::gates(GateOp::Campaign { office: key("shared"), gate: text() });
@@ -314,6 +314,8 @@ fn queries() -> Vec<CostRow<Query>> {
             Component(C::Routes(RouteQuery::Changes(0)));
         Component(C::Routes(RouteQuery::Objections(_))) =>
             Component(C::Routes(RouteQuery::Objections(RouteOrder::Confirm)));
+        Component(C::Routes(RouteQuery::Revision)) => Component(C::Routes(RouteQuery::Revision));
+        Component(C::Gossip(_)) => Component(C::Gossip(0));
 
         Component(C::Gates(GateQuery::Offices { .. })) =>
             Component(C::Gates(GateQuery::Offices { name: Vec::new(), after: None, limit: 10 }));

@@ -21,6 +21,7 @@ mod components;
 mod cost_test;
 mod event;
 mod gates;
+pub mod gossip;
 mod history;
 mod key_range;
 mod locks;

@@ -278,6 +278,7 @@ impl Ledger {
         world.end_all_sessions();
         lock(&self.common.components.routes).freeze();
         lock(&self.common.components.catalog).recover();
+        lock(&self.common.components.gossip).recover();
     }
 
     /// Makes every later token larger than `last`.

@@ -8,7 +8,7 @@ use super::delivery::check_may_block;
 use super::status::{self, Member, SurveyedMember};
 use crate::base::{Error, NodeId, Result, SessionId, Status};
 use crate::engine::{ClientEngine, Engine, LedgerReader, RaftEngine};
-use crate::ledger::routes::{GOSSIP_KEYS_MAX, GossipKeyOp, RouteObjection, RouteOp, RouteOutcome};
+use crate::ledger::gossip::{GOSSIP_KEYS_MAX, GossipKeyOp, GossipOp, GossipOutcome, GossipRefusal};
 use crate::ledger::{
     ClientUsage, ComponentOp, ComponentOutcome, Op, Outcome, Request, RightsOp, RightsOutcome,
     RightsQuery, RightsQueryResult, RightsTable,
@@ -171,17 +171,17 @@ impl Node {
             GossipKeyChange::Remove(key) => GossipKeyOp::Remove(key),
             GossipKeyChange::Rotate => GossipKeyOp::Rotate(context.gossip_secret()),
         };
-        let op = Op::Component(ComponentOp::Routes(RouteOp::GossipKeys(op)));
+        let op = GossipOp::Keys(op).into();
         match context.engine.execute(&Request { session: SessionId(0), seq: 0, op })? {
-            Outcome::Component(ComponentOutcome::Routes(RouteOutcome::Key { id })) => Ok(id),
-            Outcome::Component(ComponentOutcome::Routes(RouteOutcome::Refused(why))) => {
+            Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Key(id))) => Ok(id),
+            Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Refused(why))) => {
                 Err(match why {
-                    RouteObjection::NoKey => Error::invalid("key", "there is none of this number"),
-                    RouteObjection::KeyInUse => Error::new(
+                    GossipRefusal::NoKey => Error::invalid("key", "there is none of this number"),
+                    GossipRefusal::KeyInUse => Error::new(
                         Status::Unsafe,
                         "the key is in use: use another one first, and wait for a minute",
                     ),
-                    _ => {
+                    GossipRefusal::Full => {
                         let text = format!("there are {GOSSIP_KEYS_MAX} keys: remove one first");
                         Error::new(Status::Limit, text)
                     }

@@ -19,7 +19,8 @@ use crate::base::worker_pool::WorkerPool;
 use crate::base::{Clock, Config, Error, Moment, NodeId, Result, Rng, Status};
 use crate::engine::Engine;
 use crate::gate::EpochStore;
-use crate::ledger::routes::{GossipSecret, NodeState};
+use crate::ledger::gossip::GossipSecret;
+use crate::ledger::routes::NodeState;
 
 const RUNNING: u8 = 0;
 const CLOSED: u8 = 1;

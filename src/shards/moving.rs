@@ -238,7 +238,7 @@ impl MoveDuty {
             }
             (MoveCall::Change, CallAnswer::Proposed(outcome)) => match outcome {
                 RouteOutcome::Done { rev } => self.pace.rev = rev,
-                RouteOutcome::Moving { .. } | RouteOutcome::Key { .. } => {}
+                RouteOutcome::Moving { .. } => {}
                 RouteOutcome::Refused(RouteObjection::NotLeader { .. }) if self.is_cutting() => {
                     self.note = "the target's leader has changed".to_owned();
                     self.go_to(FenceStage::Unfence);

@@ -267,7 +267,7 @@ impl GroupDuty {
             }
             (GroupCall::Change, CallAnswer::Proposed(outcome)) => match outcome {
                 RouteOutcome::Done { rev } => self.pace.rev = rev,
-                RouteOutcome::Moving { .. } | RouteOutcome::Key { .. } => {}
+                RouteOutcome::Moving { .. } => {}
                 RouteOutcome::Refused(_) => self.pace.retry_us = now_us + RETRY_US,
             },
             (GroupCall::Forget, _) => self.over = true,

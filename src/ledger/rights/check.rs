@@ -10,10 +10,11 @@ use super::super::claims::{ClaimOp, ClaimQuery};
 use super::super::command::{Op, Request};
 use super::super::components::{ComponentOp, ComponentQuery, ComponentResult};
 use super::super::gates::{GATES_WATCHED, GateOp, GateQueryResult};
+use super::super::gossip::{GOSSIP_WATCHED, GossipOp};
 use super::super::history::HISTORY_WATCHED;
 use super::super::offices::{OfficeQuery, PromiseOp};
 use super::super::reads::{Query, QueryResult};
-use super::super::routes::{OFFICES, RouteOp, RouteQueryResult, RouteRow, WATCHED};
+use super::super::routes::{OFFICES, RouteOp, RouteQuery, WATCHED};
 use super::super::schedules::{OrchOp, OrchQuery};
 use super::super::state::Ledger;
 use super::super::view::KeyPattern;
@@ -77,16 +78,17 @@ impl RightsTable {
             Op::Component(ComponentOp::Rights(_)) => self.require(client, Verb::Operate, ALL),
             Op::Component(ComponentOp::Routes(op)) => match op {
                 RouteOp::Join { .. } => self.require(client, Verb::Lock, OFFICES),
-                RouteOp::Gossip { .. } => self.require(client, Verb::Lock, WATCHED),
-                RouteOp::Order { .. } | RouteOp::GossipKeys(_) => {
-                    self.require(client, Verb::Operate, ALL)
-                }
+                RouteOp::Order { .. } => self.require(client, Verb::Operate, ALL),
                 // The ledger checks the token of the group's lock, or of the rebalancer's.
                 RouteOp::Drive { .. } | RouteOp::Rebalance { .. } => Ok(()),
             },
             Op::Component(ComponentOp::Claims(ClaimOp::Claim { job, .. })) => {
                 self.require(client, Verb::Lock, job.as_bytes())
             }
+            Op::Component(ComponentOp::Gossip(op)) => match op {
+                GossipOp::Join { .. } => self.require(client, Verb::Lock, GOSSIP_WATCHED),
+                GossipOp::Keys(_) => self.require(client, Verb::Operate, ALL),
+            },
             Op::Component(ComponentOp::History(op)) => match *op {},
             Op::Component(ComponentOp::Gates(op)) => match op {
                 GateOp::Campaign { office, .. } => {
@@ -152,6 +154,11 @@ impl RightsTable {
             {
                 Ok(())
             }
+            // The result contains the keys, so `read` is not enough.
+            Query::Component(ComponentQuery::Gossip(_)) => {
+                self.require(client, Verb::Lock, GOSSIP_WATCHED)
+            }
+            Query::Component(ComponentQuery::Routes(RouteQuery::Revision)) => Ok(()),
             Query::Component(ComponentQuery::Routes(_)) => {
                 self.require(client, Verb::Read, WATCHED)
             }
@@ -181,7 +188,8 @@ impl RightsTable {
         match pattern {
             // They show a number and no name.
             KeyPattern::Key(key)
-                if [HISTORY_WATCHED, GATES_WATCHED].contains(&key.as_bytes())
+                if [HISTORY_WATCHED, GATES_WATCHED, GOSSIP_WATCHED, WATCHED]
+                    .contains(&key.as_bytes())
                     && self.knows(client) =>
             {
                 Ok(())
@@ -228,19 +236,6 @@ impl Ledger {
                 let mut result = self.query(query);
                 if let QueryResult::Held(grants) = &mut result {
                     grants.retain(|grant| sees(grant.key.as_bytes()));
-                }
-                result
-            }
-            // Who may not take part in gossip gets none of its keys.
-            Query::Component(ComponentQuery::Routes(_))
-                if !rights.allows(client, Verb::Lock, WATCHED) =>
-            {
-                let mut result = self.query(query);
-                if let QueryResult::Component(ComponentResult::Routes(RouteQueryResult::Rows(
-                    page,
-                ))) = &mut result
-                {
-                    page.rows.retain(|row| !matches!(row, RouteRow::GossipKeys(_)));
                 }
                 result
             }

@@ -2,9 +2,7 @@
 
 use super::super::bounds_probe::{FIELDS, asked, preparation};
 use super::super::catalog::{CatalogOp, CatalogStep, ObjectEdit, ObjectName};
-use super::super::routes::{
-    GossipKeyOp, GossipSecret, RouteOp, RouteQuery, RouteQueryResult, RouteRow,
-};
+use super::super::gossip::{GossipKeyOp, GossipOp, GossipSecret};
 use super::super::schedules::{OrchOp, OrchQuery};
 use super::super::{
     ClaimOp, ClaimQuery, ComponentOp, ComponentQuery, ComponentResult, GateOp, GranterLock,
@@ -278,28 +276,15 @@ fn an_object_gets_no_name_that_its_definer_may_not_define() {
 #[test]
 fn keys_for_gossip_are_for_those_who_take_part() {
     let table = table("web tenure/ lock\nmetrics * read\nops * operate");
-    let routes = |op| asked(Op::Component(ComponentOp::Routes(op)));
-    let join = routes(RouteOp::Gossip { address: "h:1".into(), secret: GossipSecret::default() });
-    let rotate = routes(RouteOp::GossipKeys(GossipKeyOp::Rotate(GossipSecret([1; 32]))));
+    let join = GossipOp::Join { address: "h:1".into(), secret: GossipSecret::default() };
+    let rotate = GossipOp::Keys(GossipKeyOp::Rotate(GossipSecret([1; 32])));
+    let (join, rotate) = (asked(join.into()), asked(rotate.into()));
     let may = |client, request| table.check_request(Some(client), request).is_ok();
     assert!(may("web", &join) && !may("metrics", &join));
     assert!(may("ops", &rotate) && !may("web", &rotate));
 
-    let mut ledger = Ledger::new(crate::ledger::Params::default());
-    let ops = preparation().into_iter().chain([join]).collect();
-    let entry = crate::ledger::LogEntry { ops, ..Default::default() };
-    let at = crate::ledger::LogId { term: 1, index: 1 };
-    ledger.apply(at, &entry, &mut Vec::new(), &mut Vec::new());
-    let sees = |client| {
-        let query = Query::Component(ComponentQuery::Routes(RouteQuery::Page(None)));
-        let result = ledger.query_of(&table, Some(client), &query);
-        let QueryResult::Component(ComponentResult::Routes(RouteQueryResult::Rows(page))) = result
-        else {
-            unreachable!()
-        };
-        assert!(page.rows.iter().any(|row| matches!(row, RouteRow::Node(_))), "{page:?}");
-        page.rows.iter().any(|row| matches!(row, RouteRow::GossipKeys(keys) if keys.in_use == 1))
-    };
+    let query = Query::Component(ComponentQuery::Gossip(0));
+    let sees = |client| table.check_query(Some(client), &query).is_ok();
     assert!(sees("web") && !sees("metrics"));
 }
 

@@ -230,7 +230,7 @@ impl RouteChange<'_> {
         let Some(node) = self.table().nodes.get(name).cloned() else { return };
         match node.state {
             NodeState::Leaving => self.put_node(NodeRow { state: NodeState::Gone, ..node }),
-            NodeState::Active if node.session.0 == 0 => self.remove_node(node),
+            NodeState::Active if node.session.0 == 0 => self.remove_node(node.name),
             _ => {}
         }
     }

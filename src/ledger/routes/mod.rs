@@ -1,5 +1,4 @@
 //! Routes: the shards of a host's database, the groups of nodes that keep them, and their moves.
-//! Beside them, the processes that take part in gossip, and its keys.
 //!
 //! The host owns the data and their replication. The ledger decides which group owns each shard,
 //! and which members of a group may lead it. The leader of a group holds the lock
@@ -14,7 +13,6 @@
 //! - a group with shards, and a node with memberships, are not deleted.
 
 mod drive;
-mod gossip;
 mod op;
 mod order;
 mod placement;
@@ -24,7 +22,6 @@ mod row;
 mod state;
 mod table;
 
-pub use gossip::{GossipEndpoint, GossipKey, GossipKeyOp, GossipKeys, GossipSecret};
 pub use op::{
     DriveOp, GroupOrder, KeptData, RouteObjection, RouteOp, RouteOrder, RouteOutcome, RoutePage,
     RouteQuery, RouteQueryResult,
@@ -64,10 +61,6 @@ pub const NODE_LABELS_MAX: usize = 16;
 pub const NODE_TEXT_MAX: usize = 256;
 /// Most bytes of a move's note.
 pub const NOTE_MAX: usize = 256;
-/// Most processes that take part in gossip at a time.
-pub const GOSSIP_HOSTS_MAX: usize = 16_384;
-/// Most keys for gossip at a time.
-pub const GOSSIP_KEYS_MAX: usize = 4;
 /// Ended moves that the table remembers.
 pub const HISTORY: usize = 256;
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use super::super::offices::GranterLock;
-use super::gossip::{GossipKeyOp, GossipSecret};
 use super::row::{AbortReason, PageMark, RouteRow, ShardRun};
 use crate::base::codec::{Decode, Encode};
 use crate::base::{SessionId, Token};
@@ -71,15 +70,6 @@ pub enum RouteOp {
         /// Revision for which the order was made, as in [`RouteOp::Order`].
         expected: u64,
     },
-    /// Registers the process of the asking session for gossip.
-    Gossip {
-        /// Address for its datagrams, `host:port`.
-        address: String,
-        /// Key that is installed if there is none, or none younger than a day.
-        secret: GossipSecret,
-    },
-    /// Changes the keys for gossip.
-    GossipKeys(GossipKeyOp),
 }
 
 /// A new group.
@@ -300,10 +290,6 @@ pub enum RouteObjection {
     Leads,
     /// A limit of the table is reached.
     Full,
-    /// There is no key of this number.
-    NoKey,
-    /// The key seals what is sent.
-    KeyInUse,
     /// The table is frozen until an operator confirms it.
     Frozen,
     /// The table is not frozen.
@@ -325,11 +311,6 @@ pub enum RouteOutcome {
     },
     /// Nothing was done.
     Refused(RouteObjection),
-    /// The keys for gossip are as ordered.
-    Key {
-        /// Number of the key that the order concerns.
-        id: u32,
-    },
 }
 
 /// Result of an operation: what was done, or the objection to it.
@@ -344,6 +325,8 @@ pub enum RouteQuery {
     Changes(u64),
     /// Groups that an order would leave without enough nodes, and the reasons, for people.
     Objections(RouteOrder),
+    /// An empty page, for its revision.
+    Revision,
 }
 
 /// Part of the table.

@@ -22,12 +22,11 @@ impl RouteChange<'_> {
             return Err(RouteObjection::Full);
         }
         let (state, rev) = known.map_or_else(Default::default, |known| (known.state, known.rev));
-        let gossip = known.map(|known| known.gossip.clone()).unwrap_or_default();
         if state == NodeState::Gone {
             return Err(RouteObjection::NodeGone);
         }
         let same_process = known.is_some_and(|known| known.process == node.process);
-        let node = NodeRow { state, rev, gossip, ..node };
+        let node = NodeRow { state, rev, ..node };
         let is_known = known == Some(&node);
         let groups: Vec<GroupRow> = self.table().groups_of(&node.name).cloned().collect();
         for group in groups {
@@ -415,7 +414,7 @@ impl RouteChange<'_> {
     }
 
     fn set_state(&mut self, name: &str, state: NodeState) -> RouteAnswer {
-        let node = self.table().keeper(name).cloned().ok_or(RouteObjection::NoNode)?;
+        let node = self.table().nodes.get(name).cloned().ok_or(RouteObjection::NoNode)?;
         if state == NodeState::Draining && node.state != NodeState::Active {
             // A node that leaves is drained too.
             return if node.state == NodeState::Gone {
@@ -432,7 +431,7 @@ impl RouteChange<'_> {
             && self.table().groups_of(name).next().is_none()
         {
             // It registers anew when it starts.
-            self.remove_node(node);
+            self.remove_node(node.name);
         } else {
             self.put_node(NodeRow { state, ..node });
         }
@@ -443,7 +442,7 @@ impl RouteChange<'_> {
         let going: BTreeSet<&str> = names.iter().map(String::as_str).collect();
         let mut nodes = Vec::new();
         for name in &going {
-            nodes.push(self.table().keeper(name).cloned().ok_or(RouteObjection::NoNode)?);
+            nodes.push(self.table().nodes.get(*name).cloned().ok_or(RouteObjection::NoNode)?);
         }
         let leaving = |node: &NodeRow| node.state == NodeState::Leaving;
         if self.table().nodes.values().any(|n| leaving(n) && !going.contains(n.name.as_str())) {

@@ -82,34 +82,6 @@ impl Cluster {
         assert!(matches!(self.routes(name, join), RouteOutcome::Done { .. }));
     }
 
-    /// Registers the process of a node for gossip, and offers a key.
-    fn gossip(&mut self, name: &str, secret: u8) {
-        let (address, secret) = (format!("{name}:1"), GossipSecret([secret; 32]));
-        let answer = self.routes(name, RouteOp::Gossip { address, secret });
-        assert!(matches!(answer, RouteOutcome::Done { .. }), "{answer:?}");
-    }
-
-    /// Changes the keys for gossip.
-    fn keys(&mut self, op: GossipKeyOp) -> Result<u32, RouteObjection> {
-        match self.routes("", RouteOp::GossipKeys(op)) {
-            RouteOutcome::Key { id } => Ok(id),
-            RouteOutcome::Refused(why) => Err(why),
-            other => panic!("{other:?}"),
-        }
-    }
-
-    /// Lets time pass. Sessions are renewed if `alive` is set.
-    fn pass(&mut self, ms: u64, alive: bool) {
-        let sessions: Vec<SessionId> = self.sessions.values().copied().collect();
-        for _ in 0..ms / 2_000 {
-            self.ticks_ms += 2_000;
-            self.apply(SessionId(0), Op::Tick);
-            for session in sessions.iter().filter(|_| alive) {
-                self.apply(*session, Op::RenewSession);
-            }
-        }
-    }
-
     fn stop(&mut self, name: &str) {
         let session = self.sessions[name];
         assert_eq!(self.apply(session, Op::CloseSession), Outcome::Closed);
@@ -127,7 +99,6 @@ impl Cluster {
         match self.routes("", RouteOp::Order { order, expected: None }) {
             RouteOutcome::Done { .. } => Ok(0),
             RouteOutcome::Moving { id } => Ok(id),
-            RouteOutcome::Key { id } => Ok(id.into()),
             RouteOutcome::Refused(why) => Err(why),
         }
     }
@@ -439,80 +410,15 @@ fn a_member_whose_disk_was_replaced_is_a_learner() {
 }
 
 #[test]
-fn a_process_is_listed_for_gossip_until_its_session_ends() {
+fn expired_node_keeps_its_row_only_while_it_is_a_group_member() {
     let mut c = two_groups();
-    for name in ["n1", "n5", "client"] {
-        if name == "client" {
-            c.open(name);
-        }
-        c.gossip(name, 1);
-        assert_eq!(c.table().nodes[name].gossip.session, c.sessions[name]);
-    }
-    let before = c.table();
-    c.gossip("client", 1);
-    assert_eq!(c.table(), before, "nothing has changed");
-    assert!(!before.nodes["client"].keeps_shards() && before.keeper("client").is_none());
-    assert_eq!(c.order(RouteOrder::Drain("client".into())), Err(RouteObjection::NoNode));
-
-    c.join("n1");
-    assert_eq!(c.table().nodes["n1"].gossip.address, "n1:1");
-    for name in ["n1", "n5", "client"] {
-        c.stop(name);
+    for _ in 0..5 {
+        c.ticks_ms += 2_000;
+        c.apply(SessionId(0), Op::Tick);
     }
     let nodes = c.table().nodes;
-    assert_eq!(nodes["n1"].gossip, GossipEndpoint::default(), "it has a place in a group");
-    assert!(!nodes.contains_key("n5") && !nodes.contains_key("client"));
-    let RouteQueryResult::Rows(page) = c.query(RouteQuery::Changes(before.rev)) else { panic!() };
-    let left = RouteRow::GossipLeft("client".into(), c.sessions["client"]);
-    assert!(page.rows.contains(&left), "{page:?}");
-
-    // One that runs out has not left.
-    c.open("client");
-    c.gossip("client", 1);
-    let rev = c.table().rev;
-    c.pass(10_000, false);
-    assert!(!c.table().nodes.contains_key("client"));
-    let RouteQueryResult::Rows(page) = c.query(RouteQuery::Changes(rev)) else { panic!() };
-    assert!(!page.rows.iter().any(|row| matches!(row, RouteRow::GossipLeft(..))), "{page:?}");
-}
-
-#[test]
-fn keys_for_gossip_follow_each_other() {
-    let mut c = Cluster::new(1);
-    let ids =
-        |c: &Cluster| -> Vec<u32> { c.table().gossip_keys.keys.iter().map(|key| key.id).collect() };
-    let state = |c: &Cluster| (ids(c), c.table().gossip_keys.in_use);
-    let secret = |n: u8| GossipSecret([n; 32]);
-    c.gossip("n1", 1);
-    c.gossip("n1", 2);
-    assert_eq!(state(&c), (vec![1], 1), "the first one counts");
-
-    assert_eq!(c.keys(GossipKeyOp::Rotate(secret(2))), Ok(2));
-    assert_eq!(c.keys(GossipKeyOp::Rotate(secret(2))), Ok(2), "asked again");
-    assert_eq!(state(&c), (vec![1, 2], 1));
-    assert_eq!(c.keys(GossipKeyOp::Remove(1)), Err(RouteObjection::KeyInUse));
-    c.pass(60_000, true);
-    assert_eq!(state(&c), (vec![1, 2], 2));
-    c.pass(86_340_000, true);
-    assert_eq!(state(&c), (vec![2], 2));
-
-    // It is a day old, so that the next registration brings another one.
-    c.gossip("n1", 3);
-    c.gossip("n1", 4);
-    assert_eq!(state(&c), (vec![2, 3], 2));
-    assert_eq!(c.keys(GossipKeyOp::Install(secret(5))), Ok(4));
-    assert_eq!(c.keys(GossipKeyOp::Install(secret(6))), Ok(5));
-    assert_eq!(c.keys(GossipKeyOp::Install(secret(7))), Err(RouteObjection::Full));
-    assert_eq!(c.keys(GossipKeyOp::Use(4)), Ok(4));
-    c.pass(60_000, true);
-    assert_eq!(state(&c), (vec![2, 3, 4, 5], 4), "an order counts for more than the rotation");
-    assert_eq!(c.keys(GossipKeyOp::Remove(5)), Ok(5));
-    assert_eq!(c.keys(GossipKeyOp::Remove(5)), Ok(5), "asked again");
-    for unknown in [0, 6] {
-        assert_eq!(c.keys(GossipKeyOp::Remove(unknown)), Err(RouteObjection::NoKey));
-        assert_eq!(c.keys(GossipKeyOp::Use(unknown)), Err(RouteObjection::NoKey));
-    }
-    assert!(!format!("{:?}", c.table()).contains("[2, 2"), "no log shows a key");
+    assert_eq!(nodes["n1"].session, SessionId(0));
+    assert!(!nodes.contains_key("n5"));
 }
 
 /// Applies random operations. A copy that follows the changes equals the table, and so does one
@@ -529,7 +435,7 @@ fn copies_follow_the_table() {
         let last = (first + pick(3) as u32).min(15);
         let number = pick(2) as u32 + 1;
         let attempt = pick(3) as u32;
-        match pick(14) {
+        match pick(12) {
             0 => _ = c.order(moved(&group, first, last)),
             1 => _ = c.order(RouteOrder::Member { group, node, replaces: format!("n{}", pick(5)) }),
             2 => _ = c.order(RouteOrder::Abort(id)),
@@ -541,12 +447,10 @@ fn copies_follow_the_table() {
                 c.start(&node);
                 (1..3).for_each(|group| _ = c.campaign(group, &node));
             }
-            7 => c.gossip(&node, 1),
-            8 => _ = c.keys(GossipKeyOp::Rotate(GossipSecret([attempt as u8; 32]))),
             _ if c.leader(number).is_empty() => {}
-            9 => _ = c.admit(number, &node),
-            10 => _ = c.drive(number, DriveOp::Exclude { node }),
-            11 | 12 => {
+            7 => _ = c.admit(number, &node),
+            8 => _ = c.drive(number, DriveOp::Exclude { node }),
+            9 | 10 => {
                 let moves: Vec<MoveRow> = c.table().moves.into_values().collect();
                 for row in moves.iter().filter(|row| row.group() == number) {
                     let target_epoch = c.leaders[&format!("g{}", 3 - number)].1;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::gossip::{GossipEndpoint, GossipKeys};
 use crate::base::codec::{Decode, Encode};
 use crate::base::{SessionId, Token};
 
@@ -44,20 +43,18 @@ pub enum NodeState {
     Gone,
 }
 
-/// A node that can be a member of groups, or takes part in gossip.
+/// A node that can be a member of groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
 pub struct NodeRow {
     /// The node's name: that of its session.
     pub name: String,
-    /// Session under which it keeps shards; 0 after the session has ended, and for a node that
-    /// keeps none.
+    /// Session under which it keeps shards; 0 after the session has ended.
     pub session: SessionId,
     /// Address at which clients of the host reach it.
     pub address: String,
     /// Labels. Members of a group are put into different values of `zone`.
     pub labels: BTreeMap<String, String>,
-    /// Share of the load that it can take, in thousandths of an ordinary node; 0 for a node that
-    /// keeps no shards.
+    /// Share of the load that it can take, in thousandths of an ordinary node.
     pub weight: u32,
     /// Most groups of which it can be a member; 0 for any number.
     pub room: u32,
@@ -67,16 +64,9 @@ pub struct NodeRow {
     pub state: NodeState,
     /// Revision of the table at which the row last changed.
     pub rev: u64,
-    /// Part that it takes in gossip.
-    pub gossip: GossipEndpoint,
 }
 
 impl NodeRow {
-    /// Returns whether the node can be a member of groups. Others only take part in gossip.
-    pub fn keeps_shards(&self) -> bool {
-        self.weight != 0
-    }
-
     /// Returns the node's zone; empty for none.
     pub fn zone(&self) -> &str {
         self.labels.get("zone").map_or("", String::as_str)
@@ -306,10 +296,6 @@ pub enum RouteRow {
     MoveGone(u64),
     /// Revision of the table: the last row of a snapshot.
     Revision(u64),
-    /// The keys for gossip.
-    GossipKeys(GossipKeys),
-    /// A node whose process has closed its session, and with it left gossip. Only among changes.
-    GossipLeft(String, SessionId),
 }
 
 /// Place after which a page begins.

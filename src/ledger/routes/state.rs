@@ -6,7 +6,6 @@ use super::super::bounds::{bytes, count};
 use super::super::component::{Component, ComponentContext, Eligibility, QueryContext};
 use super::super::offices::GranterLock;
 use super::super::refusal::Refusal;
-use super::gossip::GossipKeys;
 use super::op::{
     DriveOp, KeptData, RouteObjection, RouteOp, RouteOrder, RouteOutcome, RoutePage, RouteQuery,
     RouteQueryResult,
@@ -46,8 +45,6 @@ enum RouteKey {
     Move(u64),
     Ended(u64),
     Shards(ShardRun),
-    GossipKeys,
-    GossipLeft(String, SessionId),
 }
 
 /// The table of routes, and its latest changes.
@@ -106,22 +103,9 @@ impl RouteChange<'_> {
         self.routes.table.put(RouteRow::Node(NodeRow { rev: self.rev, ..row }));
     }
 
-    /// Removes a node from the table, or only its part in the groups while it takes part in gossip.
-    pub(super) fn remove_node(&mut self, node: NodeRow) {
-        let NodeRow { name, gossip, .. } = node;
-        if gossip.session.0 != 0 {
-            return self.put_node(NodeRow { name, gossip, ..NodeRow::default() });
-        }
+    pub(super) fn remove_node(&mut self, name: String) {
         self.routes.table.nodes.remove(&name);
         self.note(RouteKey::Node(name));
-    }
-
-    /// Replaces the keys for gossip, if the new ones are different.
-    pub(super) fn put_gossip_keys(&mut self, keys: GossipKeys) {
-        if keys != self.routes.table.gossip_keys {
-            self.note(RouteKey::GossipKeys);
-            self.routes.table.put(RouteRow::GossipKeys(keys));
-        }
     }
 
     pub(super) fn put_group(&mut self, row: GroupRow) {
@@ -175,13 +159,10 @@ impl Routes {
 
     /// Returns whether an operation is refused while the table is frozen.
     fn is_frozen_for(&self, op: &RouteOp) -> bool {
-        let may_pass = match op {
-            RouteOp::Order { order, .. } => {
-                matches!(order, RouteOrder::Confirm | RouteOrder::Assign { .. })
-            }
-            RouteOp::Gossip { .. } | RouteOp::GossipKeys(_) => true,
-            RouteOp::Join { .. } | RouteOp::Drive { .. } | RouteOp::Rebalance { .. } => false,
-        };
+        let may_pass = matches!(
+            op,
+            RouteOp::Order { order: RouteOrder::Confirm | RouteOrder::Assign { .. }, .. }
+        );
         self.table.settings.frozen && !may_pass
     }
 
@@ -203,34 +184,19 @@ impl Routes {
     }
 
     /// Forgets sessions that have ended, with the nodes that were registered by nothing else.
-    /// `closed` says whether they were closed, or have run out.
-    fn forget(&mut self, lives: &dyn Fn(SessionId) -> bool, closed: bool, now: u64) {
-        let has_ended = |session: SessionId| session.0 != 0 && !lives(session);
-        let ended = |node: &&NodeRow| has_ended(node.session) || has_ended(node.gossip.session);
+    fn forget(&mut self, lives: &dyn Fn(SessionId) -> bool, now: u64) {
+        let ended = |node: &&NodeRow| node.session.0 != 0 && !lives(node.session);
         let ended: Vec<NodeRow> = self.table.nodes.values().filter(ended).cloned().collect();
-        if ended.is_empty() {
-            return;
-        }
         self.change(now, |change| {
             for mut node in ended {
-                if has_ended(node.gossip.session) {
-                    let left = std::mem::take(&mut node.gossip);
-                    if closed {
-                        change.note(RouteKey::GossipLeft(node.name.clone(), left.session));
-                    }
-                }
-                let kept_shards = has_ended(node.session);
-                if kept_shards {
-                    node.session = SessionId(0);
-                }
+                node.session = SessionId(0);
                 let groups: Vec<GroupRow> = change.table().groups_of(&node.name).cloned().collect();
-                let is_idle = node.session.0 == 0 && node.state == NodeState::Active;
-                if groups.is_empty() && is_idle {
-                    change.remove_node(node);
+                if groups.is_empty() && node.state == NodeState::Active {
+                    change.remove_node(node.name);
                     continue;
                 }
                 change.put_node(node.clone());
-                for mut group in groups.into_iter().filter(|_| kept_shards) {
+                for mut group in groups {
                     for member in group.members.iter_mut().filter(|m| m.node == node.name) {
                         member.session = SessionId(0);
                     }
@@ -282,8 +248,6 @@ impl Routes {
                 let parts = table.parts(std::slice::from_ref(run));
                 return parts.map(|(part, group)| RouteRow::Shards(part, group)).collect();
             }
-            RouteKey::GossipKeys => RouteRow::GossipKeys(table.gossip_keys.clone()),
-            RouteKey::GossipLeft(name, session) => RouteRow::GossipLeft(name.clone(), *session),
         }]
     }
 
@@ -298,14 +262,8 @@ impl Routes {
             PageMark::Shard(_) => 5,
         };
         let at = after.map_or(0, place);
-        // Both are short, so that no page ends between them.
-        let single = (at == 0).then(|| {
-            let rows = [
-                RouteRow::Settings(table.settings),
-                RouteRow::GossipKeys(table.gossip_keys.clone()),
-            ];
-            rows.map(|row| (row, PageMark::Node(String::new())))
-        });
+        let settings =
+            (at == 0).then(|| (RouteRow::Settings(table.settings), PageMark::Node(String::new())));
         let node = match after {
             Some(PageMark::Node(name)) => name.as_str(),
             _ => "",
@@ -349,9 +307,8 @@ impl Routes {
         let shards = table.runs(shard).filter(|(_, group)| *group != 0);
         let shards =
             shards.map(|(run, group)| (RouteRow::Shards(run, group), PageMark::Shard(run.last)));
-        single
+        settings
             .into_iter()
-            .flatten()
             .chain(nodes.into_iter().flatten())
             .chain(groups.into_iter().flatten())
             .chain(moves.into_iter().flatten())
@@ -472,8 +429,6 @@ impl Component for Routes {
                 check_labels(labels)
             }
             RouteOp::Order { order, .. } => check_order(order),
-            RouteOp::Gossip { address, .. } => bytes("gossip", address, NODE_TEXT_MAX),
-            RouteOp::GossipKeys(_) => Ok(()),
             RouteOp::Drive { step, .. } => check_step(step),
             RouteOp::Rebalance { office, order, .. } => {
                 let may_order = matches!(
@@ -508,10 +463,7 @@ impl Component for Routes {
     fn required_lock(op: &RouteOp) -> Option<&GranterLock> {
         match op {
             RouteOp::Drive { office, .. } | RouteOp::Rebalance { office, .. } => Some(office),
-            RouteOp::Join { .. }
-            | RouteOp::Order { .. }
-            | RouteOp::Gossip { .. }
-            | RouteOp::GossipKeys(_) => None,
+            RouteOp::Join { .. } | RouteOp::Order { .. } => None,
         }
     }
 
@@ -557,11 +509,6 @@ impl Component for Routes {
             RouteOp::Order { order, expected } => {
                 Ok(change.order(order, *expected, reader.is_some(), &number))
             }
-            RouteOp::Gossip { address, secret } => {
-                let Some((session, name)) = asker else { return Err(Refusal::NoSession) };
-                Ok(change.gossip(name, session, address, *secret))
-            }
-            RouteOp::GossipKeys(op) => Ok(change.change_gossip_keys(op)),
             RouteOp::Rebalance { order, expected, .. } => match cx.lock_check {
                 Ok(()) => Ok(change.order(order, Some(*expected), reader.is_some(), &number)),
                 Err(current) => Ok(Err(RouteObjection::NotLeader { current })),
@@ -585,6 +532,7 @@ impl Component for Routes {
             RouteQuery::Page(after) => RouteQueryResult::Rows(self.page(after.as_ref(), cx.now)),
             RouteQuery::Changes(since) => self.changes_after(*since, cx.now),
             RouteQuery::Objections(order) => RouteQueryResult::Texts(self.objections(order)),
+            RouteQuery::Revision => self.changes_after(self.table.rev, cx.now),
         }
     }
 
@@ -638,23 +586,16 @@ impl Component for Routes {
     }
 
     fn names_ended_session(&self, lives: &dyn Fn(SessionId) -> bool) -> bool {
-        let has_ended = |session: SessionId| session.0 != 0 && !lives(session);
-        let mut nodes = self.table.nodes.values();
-        nodes.any(|node| has_ended(node.session) || has_ended(node.gossip.session))
-    }
-
-    fn deadline(&self) -> Option<u64> {
-        self.table.gossip_keys.deadline()
+        self.table.nodes.values().any(|node| node.session.0 != 0 && !lives(node.session))
     }
 
     fn expire(&mut self, _limit: u32, cx: &mut ComponentContext<'_>) {
         let (now, ledger) = (cx.now, cx.ledger);
-        self.forget(&|session| ledger.session_lives(session, now), false, now);
-        self.change(now, |change| change.advance_gossip_keys());
+        self.forget(&|session| ledger.session_lives(session, now), now);
     }
 
     fn forget_session(&mut self, session: SessionId, cx: &mut ComponentContext<'_>) {
-        self.forget(&|other| other != session, true, cx.now);
+        self.forget(&|other| other != session, cx.now);
     }
 }
 

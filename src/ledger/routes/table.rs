@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::gossip::GossipKeys;
 use super::row::{
     GroupMember, GroupRow, MoveKind, MoveRecord, MoveRow, NodeRow, NodeState, RouteRow,
     RouteSettings, ShardRun,
@@ -25,8 +24,6 @@ pub struct RouteTable {
     pub moves: BTreeMap<u64, MoveRow>,
     /// Moves that have ended, the latest last.
     pub history: VecDeque<MoveRecord>,
-    /// The keys for gossip.
-    pub gossip_keys: GossipKeys,
     /// Numbers of the groups, by name.
     names: BTreeMap<String, u32>,
     /// Number of the group of each shard; 0 for none.
@@ -49,11 +46,6 @@ impl RouteTable {
     /// Returns the group of this name.
     pub fn group(&self, name: &str) -> Option<&GroupRow> {
         self.groups.get(self.names.get(name)?)
-    }
-
-    /// Returns the node of this name, if it keeps shards.
-    pub fn keeper(&self, name: &str) -> Option<&NodeRow> {
-        self.nodes.get(name).filter(|node| node.keeps_shards())
     }
 
     /// Returns the name of a group; a dash for one that is gone.
@@ -187,8 +179,6 @@ impl RouteTable {
             }
             RouteRow::MoveGone(id) => drop(self.moves.remove(&id)),
             RouteRow::Revision(rev) => self.rev = rev,
-            RouteRow::GossipKeys(keys) => self.gossip_keys = keys,
-            RouteRow::GossipLeft(..) => {}
         }
     }
 

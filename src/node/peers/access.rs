@@ -190,7 +190,7 @@ impl NodePeers {
 
     /// Returns the revision of the ledger's table that gossip knows of.
     pub(in crate::node) fn rev(&self) -> u64 {
-        self.service.rev()
+        self.directory.routes_rev()
     }
 
     /// Loses all news of the ledger's table from now on.

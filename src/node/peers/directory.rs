@@ -1,7 +1,11 @@
 //! Follows the ledger's list of the processes that take part in gossip, and lists this one.
+//!
+//! Datagrams carry the revision of the sender's directory, so that a process that has missed a
+//! notification learns of it from its peers. That revision is the sum of the revisions of the list
+//! and of the routing table: both only grow, so a higher sum means that one of them is newer.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -10,14 +14,20 @@ use tokio::sync::{Notify, watch};
 
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Result, SessionId, Status};
-use crate::ledger::routes::{
-    GOSSIP_HOSTS_MAX, GossipEndpoint, GossipKeys, NodeRow, RouteOp, RouteOutcome, RouteRow, WATCHED,
+use crate::engine::LedgerReader;
+use crate::ledger::gossip::{
+    GOSSIP_HOSTS_MAX, GOSSIP_WATCHED, GossipKeys, GossipOp, GossipOutcome, GossipPage, GossipRow,
+    ParticipantStatus,
 };
-use crate::ledger::{ComponentOp, ComponentOutcome, KeyPattern, Op, Outcome, Request};
+use crate::ledger::routes::{self, RouteQuery, RouteQueryResult};
+use crate::ledger::{
+    ComponentOutcome, ComponentQuery, ComponentResult, KeyPattern, Outcome, Query, QueryResult,
+    Request,
+};
 use crate::membership::{Departure, Directory, KeyRing, ListedHost};
 use crate::node::convert::unexpected;
 use crate::node::session::Session;
-use crate::node::table_feed::{LockFeed, TableUpdate, read_table};
+use crate::node::table_feed::{LockFeed, query_table};
 
 /// Shortest time between two reads of the list. Changes of that time are read together.
 const BATCH: Duration = Duration::from_millis(100);
@@ -28,54 +38,82 @@ const REFUSED_US: u64 = 10_000_000;
 /// Time for which the end of a session is told, us.
 const DEPARTED_US: u64 = 3_600_000_000;
 
-/// Part of the ledger's table that concerns gossip.
+/// A copy of the ledger's gossip participants and keys.
 #[derive(Default)]
-struct HostList {
+pub(in crate::node) struct HostList {
     rev: u64,
-    hosts: BTreeMap<String, GossipEndpoint>,
-    keys: GossipKeys,
-    /// Sessions that are no longer listed, with their names, since they were taken last.
-    gone: Vec<(String, SessionId)>,
-    /// Those of them that were closed.
-    closed: HashSet<SessionId>,
+    pub(in crate::node) hosts: BTreeMap<String, ListedHost>,
+    pub(in crate::node) keys: GossipKeys,
+    /// The ledger's clock at the last update, ms.
+    clock_ms: u64,
+}
+
+fn query_page(ledger: &impl LedgerReader, after: u64) -> Result<GossipPage> {
+    match ledger.query(Query::Component(ComponentQuery::Gossip(after)))? {
+        QueryResult::Component(ComponentResult::Gossip(page)) => Ok(page),
+        other => Err(Error::new(Status::Internal, format!("unexpected query result: {other:?}"))),
+    }
 }
 
 impl HostList {
-    fn put(&mut self, row: RouteRow) {
-        let (name, known) = match row {
-            RouteRow::Node(NodeRow { name, gossip, .. }) if gossip.session.0 != 0 => {
-                let session = gossip.session;
-                let known = self.hosts.insert(name.clone(), gossip);
-                (name, known.filter(|known| known.session != session))
-            }
-            RouteRow::Node(NodeRow { name, .. }) | RouteRow::NodeGone(name) => {
-                let known = self.hosts.remove(&name);
-                (name, known)
-            }
-            RouteRow::GossipKeys(keys) => return self.keys = keys,
-            RouteRow::GossipLeft(_, session) => {
-                self.closed.insert(session);
-                return;
-            }
-            _ => return,
-        };
-        self.gone.extend(known.map(|known| (name, known.session)));
+    /// Reads the changes since the last update. Returns the hosts that have departed.
+    pub(in crate::node) fn update(
+        &mut self,
+        ledger: &impl LedgerReader,
+    ) -> Result<Vec<(ListedHost, Departure)>> {
+        let mut page = query_page(ledger, self.rev)?;
+        let is_reload = !(page.floor..=page.rev).contains(&self.rev);
+        if is_reload {
+            page = query_page(ledger, 0)?;
+        }
+        let since = if is_reload { page.rev } else { self.rev };
+        let mut rows = std::mem::take(&mut page.rows);
+        while let Some(after) = page.next {
+            page = query_page(ledger, after)?;
+            rows.append(&mut page.rows);
+        }
+        if page.floor > since {
+            let text = "cannot read the gossip participants: they change faster than they are read";
+            return Err(Error::new(Status::Unavailable, text));
+        }
+        let mut departed = Vec::new();
+        if is_reload {
+            let known: HashSet<u64> = rows.iter().map(|row| row.session.0).collect();
+            self.hosts.retain(|_, host| {
+                let is_known = known.contains(&host.session);
+                departed.extend((!is_known).then(|| (host.clone(), Departure::RanOut)));
+                is_known
+            });
+        }
+        departed.extend(rows.into_iter().filter_map(|row| self.apply(row)));
+        (self.rev, self.keys, self.clock_ms) = (page.rev, page.keys, page.clock_ms);
+        Ok(departed)
     }
 
-    /// Replaces the list by one that was read as a whole.
-    fn replace(&mut self, list: HostList) {
-        let before = std::mem::replace(self, list);
-        for (name, GossipEndpoint { session, .. }) in before.hosts {
-            if self.hosts.get(&name).is_none_or(|host| host.session != session) {
-                self.gone.push((name, session));
+    /// Returns the host that the row removes or replaces.
+    fn apply(&mut self, row: GossipRow) -> Option<(ListedHost, Departure)> {
+        let (name, session) = (row.name, row.session.0);
+        let departure = match row.status {
+            ParticipantStatus::Listed(address) => {
+                let host = ListedHost { name: name.clone(), address, session };
+                let replaced = self.hosts.insert(name, host).filter(|old| old.session != session);
+                return replaced.map(|old| (old, Departure::RanOut));
             }
-        }
+            ParticipantStatus::Closed => Departure::Closed,
+            ParticipantStatus::Expired => Departure::RanOut,
+        };
+        // A reload also returns departures that are older than the host's current session.
+        self.hosts.get(&name).filter(|host| host.session <= session)?;
+        let host = self.hosts.remove(&name)?;
+        let departure = if host.session == session { departure } else { Departure::RanOut };
+        Some((host, departure))
     }
 }
 
 /// State of a [`DirectoryFollower`].
 struct FollowerState {
-    changes: LockFeed,
+    /// Watches of the list and of the routing table.
+    changes: [LockFeed; 2],
     list: HostList,
     /// Ends of sessions, the latest last, with the times at which this process learnt of them, us.
     departed: VecDeque<(u64, (String, u64, Departure))>,
@@ -83,8 +121,8 @@ struct FollowerState {
     listed: SessionId,
     /// Time from which this process tries again to be listed, us.
     retry_us: u64,
-    /// Reading of the ledger's clock, ms, and the time at which it was read, us.
-    clock: (u64, u64),
+    /// Time at which the list was last read, us.
+    read_us: u64,
 }
 
 /// Copy of the ledger's list, kept up to date by a task.
@@ -94,6 +132,8 @@ pub(in crate::node) struct DirectoryFollower {
     address: String,
     state: Mutex<FollowerState>,
     directory: watch::Sender<Arc<Directory>>,
+    /// The revision of the routing table at the last read.
+    routes_rev: AtomicU64,
     /// True while the table has changed since it was read.
     is_stale: AtomicBool,
     /// Rung when the table has changed.
@@ -109,9 +149,11 @@ impl DirectoryFollower {
         runtime: &Handle,
     ) -> Result<Arc<DirectoryFollower>> {
         let bell: Arc<Notify> = Arc::default();
-        let ring = bell.clone();
-        let changes =
-            LockFeed::new(KeyPattern::Key(Key::new(WATCHED)?), Arc::new(move || ring.notify_one()));
+        let feed = |key: Key| {
+            let ring = bell.clone();
+            LockFeed::new(KeyPattern::Key(key), Arc::new(move || ring.notify_one()))
+        };
+        let changes = [Key::new(GOSSIP_WATCHED)?, Key::new(routes::WATCHED)?].map(feed);
         let follower = Arc::new(DirectoryFollower {
             session: session.clone(),
             address,
@@ -121,9 +163,10 @@ impl DirectoryFollower {
                 departed: VecDeque::new(),
                 listed: SessionId(0),
                 retry_us: 0,
-                clock: (0, 0),
+                read_us: 0,
             }),
             directory: watch::Sender::new(Arc::default()),
+            routes_rev: AtomicU64::new(0),
             is_stale: AtomicBool::new(true),
             bell: bell.clone(),
             closed: AtomicBool::new(false),
@@ -135,6 +178,11 @@ impl DirectoryFollower {
     /// Returns the list, as it changes.
     pub(super) fn subscribe(&self) -> watch::Receiver<Arc<Directory>> {
         self.directory.subscribe()
+    }
+
+    /// Returns the latest revision of the routing table that this process knows of.
+    pub(super) fn routes_rev(&self) -> u64 {
+        self.routes_rev.load(SeqCst)
     }
 
     /// Reads the list soon, for instance because a peer has a newer one.
@@ -156,7 +204,7 @@ impl DirectoryFollower {
     /// Loses all news of the table from now on.
     #[cfg(test)]
     pub(super) fn lose_news(&self) -> Result<()> {
-        lock(&self.state).changes = LockFeed::deaf()?;
+        lock(&self.state).changes = [LockFeed::deaf()?, LockFeed::deaf()?];
         Ok(())
     }
 
@@ -179,8 +227,9 @@ impl DirectoryFollower {
     /// next key. The first process of the list does the latter.
     fn is_registration_due(&self, state: &FollowerState) -> bool {
         let (session, now_us) = (self.session.id(), self.now_us());
-        let (clock_ms, read_us) = state.clock;
-        let is_first = state.list.hosts.values().next().is_some_and(|host| host.session == session);
+        let (clock_ms, read_us) = (state.list.clock_ms, state.read_us);
+        let is_first =
+            state.list.hosts.values().next().is_some_and(|host| host.session == session.0);
         let is_key_due = || {
             is_first && state.list.keys.is_due(clock_ms + now_us.saturating_sub(read_us) / 1_000)
         };
@@ -202,43 +251,32 @@ impl DirectoryFollower {
 
     fn read(&self, state: &mut FollowerState) -> Result<()> {
         let (engine, now_us) = (&self.session.context.engine, self.now_us());
-        let changes = state.changes.take(engine, now_us);
+        let changes = state.changes.each_mut().map(|feed| feed.take(engine, now_us));
         let is_stale = self.is_stale.swap(false, SeqCst);
-        if !is_stale && changes.is_some_and(|changes| changes.is_empty()) {
+        if !is_stale && changes.iter().all(|changes| changes.as_ref().is_some_and(Vec::is_empty)) {
             return Ok(());
         }
-        let update = read_table(engine, state.list.rev, HostList::put)
-            .inspect_err(|_| self.is_stale.store(true, SeqCst))?;
-        let page = match update {
-            TableUpdate::Changes(mut page) => {
-                std::mem::take(&mut page.rows).into_iter().for_each(|row| state.list.put(row));
-                page
+        let updated = query_table(engine, RouteQuery::Revision).and_then(|result| {
+            if let RouteQueryResult::Rows(page) = result {
+                self.routes_rev.store(page.rev, SeqCst);
             }
-            TableUpdate::Copy(list, page) => {
-                state.list.replace(list);
-                page
-            }
-        };
-        state.list.rev = page.rev;
-        state.clock = (page.clock_ms, now_us);
+            state.list.update(engine)
+        });
+        let departed = updated.inspect_err(|_| self.is_stale.store(true, SeqCst))?;
+        state.read_us = now_us;
         if !state.list.hosts.contains_key(self.session.name()) {
             state.listed = SessionId(0);
         }
-        note_departures(state, now_us);
+        note_departures(state, departed, now_us);
         self.publish(state);
         Ok(())
     }
 
     fn publish(&self, state: &FollowerState) {
-        let host = |(name, host): (&String, &GossipEndpoint)| ListedHost {
-            name: name.clone(),
-            address: host.address.clone(),
-            session: host.session.0,
-        };
         let keys = &state.list.keys;
         self.directory.send_replace(Arc::new(Directory {
-            rev: state.list.rev,
-            hosts: state.list.hosts.iter().map(host).collect(),
+            rev: state.list.rev + self.routes_rev(),
+            hosts: state.list.hosts.values().cloned().collect(),
             departed: state.departed.iter().map(|(_, departed)| departed.clone()).collect(),
             keys: KeyRing {
                 keys: keys.keys.iter().map(|key| (key.id, key.secret.0)).collect(),
@@ -251,17 +289,16 @@ impl DirectoryFollower {
     fn register(&self, state: &mut FollowerState) -> Result<()> {
         let session = self.session.id();
         let (address, secret) = (self.address.clone(), self.session.context.gossip_secret());
-        let op = Op::Component(ComponentOp::Routes(RouteOp::Gossip { address, secret }));
-        let request = Request { session, seq: 0, op };
+        let request = Request { session, seq: 0, op: GossipOp::Join { address, secret }.into() };
         let answer = self.session.context.engine.execute(&request);
         let error = match answer {
-            Ok(Outcome::Component(ComponentOutcome::Routes(RouteOutcome::Done { .. }))) => {
+            Ok(Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Joined))) => {
                 // The next round reads the row.
                 self.is_stale.store(true, SeqCst);
                 state.listed = session;
                 return Ok(());
             }
-            Ok(Outcome::Component(ComponentOutcome::Routes(RouteOutcome::Refused(_)))) => {
+            Ok(Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Refused(_)))) => {
                 let text = format!("{GOSSIP_HOSTS_MAX} processes take part in gossip already");
                 Error::new(Status::Limit, text)
             }
@@ -277,11 +314,9 @@ impl DirectoryFollower {
 }
 
 /// Notes which sessions have ended, and forgets those that ended long ago.
-fn note_departures(state: &mut FollowerState, now_us: u64) {
-    let closed = std::mem::take(&mut state.list.closed);
-    for (name, session) in std::mem::take(&mut state.list.gone) {
-        let end = if closed.contains(&session) { Departure::Closed } else { Departure::RanOut };
-        state.departed.push_back((now_us, (name, session.0, end)));
+fn note_departures(state: &mut FollowerState, hosts: Vec<(ListedHost, Departure)>, now_us: u64) {
+    for (host, departure) in hosts {
+        state.departed.push_back((now_us, (host.name, host.session, departure)));
     }
     let is_old = |(since_us, _): &(u64, _)| now_us.saturating_sub(*since_us) > DEPARTED_US;
     while state.departed.len() > GOSSIP_HOSTS_MAX || state.departed.front().is_some_and(is_old) {
@@ -305,5 +340,56 @@ async fn follow(follower: Weak<DirectoryFollower>, bell: Arc<Notify>) {
             drop(strong);
         }
         rung = tokio::time::timeout(LOOK, bell.notified()).await.is_ok();
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    /// Returns one row per page.
+    struct PagedRows {
+        floor: u64,
+        rows: Vec<(u64, &'static str, u64, ParticipantStatus)>,
+    }
+
+    impl LedgerReader for PagedRows {
+        fn query(&self, query: Query) -> Result<QueryResult> {
+            let Query::Component(ComponentQuery::Gossip(after)) = query else { unreachable!() };
+            let found = self.rows.iter().find(|(rev, ..)| *rev > after);
+            let row = found.cloned().map(|(_, name, session, status)| GossipRow {
+                name: name.into(),
+                session: SessionId(session),
+                status,
+            });
+            Ok(QueryResult::Component(ComponentResult::Gossip(GossipPage {
+                rev: self.rows.last().unwrap().0,
+                floor: self.floor,
+                clock_ms: 0,
+                keys: GossipKeys::default(),
+                rows: row.into_iter().collect(),
+                next: found.map(|(rev, ..)| *rev),
+            })))
+        }
+    }
+
+    #[test]
+    fn copy_reports_each_departure_once_even_after_a_reload() {
+        let listed = || ParticipantStatus::Listed("h:1".into());
+        let mut list = HostList::default();
+        let mut update = |floor, rows| -> Vec<_> {
+            let departed = list.update(&PagedRows { floor, rows }).unwrap();
+            departed.into_iter().map(|(host, departure)| (host.session, departure)).collect()
+        };
+        let (b, c) = ((2, "b", 2, listed()), (3, "c", 3, listed()));
+        assert_eq!(update(0, vec![(1, "a", 1, listed()), b.clone(), c.clone()]), []);
+        let (closed, restarted) = ((4, "a", 1, ParticipantStatus::Closed), (5, "a", 4, listed()));
+        let rows = vec![b.clone(), c, closed.clone(), restarted.clone()];
+        assert_eq!(update(0, rows), [(1, Departure::Closed)]);
+        // The departure of `c` was discarded before this copy read it.
+        let rows = vec![b, closed, restarted, (9, "d", 5, listed())];
+        assert_eq!(update(8, rows), [(3, Departure::RanOut)]);
+        assert_eq!(list.hosts.keys().collect::<Vec<_>>(), ["a", "b", "d"]);
     }
 }

@@ -10,5 +10,7 @@ mod settings;
 
 pub use self::access::NodePeer;
 pub(super) use self::access::NodePeers;
+#[cfg(test)]
+pub(super) use self::directory::HostList;
 pub use self::service::{PeerService, PeerSettings, PeerSubscriber};
 pub(super) use self::settings::GossipSettings;

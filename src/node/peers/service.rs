@@ -171,11 +171,6 @@ impl PeerService {
         self.core.now_ms()
     }
 
-    /// Returns the revision of the ledger's list in use.
-    pub fn rev(&self) -> u64 {
-        lock(&self.core.state).detector.rev()
-    }
-
     /// Pings a peer, because it may be gone: a connection to it has ended, or others suspect it and
     /// this process needs it.
     pub fn doubt(&self, name: &str) {

@@ -39,10 +39,7 @@ impl TableView<'_> {
                 self.range(ShardRun { first: shard, last: shard }, owner)
             }
             "groups" => self.table.groups.values().map(|group| self.group(group)).collect(),
-            "nodes" => {
-                let nodes = self.table.nodes.values().filter(|node| node.keeps_shards());
-                nodes.map(|node| self.node(node)).collect()
-            }
+            "nodes" => self.table.nodes.values().map(|node| self.node(node)).collect(),
             "moves" => json!({
                 "open": self.table.moves.values().map(|row| self.moved(row)).collect::<Vec<_>>(),
                 "ended": self.table.history.iter().map(|ended| {

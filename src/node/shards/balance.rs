@@ -331,7 +331,7 @@ impl ElectedPlanner for ElectedBalancer {
 /// Logs an order that was not carried out. The next plan looks at its subject again.
 fn log_refusal(op: &RouteOp, answer: &Result<RouteOutcome>) {
     match answer {
-        Ok(RouteOutcome::Done { .. } | RouteOutcome::Moving { .. } | RouteOutcome::Key { .. }) => {}
+        Ok(RouteOutcome::Done { .. } | RouteOutcome::Moving { .. }) => {}
         Ok(RouteOutcome::Refused(why)) => tracing::info!(?op, ?why, "an order of the balancer"),
         Err(error) => tracing::info!(?op, %error, "an order of the balancer"),
     }

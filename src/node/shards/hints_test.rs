@@ -8,9 +8,10 @@ use std::time::Duration;
 use super::{CopyProgress, ShardCopy, ShardHost, ShardOptions, ShardRun, Shards};
 use crate::base::{Config, Result, SessionId, Status, Token};
 use crate::engine::LedgerReader;
-use crate::ledger::routes::{GossipKeys, NodeState, RouteQuery, RouteQueryResult, RouteRow};
+use crate::ledger::routes::{NodeState, RouteQuery, RouteQueryResult, RouteRow};
 use crate::membership::{PeerState, sample_claim};
 use crate::net::DatagramSealer;
+use crate::node::peers::HostList;
 use crate::node::table_feed::query_table;
 use crate::node::{LockOptions, Node};
 use crate::waiting::{LIMIT, scaled_ms, wait_until};
@@ -165,16 +166,10 @@ impl Liar {
         });
         // From here on only the test speaks in its name.
         node.0.core.peers.get().unwrap().close();
-        let (mut keys, mut addresses, mut session) =
-            (GossipKeys::default(), BTreeMap::new(), SessionId(0));
-        for row in rows(&node) {
-            match row {
-                RouteRow::GossipKeys(row) => keys = row,
-                RouteRow::Node(row) if row.name == "liar" => session = row.gossip.session,
-                RouteRow::Node(row) => drop(addresses.insert(row.name, row.gossip.address)),
-                _ => {}
-            }
-        }
+        let mut list = HostList::default();
+        list.update(&node.0.context.engine).unwrap();
+        let (keys, session) = (list.keys, SessionId(list.hosts["liar"].session));
+        let addresses = list.hosts.into_values().map(|host| (host.name, host.address)).collect();
         let name = node.0.context.config.get("cluster_id").unwrap();
         let mut sealer = DatagramSealer::new(name, "liar", 1);
         let ring: Vec<_> = keys.keys.iter().map(|key| (key.id, key.secret.0)).collect();

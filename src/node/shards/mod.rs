@@ -168,11 +168,6 @@ impl Shards {
         let op = RouteOp::Order { order: order.clone(), expected };
         match core.execute(SessionId(0), op)? {
             RouteOutcome::Moving { id } => Ok(id),
-            // Only a change of the keys for gossip has this result.
-            RouteOutcome::Key { id } => Err(Error::new(
-                Status::Internal,
-                format!("an order for shards has changed key {id} for gossip"),
-            )),
             RouteOutcome::Done { rev } => {
                 // The caller sees its order in the next answer.
                 let seen =

@@ -320,10 +320,6 @@ pub(super) fn refused(
         RouteObjection::NotFrozen => {
             say(Status::Misuse, "the table of shards is in use, and not frozen".to_owned())
         }
-        // Objections to orders about the keys for gossip, which do not come here.
-        RouteObjection::NoKey | RouteObjection::KeyInUse => {
-            say(Status::Internal, format!("an answer to another question: {why:?}"))
-        }
     }
 }
 

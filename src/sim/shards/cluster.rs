@@ -247,7 +247,6 @@ impl Cluster {
             Outcome::Component(ComponentOutcome::Routes(outcome)) => match outcome {
                 RouteOutcome::Done { .. } => Ok(0),
                 RouteOutcome::Moving { id } => Ok(id),
-                RouteOutcome::Key { id } => Ok(id.into()),
                 RouteOutcome::Refused(why) => Err(why),
             },
             other => panic!("{other:?}"),

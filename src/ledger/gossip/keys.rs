@@ -1,12 +1,7 @@
-//! Processes that take part in gossip, and the keys that seal their datagrams.
+//! The keys that seal gossip datagrams, and their rotation.
 
-use serde::Serialize;
-
-use super::op::{RouteAnswer, RouteObjection, RouteOutcome};
-use super::row::NodeRow;
-use super::state::RouteChange;
-use super::{GOSSIP_HOSTS_MAX, GOSSIP_KEYS_MAX, NODES_MAX};
-use crate::base::SessionId;
+use super::GOSSIP_KEYS_MAX;
+use super::op::GossipRefusal;
 use crate::base::codec::{Decode, Encode};
 
 /// Age at which a new key is due, and time for which a former one is kept, ms.
@@ -22,15 +17,6 @@ impl std::fmt::Debug for GossipSecret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("GossipSecret(..)")
     }
-}
-
-/// Part that the process of a node takes in gossip.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
-pub struct GossipEndpoint {
-    /// Address for its datagrams, `host:port`; empty for none.
-    pub address: String,
-    /// Its session; 0 for none.
-    pub session: SessionId,
 }
 
 /// A key that seals datagrams.
@@ -83,12 +69,12 @@ impl GossipKeys {
             && latest.is_none_or(|since_ms| now_ms >= since_ms + DAY_MS)
     }
 
-    fn install(&mut self, secret: GossipSecret, now_ms: u64) -> Result<u32, RouteObjection> {
+    fn install(&mut self, secret: GossipSecret, now_ms: u64) -> Result<u32, GossipRefusal> {
         if let Some(known) = self.keys.iter().find(|key| key.secret == secret) {
             return Ok(known.id);
         }
         if self.keys.len() >= GOSSIP_KEYS_MAX || self.last == u32::MAX {
-            return Err(RouteObjection::Full);
+            return Err(GossipRefusal::Full);
         }
         self.last += 1;
         self.keys.push(GossipKey { id: self.last, secret, since_ms: now_ms });
@@ -98,7 +84,7 @@ impl GossipKeys {
         Ok(self.last)
     }
 
-    fn rotate(&mut self, secret: GossipSecret, now_ms: u64) -> Result<u32, RouteObjection> {
+    fn rotate(&mut self, secret: GossipSecret, now_ms: u64) -> Result<u32, GossipRefusal> {
         let (before, id) = (self.last, self.install(secret, now_ms)?);
         if self.last != before && id != self.in_use {
             self.next = id;
@@ -107,17 +93,17 @@ impl GossipKeys {
     }
 
     /// Carries out a change. Returns the number of the key that it concerns.
-    fn change(&mut self, op: &GossipKeyOp, now_ms: u64) -> Result<u32, RouteObjection> {
+    pub(super) fn change(&mut self, op: &GossipKeyOp, now_ms: u64) -> Result<u32, GossipRefusal> {
         match op {
             GossipKeyOp::Install(secret) => self.install(*secret, now_ms),
             GossipKeyOp::Rotate(secret) => self.rotate(*secret, now_ms),
             GossipKeyOp::Use(id) => {
-                self.find(*id).ok_or(RouteObjection::NoKey)?;
+                self.find(*id).ok_or(GossipRefusal::NoKey)?;
                 (self.in_use, self.next) = (*id, 0);
                 Ok(*id)
             }
-            GossipKeyOp::Remove(id) if *id == 0 || *id > self.last => Err(RouteObjection::NoKey),
-            GossipKeyOp::Remove(id) if *id == self.in_use => Err(RouteObjection::KeyInUse),
+            GossipKeyOp::Remove(id) if *id == 0 || *id > self.last => Err(GossipRefusal::NoKey),
+            GossipKeyOp::Remove(id) if *id == self.in_use => Err(GossipRefusal::KeyInUse),
             GossipKeyOp::Remove(id) => {
                 self.keys.retain(|key| key.id != *id);
                 if self.next == *id {
@@ -137,58 +123,12 @@ impl GossipKeys {
     }
 
     /// Uses the next key, and removes those before the present one, once it is time.
-    fn advance(&mut self, now_ms: u64) {
+    pub(super) fn advance(&mut self, now_ms: u64) {
         if self.find(self.next).is_some_and(|key| now_ms >= key.since_ms + SPREAD_MS) {
             (self.in_use, self.next) = (self.next, 0);
         }
         if self.find(self.in_use).is_some_and(|key| now_ms >= key.since_ms + DAY_MS) {
             self.keys.retain(|key| key.id >= self.in_use);
         }
-    }
-}
-
-impl RouteChange<'_> {
-    /// Registers the process of a node for gossip. `secret` becomes a key if one is due.
-    pub(super) fn gossip(
-        &mut self,
-        name: String,
-        session: SessionId,
-        address: &str,
-        secret: GossipSecret,
-    ) -> RouteAnswer {
-        let nodes = &self.table().nodes;
-        let known = nodes.get(&name).cloned();
-        let takes_part = |node: &NodeRow| node.gossip.session.0 != 0;
-        if !known.as_ref().is_some_and(takes_part)
-            && (nodes.values().filter(|node| takes_part(node)).count() >= GOSSIP_HOSTS_MAX
-                || known.is_none() && nodes.len() >= NODES_MAX)
-        {
-            return Err(RouteObjection::Full);
-        }
-        let gossip = GossipEndpoint { address: address.to_owned(), session };
-        let node = known.unwrap_or_else(|| NodeRow { name, ..NodeRow::default() });
-        if node.gossip != gossip {
-            self.put_node(NodeRow { gossip, ..node });
-        }
-        let (now, mut keys) = (self.now, self.table().gossip_keys.clone());
-        if keys.is_due(now) && keys.rotate(secret, now).is_ok() {
-            self.put_gossip_keys(keys);
-        }
-        Ok(self.done())
-    }
-
-    /// Changes the keys by the order of an operator.
-    pub(super) fn change_gossip_keys(&mut self, op: &GossipKeyOp) -> RouteAnswer {
-        let (now, mut keys) = (self.now, self.table().gossip_keys.clone());
-        let id = keys.change(op, now)?;
-        self.put_gossip_keys(keys);
-        Ok(RouteOutcome::Key { id })
-    }
-
-    /// Changes the keys as their age asks for.
-    pub(super) fn advance_gossip_keys(&mut self) {
-        let (now, mut keys) = (self.now, self.table().gossip_keys.clone());
-        keys.advance(now);
-        self.put_gossip_keys(keys);
     }
 }

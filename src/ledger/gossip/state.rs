@@ -1,0 +1,194 @@
+//! [`GossipRegistry`]: the gossip participants and keys as a component of the ledger.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound::{Excluded, Unbounded};
+
+use super::super::bounds::bytes;
+use super::super::component::{Component, ComponentContext, QueryContext};
+use super::super::parts::split;
+use super::super::refusal::Refusal;
+use super::keys::{GossipKeyOp, GossipKeys};
+use super::op::{GossipOp, GossipOutcome, GossipPage, GossipRefusal, GossipRow, ParticipantStatus};
+use super::{GOSSIP_ADDRESS_MAX, GOSSIP_HOSTS_MAX, GOSSIP_WATCHED};
+use crate::base::codec::{Decode, Encode};
+use crate::base::{Result, SessionId};
+
+/// Maximum number of rows in a page or a snapshot part. A full page fits into one client message.
+pub(super) const PAGE_ROWS: usize = 512;
+/// Number of departures that are kept for readers.
+pub(super) const DEPARTURES_MAX: usize = 4_096;
+/// Exceeds the number of changes that a forced recovery can lose.
+const RECOVERY_STEP: u64 = 1 << 32;
+
+/// The gossip participants and keys.
+#[derive(Debug, Default)]
+pub struct GossipRegistry {
+    rev: u64,
+    /// As [`GossipPage::floor`].
+    floor: u64,
+    keys: GossipKeys,
+    /// Participants and departures, by the revision that wrote them.
+    rows: BTreeMap<u64, GossipRow>,
+    /// The revision of each participant's row, by name.
+    listed: BTreeMap<String, u64>,
+    /// The revisions of the departures, oldest first.
+    departures: VecDeque<u64>,
+}
+
+/// One part of the registry in a snapshot.
+#[derive(Debug, Encode, Decode)]
+pub enum GossipImage {
+    Head { rev: u64, floor: u64, keys: GossipKeys },
+    Rows(Vec<(u64, GossipRow)>),
+}
+
+impl GossipRegistry {
+    /// Invalidates all copies after a forced recovery: they may hold changes that this state lacks.
+    pub(in crate::ledger) fn recover(&mut self) {
+        self.rev += RECOVERY_STEP;
+        self.floor = self.rev;
+    }
+
+    fn insert(&mut self, rev: u64, row: GossipRow) {
+        match row.status {
+            ParticipantStatus::Listed(_) => _ = self.listed.insert(row.name.clone(), rev),
+            _ => self.departures.push_back(rev),
+        }
+        self.rows.insert(rev, row);
+    }
+
+    /// Replaces the row of the participant with the same name.
+    fn append(&mut self, row: GossipRow) {
+        if let Some(previous) = self.listed.remove(&row.name) {
+            self.rows.remove(&previous);
+        }
+        self.rev += 1;
+        self.insert(self.rev, row);
+        if self.departures.len() > DEPARTURES_MAX
+            && let Some(oldest) = self.departures.pop_front()
+        {
+            self.rows.remove(&oldest);
+            self.floor = self.floor.max(oldest);
+        }
+    }
+
+    fn update_keys<R>(&mut self, update: impl FnOnce(&mut GossipKeys) -> R) -> R {
+        let before = self.keys.clone();
+        let result = update(&mut self.keys);
+        self.rev += u64::from(self.keys != before);
+        result
+    }
+
+    fn participants(&self) -> impl Iterator<Item = &GossipRow> {
+        self.listed.values().filter_map(|rev| self.rows.get(rev))
+    }
+
+    fn remove_ended(&mut self, lives: &dyn Fn(SessionId) -> bool, status: &ParticipantStatus) {
+        let ended: Vec<_> = self.participants().filter(|p| !lives(p.session)).cloned().collect();
+        for row in ended {
+            self.append(GossipRow { status: status.clone(), ..row });
+        }
+    }
+}
+
+impl Component for GossipRegistry {
+    type Op = GossipOp;
+    type Outcome = GossipOutcome;
+    /// The revision after which rows are wanted.
+    type Query = u64;
+    type QueryResult = GossipPage;
+    type Image = GossipImage;
+
+    fn check(op: &GossipOp) -> Result<()> {
+        match op {
+            GossipOp::Join { address, .. } => bytes("gossip", address, GOSSIP_ADDRESS_MAX),
+            GossipOp::Keys(_) => Ok(()),
+        }
+    }
+
+    fn may_repeat(_: &GossipOp) -> bool {
+        true
+    }
+
+    fn apply(
+        &mut self,
+        op: &GossipOp,
+        cx: &mut ComponentContext<'_>,
+    ) -> std::result::Result<GossipOutcome, Refusal> {
+        let now = cx.now;
+        let (address, secret) = match op {
+            GossipOp::Join { address, secret } => (address.clone(), *secret),
+            GossipOp::Keys(op) => {
+                let changed = self.update_keys(|keys| keys.change(op, now));
+                return Ok(changed.map_or_else(GossipOutcome::Refused, GossipOutcome::Key));
+            }
+        };
+        let (session, name) = cx.asker.clone().ok_or(Refusal::NoSession)?;
+        let current = self.listed.get(&name).and_then(|rev| self.rows.get(rev));
+        if current.is_none() && self.listed.len() >= GOSSIP_HOSTS_MAX {
+            return Ok(GossipOutcome::Refused(GossipRefusal::Full));
+        }
+        let row = GossipRow { name, session, status: ParticipantStatus::Listed(address) };
+        if current != Some(&row) {
+            self.append(row);
+        }
+        if self.keys.is_due(now) {
+            // A join succeeds even if the key IDs are exhausted.
+            _ = self.update_keys(|keys| keys.change(&GossipKeyOp::Rotate(secret), now));
+        }
+        Ok(GossipOutcome::Joined)
+    }
+
+    fn query(&self, after: &u64, cx: &QueryContext<'_>) -> GossipPage {
+        let page: Vec<_> = self.rows.range((Excluded(*after), Unbounded)).take(PAGE_ROWS).collect();
+        GossipPage {
+            rev: self.rev,
+            floor: self.floor,
+            clock_ms: cx.now,
+            keys: self.keys.clone(),
+            next: page.get(PAGE_ROWS - 1).map(|(rev, _)| **rev),
+            rows: page.into_iter().map(|(_, row)| row.clone()).collect(),
+        }
+    }
+
+    fn image(&self, out: &mut dyn FnMut(GossipImage) -> Result<()>) -> Result<()> {
+        if self.rev == 0 {
+            return Ok(());
+        }
+        out(GossipImage::Head { rev: self.rev, floor: self.floor, keys: self.keys.clone() })?;
+        let rows = self.rows.iter().map(|(rev, row)| (*rev, row.clone()));
+        split(rows, PAGE_ROWS, |part| out(GossipImage::Rows(part)))
+    }
+
+    fn load(&mut self, image: GossipImage) {
+        match image {
+            GossipImage::Head { rev, floor, keys } => {
+                (self.rev, self.floor, self.keys) = (rev, floor, keys);
+            }
+            GossipImage::Rows(rows) => {
+                rows.into_iter().for_each(|(rev, row)| self.insert(rev, row))
+            }
+        }
+    }
+
+    fn watched(&self) -> Option<(&'static [u8], u64)> {
+        Some((GOSSIP_WATCHED, self.rev))
+    }
+
+    fn deadline(&self) -> Option<u64> {
+        self.keys.deadline()
+    }
+
+    fn names_ended_session(&self, lives: &dyn Fn(SessionId) -> bool) -> bool {
+        self.participants().any(|row| !lives(row.session))
+    }
+
+    fn expire(&mut self, _limit: u32, cx: &mut ComponentContext<'_>) {
+        self.remove_ended(&|session| cx.lives(session), &ParticipantStatus::Expired);
+        self.update_keys(|keys| keys.advance(cx.now));
+    }
+
+    fn forget_session(&mut self, session: SessionId, _: &mut ComponentContext<'_>) {
+        self.remove_ended(&|other| other != session, &ParticipantStatus::Closed);
+    }
+}
