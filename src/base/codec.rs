@@ -51,6 +51,8 @@ pub enum EnvelopeKind {
     Client = 8,
     /// A question about the log of a group of shards, or its answer. Hosts carry them.
     ShardReads = 9,
+    /// The payload of a call between nodes, or its response.
+    NodeCall = 10,
 
     // 32..=63 are the frames between processes. `crate::net` describes their content.
     /// Introduction of the process that dials.

@@ -249,17 +249,9 @@ impl ClusterLink {
             }
             None => {
                 queue.number(&mut request);
-                // A host may take long to check a catalog change, so nothing waits behind one.
-                let is_separate = request.catalog_change().is_some();
                 let is_renewal = request.op == Op::RenewSession;
                 let deadline = now() + self.shared.timeout;
                 let pending = PendingOperation { request, deadline, done };
-                if is_separate {
-                    queue.under_way += 1;
-                    drop(queue);
-                    drop(self.runtime.spawn(self.shared.clone().deliver(vec![pending])));
-                    return;
-                }
                 if is_renewal {
                     // A backlog of other work must not make leases expire.
                     queue.waiting.push_front(pending);
@@ -302,14 +294,21 @@ impl ClusterLink {
     }
 
     /// Asks every member separately, for at most `limit` each, and returns the reports by
-    /// address. Members that are learnt from the answers are asked, too. Blocks.
+    /// address. Members that are learnt from the answers are asked, too. Each also receives
+    /// `payload` as a [`ClientQuery::Call`]. Blocks.
     ///
     /// # Errors
     /// [`Status::Closed`].
-    pub fn survey(&self, limit: Duration) -> Result<Vec<(String, Result<MemberReport>)>> {
+    pub fn survey(
+        &self,
+        payload: Vec<u8>,
+        limit: Duration,
+    ) -> Result<Vec<(String, Result<MemberReport>)>> {
         let (tell, told) = mpsc::sync_channel(1);
         let shared = self.shared.clone();
-        drop(self.runtime.spawn(async move { drop(tell.send(shared.survey(limit).await)) }));
+        drop(
+            self.runtime.spawn(async move { drop(tell.send(shared.survey(payload, limit).await)) }),
+        );
         receive(&told)
     }
 

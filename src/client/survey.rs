@@ -25,7 +25,7 @@ pub struct MemberReport {
     pub counts: Result<LedgerCounts>,
     /// Time until the first answer came.
     pub round_trip: Duration,
-    /// Report of the member's process, in JSON. `None` if this client may not read it.
+    /// The response to the survey's call; `None` if the call failed.
     pub report: Option<Vec<u8>>,
 }
 
@@ -43,22 +43,27 @@ async fn members(
     }
 }
 
-/// Asks a member for the report of its process.
-async fn report(
+async fn call(
     shared: &RequestDispatcher,
     connection: &Connection,
+    payload: Vec<u8>,
     limit: Duration,
 ) -> Option<Vec<u8>> {
-    let request = ClientRequest::Query(ClientQuery::Report);
+    let request = ClientRequest::Query(ClientQuery::Call(payload));
     match shared.ask(connection, &request, limit).await.ok()?.query_result {
-        Some(ClientQueryResult::Report(report)) => Some(report),
+        Some(ClientQueryResult::Call(response)) => Some(response),
         _ => None,
     }
 }
 
 /// Asks one member. Each question has the time that is left, so that a member without a majority
 /// is still known to answer.
-async fn see(shared: Arc<RequestDispatcher>, peer: Peer, limit: Duration) -> Result<MemberReport> {
+async fn see(
+    shared: Arc<RequestDispatcher>,
+    peer: Peer,
+    payload: Vec<u8>,
+    limit: Duration,
+) -> Result<MemberReport> {
     let deadline = now() + limit;
     let left = || deadline.saturating_duration_since(now()).max(Duration::from_millis(1));
     let connection = peer.connection(ConnectionClass::Client, limit).await?;
@@ -66,7 +71,7 @@ async fn see(shared: Arc<RequestDispatcher>, peer: Peer, limit: Duration) -> Res
     let mut seen = members(&shared, &connection, left()).await?;
     let round_trip = start.elapsed();
     // The counts take all the time that is left if there is no majority.
-    let report = report(&shared, &connection, left() / 2).await;
+    let report = call(&shared, &connection, payload, left() / 2).await;
     let counts = match shared
         .ask(&connection, &ClientRequest::Query(ClientQuery::Ledger(Query::Counts)), left())
         .await
@@ -94,6 +99,7 @@ impl RequestDispatcher {
     /// Takes at most `limit` for each. Returns the reports by address.
     pub async fn survey(
         self: Arc<RequestDispatcher>,
+        payload: Vec<u8>,
         limit: Duration,
     ) -> Vec<(String, Result<MemberReport>)> {
         let Some(net) = self.net.get() else { return Vec::new() };
@@ -103,7 +109,7 @@ impl RequestDispatcher {
             for address in addresses {
                 if asked.insert(address.clone()) {
                     let peer = self.targets().peer(net, &address);
-                    let seen = see(self.clone(), peer, limit);
+                    let seen = see(self.clone(), peer, payload.clone(), limit);
                     under_way.spawn(async move { (address, seen.await) });
                 }
             }

@@ -62,8 +62,8 @@ pub enum ClientQuery {
     Members,
     /// A lock as the answering member knows it, which may be old.
     Local(Key),
-    /// The report of the answering member's process, for operators. Needs no majority.
-    Report,
+    /// An idempotent call to the member's node, with an opaque payload. Needs no quorum.
+    Call(Vec<u8>),
     /// A part of the ledger as the answering member knows it, which may be old. Needs no majority.
     LocalLedger(Query),
 }
@@ -93,8 +93,8 @@ pub enum ClientQueryResult {
     /// Result of [`ClientQuery::Local`]: the lock, the last entry that the member has applied, and
     /// the time since then, ms.
     Local(Option<LockView>, u64, u64),
-    /// Result of [`ClientQuery::Report`]: the report, in JSON.
-    Report(Vec<u8>),
+    /// Result of [`ClientQuery::Call`].
+    Call(Vec<u8>),
     /// Result of [`ClientQuery::LocalLedger`]: the part, the last entry that the member has applied,
     /// and the time since then, ms.
     LocalLedger(QueryResult, u64, u64),

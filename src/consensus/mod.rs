@@ -7,8 +7,8 @@
 
 mod admission;
 mod ballot_runtime;
+mod calls;
 mod change;
-mod checks;
 mod chronicle;
 mod commit_demand;
 mod core;
@@ -33,7 +33,6 @@ mod proposer;
 mod queue;
 mod recovery;
 mod relay;
-mod reports;
 mod roster;
 mod runtime;
 mod serve;
@@ -65,7 +64,7 @@ pub(crate) use simulated::{SimulatedMachine, Witness};
 #[cfg(test)]
 pub(crate) use tests::recovery::survivor_of_three;
 
-pub use checks::{CheckCallback, late_check, unchecked};
+pub use calls::MemberResponse;
 pub use disk_space::DiskSpace;
 pub(crate) use errors::{error_for_peers, undecodable};
 pub use node::{Consensus, ConsensusHandle, ConsensusParts, ConsensusStatus, MemberStatus};
@@ -77,9 +76,7 @@ pub use peer_network::{LocalIdentity, NodeAddresses, PeerNetwork};
 pub(crate) use peer_transport::{GoneFuture, PeerResponseFuture, PeerTransport};
 pub use queue::QueueBounds;
 pub use recovery::{Survivor, SurvivorStatus};
-pub use reports::PeerReport;
 pub use roster::token_digest;
-pub(crate) use runtime::now;
 pub use serve::PeerServer;
 pub use stamper::Stamper;
 pub use state_machine::ConsensusObserver;

@@ -10,20 +10,19 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use super::checks;
+use super::calls::{MemberResponse, call_members};
 use super::chronicle::ClusterChronicle;
 use super::core::{MemberCore, RaftRole};
 use super::disk_space::DiskSpace;
 use super::election;
 use super::encoding::LogPosition;
-use super::errors::{error_for_peers, fatal, unavailable, unreached};
+use super::errors::{fatal, unavailable, unreached};
 use super::log::RaftLog;
 use super::members;
 use super::options::ConsensusOptions;
 use super::peer_client::PeerClientFactory;
 use super::peer_transport::PeerTransport;
 use super::queue::{Forwarding, OutcomeCallback};
-use super::reports::{self, PeerReport};
 use super::roster::NodeInstance;
 use super::runtime::{now, spawn, spawn_on};
 use super::serve::{self, PeerServer};
@@ -432,27 +431,24 @@ impl Consensus {
         self.run(members::admin(self.core.clone(), command))
     }
 
-    /// Asks all other members for the reports of their processes. Waits for at most `limit`.
+    /// Sends `payload` to [`ConsensusObserver::handle_call`] of the other member named `only`, or
+    /// of all other members at once. Blocks for at most `timeout`.
     ///
     /// # Errors
     /// The error that has ended the node.
-    pub fn reports(&self, limit: Duration) -> Result<Vec<PeerReport>> {
-        self.run(reports::ask_members(self.core.clone(), limit))
+    pub fn call(
+        &self,
+        only: Option<&str>,
+        payload: Vec<u8>,
+        timeout: Duration,
+    ) -> Result<Vec<MemberResponse>> {
+        self.run(call_members(self.core.clone(), only.map(str::to_owned), payload, timeout))
     }
 
     /// Tells the leader that somebody here waits for what it commits from now on. Otherwise it
     /// learns that with the answer to its next heartbeat. Does not wait.
     pub fn expect_commits(&self) {
         drop(spawn_on(&self.runtime, expect_commits(self.core.clone())));
-    }
-
-    /// Has a host check a change of the catalog before it is proposed. Blocks.
-    ///
-    /// # Errors
-    /// As [`ConsensusHandle::check_change`].
-    pub fn check_change(&self, change: Request) -> Result<()> {
-        let core = self.core.clone();
-        self.run(async move { checks::check_change(&core, &change, core.options.timeout).await })
     }
 
     /// Returns a handle for tasks inside the member's runtime.
@@ -541,18 +537,6 @@ impl ConsensusHandle {
             }
             Err(error) => done(Err(error)),
         }
-    }
-
-    /// Has a host check a change of the catalog before it is proposed: that of this process or, if
-    /// there is none that checks changes, one of another member. Other operations, and changes that
-    /// have happened, are not checked, nor is anything while no host checks changes.
-    ///
-    /// # Errors
-    /// The host's objection; [`Code::Unavailable`] without a majority, and if no host that checks
-    /// changes answers within `limit`.
-    pub async fn check_change(&self, change: &Request, limit: Duration) -> Result<()> {
-        let core = self.core().map_err(error_for_peers)?;
-        checks::check_change(&core, change, limit).await
     }
 
     /// As [`Consensus::read`].

@@ -4,7 +4,7 @@
 use tokio::time::Instant;
 
 /// Returns the time of the runtime's clock. In simulations that is virtual time.
-pub(crate) fn now() -> Instant {
+pub(super) fn now() -> Instant {
     Instant::now()
 }
 

@@ -12,7 +12,6 @@ use openraft::{ReadPolicy, Snapshot};
 use tokio::sync::oneshot;
 
 use super::admission;
-use super::checks;
 use super::core::{MemberCore, RaftRole};
 use super::encoding::{self, LogPosition};
 use super::errors::{error_for_peers, fatal, unavailable, undecodable};
@@ -296,19 +295,10 @@ async fn answer(
         PeerRequest::Vouch { name, disk } => {
             PeerResponse::Vouched(core.members().iter().any(|m| m.name == name && m.disk == disk))
         }
-        PeerRequest::Report => {
+        PeerRequest::Call(payload) => {
             let observer = core.shared.observer.clone();
-            match tokio::task::spawn_blocking(move || observer.report()).await {
-                Ok(Some(report)) => PeerResponse::Report(report),
-                _ => return Err(unavailable("the node is starting")),
-            }
-        }
-        PeerRequest::CheckChange(change) => {
-            change.admit()?;
-            match checks::ask_own_host(core, &change, core.options.timeout).await? {
-                Some(verdict) => PeerResponse::Checked(verdict.err().map(|error| (&error).into())),
-                None => PeerResponse::NotChecked,
-            }
+            let response = tokio::task::spawn_blocking(move || observer.handle_call(&payload));
+            PeerResponse::Call(response.await.map_err(|e| unavailable(e.to_string()))??)
         }
         PeerRequest::Join { token } => match core.role() {
             RaftRole::Leader { .. } if core.is_founded() => {

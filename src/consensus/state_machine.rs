@@ -13,7 +13,6 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::change::ReplicatedState;
-use super::checks::CheckCallback;
 use super::disk_space::DiskSpace;
 use super::encoding::{LogPosition, LoggedMembership};
 use super::log::RaftLog;
@@ -23,7 +22,7 @@ use super::types::{RaftEntryId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
-use crate::ledger::{Event, KeyPattern, Request, WatchStart};
+use crate::ledger::{Event, KeyPattern, WatchStart};
 use crate::store::StateStore;
 
 /// Number of events after which the state machine yields to the other Raft tasks. During a mass
@@ -66,20 +65,13 @@ pub trait ConsensusObserver: Send + Sync {
         let _ = change;
     }
 
-    /// Returns the report of this process for operators, in JSON; `None` while there is none. May
-    /// wait for the disk.
-    fn report(&self) -> Option<Vec<u8>> {
-        None
-    }
-
-    /// Has the host of this process's catalog check a change. Returns whether it checks changes. Only
-    /// then `done` is called, on another thread, unless the catalog is closed before.
+    /// Responds to another member's [`super::Consensus::call`]. Unlike the other methods, it runs
+    /// on a thread that may block.
     ///
     /// # Errors
-    /// [`Status::Unavailable`] while the host can begin no further check.
-    fn check_change(&self, change: &Request, done: CheckCallback) -> Result<bool> {
-        let _ = (change, done);
-        Ok(false)
+    /// Any error is returned to the caller.
+    fn handle_call(&self, _payload: &[u8]) -> Result<Vec<u8>> {
+        Err(Status::Unavailable.into())
     }
 }
 

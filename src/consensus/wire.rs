@@ -113,11 +113,8 @@ pub(super) enum PeerRequest {
         name: String,
         disk: u128,
     },
-    /// Asks for the report of the member's process, see [`super::ConsensusObserver::report`].
-    Report,
-    /// Asks the host of the member's catalog to check a change. Only members whose hosts the ledger
-    /// names for it get this.
-    CheckChange(Request),
+    /// A payload for [`super::ConsensusObserver::handle_call`].
+    Call(Vec<u8>),
     /// Shows that the leader is alive while its heartbeat is still in flight.
     Keepalive {
         ballot: StoredVote,
@@ -171,14 +168,10 @@ pub(super) enum PeerResponse {
     Failed(WireError),
     /// True if the node is a member, as far as the answering member knows.
     Vouched(bool),
-    /// The report, in JSON.
-    Report(Vec<u8>),
+    /// The response to [`PeerRequest::Call`].
+    Call(Vec<u8>),
     /// The log says that the sender's disk was removed from the cluster for good.
     Removed(WireError),
-    /// The host has checked the change. Holds its objection, if it has one.
-    Checked(Option<WireError>),
-    /// No host of the member checks changes.
-    NotChecked,
     /// The encoded response to a relayed request.
     Relayed(Vec<u8>),
 }
@@ -294,8 +287,7 @@ pub(crate) fn is_message(bytes: &[u8]) -> bool {
 #[cfg(any(test, tenure_fuzz))]
 #[allow(clippy::unwrap_used)]
 pub(crate) fn sample_messages() -> Vec<Vec<u8>> {
-    use crate::ledger::catalog::{CatalogOp, CatalogStep, ObjectName};
-    use crate::ledger::{ComponentOp, Op, Outcome};
+    use crate::ledger::Outcome;
     let sender = SenderIdentity {
         name: "a".into(),
         address: "h:1".into(),
@@ -304,28 +296,19 @@ pub(crate) fn sample_messages() -> Vec<Vec<u8>> {
     let ballot = StoredVote { term: 1, node: 2, won: true };
     let request =
         Request { session: crate::base::SessionId(1), seq: 4, op: crate::ledger::Op::RenewSession };
-    let op = Op::Component(ComponentOp::Catalog(CatalogOp::Commit {
-        id: 5,
-        steps: vec![CatalogStep::Drop {
-            name: ObjectName::new("index", "by_day"),
-            cascade: false,
-            if_exists: true,
-        }],
-        seed: 6,
-    }));
-    let change = Request { session: crate::base::SessionId(1), seq: 0, op };
     let asks = [
         PeerRequest::Append { ballot, prev: Some(LogPosition::default()), commit: None },
         PeerRequest::Vote { ballot, last: None, transfer: false, pre: true },
         PeerRequest::SnapshotPart { id: 1, number: 2, bytes: vec![1, 2, 3] },
         PeerRequest::Operations { ops: vec![request], timeout_ms: 500, early: vec![false] },
         PeerRequest::Admin(AdminCommand::TransferLeader(Some("b".into()))),
-        PeerRequest::CheckChange(change),
+        PeerRequest::Call(vec![1, 2, 3]),
     ];
     let answers = [
         PeerResponse::Operations(vec![Ok(Outcome::Ticked)]),
         PeerResponse::NotLeader(Some("h:2".into())),
-        PeerResponse::Checked(Some((&Error::new(Status::InvalidArgument, "no such type")).into())),
+        PeerResponse::Call(vec![4, 5]),
+        PeerResponse::Failed((&Error::new(Status::InvalidArgument, "no such member")).into()),
     ];
     let questions = asks.iter().map(|a| encode_request(&sender, a, &[]).unwrap());
     questions.chain(answers.iter().map(|a| encode_response(&sender, a).unwrap())).collect()

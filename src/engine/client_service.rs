@@ -6,22 +6,22 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::task::JoinError;
 
-use super::EventSink;
 use super::client_access::{AdmittedRequest, ClientAccess, certified_name, is_over_share};
-use super::client_changes::ClientChanges;
 use super::client_sessions::{ClientSessions, check_names, keep_secrets, kept_secret};
 use super::client_turns::ClientTurns;
 use super::client_watches::ClientWatches;
 use super::watch::KeyWatches;
+use super::{CallOrigin, EventSink};
 use crate::base::key::KEY_MAX;
 use crate::base::{Error, Result, SessionId, Status};
 use crate::client::{
     self, CALL, ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, MemberInfo, NEWS,
     OPERATIONS_MAX,
 };
-use crate::consensus::{ConsensusHandle, error_for_peers, now, undecodable};
+use crate::consensus::{ConsensusHandle, error_for_peers, undecodable};
 use crate::ledger::{
     Event, KeyPattern, Ledger, Outcome, Query, QueryResult, Refusal, Request, RightsTable,
     SessionStanding, Verb,
@@ -29,13 +29,17 @@ use crate::ledger::{
 use crate::net::AdminCommand;
 use crate::net::{self, Connection, ConnectionHandler, ConnectionRefusal, Party, ResponseFuture};
 
+/// Maximum number of client calls that run at once. Each occupies one of the runtime's blocking
+/// threads, which calls from other members need too.
+const CALLS_MAX: usize = 128;
+
 /// Service of one member for its clients.
 pub(super) struct ClientService {
     access: ClientAccess,
     sink: Arc<dyn EventSink>,
     sessions: ClientSessions,
     watches: ClientWatches,
-    changes: ClientChanges,
+    calls: Arc<Semaphore>,
     turns: ClientTurns,
     member: OnceLock<(ConsensusHandle, Arc<KeyWatches>)>,
     /// Set once this process has read the cluster's state. Before that a member that joins or comes
@@ -47,8 +51,6 @@ pub(super) struct ClientService {
 enum ClientOperation {
     /// The operation was submitted.
     Submitted(oneshot::Receiver<Result<Outcome>>),
-    /// The operation changes the catalog, and a host may have to check it.
-    Unchecked(Request, AdmittedRequest),
     /// The operation seems to be over the client's share.
     OverShare(Request),
     /// The operation names a session that the connection does not own.
@@ -65,7 +67,7 @@ impl ClientService {
             sink,
             sessions: ClientSessions::default(),
             watches: ClientWatches::default(),
-            changes: ClientChanges::default(),
+            calls: Arc::new(Semaphore::new(CALLS_MAX)),
             turns: ClientTurns::default(),
             member: OnceLock::new(),
             caught_up: AtomicBool::new(false),
@@ -137,7 +139,7 @@ impl ClientService {
         match query {
             ClientQuery::Members => true,
             // Answered without a majority, by what the member had applied when it stopped.
-            ClientQuery::Local(_) | ClientQuery::LocalLedger(_) | ClientQuery::Report => {
+            ClientQuery::Local(_) | ClientQuery::LocalLedger(_) | ClientQuery::Call(_) => {
                 self.member().is_ok_and(|member| {
                     member.read_local(|ledger| ledger.applied().index != 0).unwrap_or(false)
                 })
@@ -259,9 +261,6 @@ impl ClientService {
                 return ClientOperation::Refused(error);
             }
             match admitted {
-                Ok(admitted) if request.catalog_change().is_some() => {
-                    ClientOperation::Unchecked(request, admitted)
-                }
                 Ok(admitted) => {
                     ClientOperation::Submitted(submit(&member, request, limit, admitted))
                 }
@@ -277,9 +276,6 @@ impl ClientService {
             for running in running {
                 let answer = match running {
                     ClientOperation::Submitted(told) => answer_of(told).await,
-                    ClientOperation::Unchecked(request, admitted) => {
-                        clients.run_checked(&member, request, limit, admitted).await
-                    }
                     ClientOperation::OverShare(request) => {
                         clients.run_late(&member, &from, request, limit).await
                     }
@@ -301,21 +297,6 @@ impl ClientService {
         })
     }
 
-    /// Runs an operation after a host has checked it, if it changes the catalog.
-    async fn run_checked(
-        &self,
-        member: &ConsensusHandle,
-        request: Request,
-        limit: Duration,
-        admitted: AdmittedRequest,
-    ) -> Result<Outcome> {
-        let began = now();
-        self.changes.check(member, &request, limit).await?;
-        // The client gives up after `limit` in all, and may ask another member then.
-        let left = limit.saturating_sub(began.elapsed());
-        answer_of(submit(member, request, left, admitted)).await
-    }
-
     /// Runs an operation that seemed to be over the client's share, if it fits by now. This member
     /// may not have applied yet what the client has given back.
     async fn run_late(
@@ -331,7 +312,7 @@ impl ClientService {
             admitted.map(|admitted| (request, admitted))
         };
         let (request, admitted) = member.read(admit).await.map_err(error_for_peers)??;
-        self.run_checked(member, request, limit, admitted).await
+        answer_of(submit(member, request, limit, admitted)).await
     }
 
     async fn query(
@@ -370,16 +351,19 @@ impl ClientService {
                 };
                 self.turns.run(&from, build).await
             }
-            ClientQuery::Report => {
-                let rights = member.read_local(|ledger| self.access.rights(ledger))?;
-                rights.require(client, Verb::Read, b"")?;
+            ClientQuery::Call(payload) => {
                 let _admitted = self.turns.admit_read(&from).await?;
                 from.responses_sent().await?;
-                let sink = self.sink.clone();
-                match tokio::task::spawn_blocking(move || sink.report()).await {
-                    Ok(Some(report)) => respond(ClientQueryResult::Report(report)),
-                    _ => Err(Error::new(Status::Unavailable, "the member is starting")),
-                }
+                let permit = self.calls.clone().acquire_owned().await;
+                let (sink, (_, rights)) = (self.sink.clone(), self.member_and_rights()?);
+                let origin = CallOrigin::Client { name: client.map(str::to_owned), rights };
+                let response = tokio::task::spawn_blocking(move || {
+                    // The handler keeps running if the client cancels its request.
+                    let _permit = permit;
+                    sink.handle_call(&origin, &payload)
+                });
+                let failed = |e: JoinError| Error::new(Status::Unavailable, e.to_string());
+                respond(ClientQueryResult::Call(response.await.map_err(failed)??))
             }
             ClientQuery::Ledger(query) => {
                 let _admitted = self.turns.admit_read(&from).await?;

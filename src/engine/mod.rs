@@ -1,8 +1,8 @@
 //! One interface over every kind of ledger: in memory, in a data directory, replicated by a
 //! cluster, or kept by a host's lock service.
 
+mod calls;
 mod client_access;
-mod client_changes;
 mod client_service;
 mod client_sessions;
 #[cfg(test)]
@@ -37,7 +37,7 @@ use crate::ledger::{
 };
 use crate::store::SyncTimes;
 
-pub use crate::consensus::{CheckCallback, late_check, unchecked};
+pub use calls::CallOrigin;
 pub use durable::{DataDirValues, DurableEngine, DurableOptions, DurableStatus};
 pub use memory::MemoryEngine;
 pub use plugged::{PluggedEngine, PluggedOptions};
@@ -103,20 +103,13 @@ pub trait EventSink: Send + Sync {
         let _ = change;
     }
 
-    /// Returns the report of this process for operators, in JSON; `None` while there is none. Called
-    /// for other members and for clients, on a thread that may block.
-    fn report(&self) -> Option<Vec<u8>> {
-        None
-    }
-
-    /// Has the host of this process's catalog check a change. Returns whether it checks changes. Only
-    /// then `done` is called, on another thread, unless the catalog is closed before.
+    /// Responds to a call from another member or a client. Runs on a thread that may block, and
+    /// concurrently with other calls.
     ///
     /// # Errors
-    /// [`Status::Unavailable`] while the host can begin no further check.
-    fn check_change(&self, change: &Request, done: CheckCallback) -> Result<bool> {
-        let _ = (change, done);
-        Ok(false)
+    /// Any error is returned to the caller. A client retries [`Status::Unavailable`].
+    fn handle_call(&self, _origin: &CallOrigin, _payload: &[u8]) -> Result<Vec<u8>> {
+        Err(Status::Unavailable.into())
     }
 
     /// Reports that the engine has ended other than by [`Engine::close`]: its store failed, or

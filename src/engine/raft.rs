@@ -16,7 +16,7 @@ use crate::base::sync::lock;
 use crate::base::worker_pool::WorkerPool;
 use crate::base::{Clock, Error, Key, NodeId, Result, Rng, SessionId, Status, SystemRng, Token};
 use crate::consensus::{
-    self, CheckCallback, Consensus, ConsensusObserver, ConsensusOptions, ConsensusParts, DiskSpace,
+    self, Consensus, ConsensusObserver, ConsensusOptions, ConsensusParts, DiskSpace,
     ElectionTiming, LocalIdentity, NodeAddresses, PeerNetwork, PeerServer, QueueBounds,
 };
 use crate::ledger::{
@@ -221,12 +221,8 @@ impl ConsensusObserver for RaftEngineCore {
             || self.delivery.sink().needs_events()
     }
 
-    fn report(&self) -> Option<Vec<u8>> {
-        self.delivery.sink().report()
-    }
-
-    fn check_change(&self, change: &Request, done: CheckCallback) -> Result<bool> {
-        self.delivery.sink().check_change(change, done)
+    fn handle_call(&self, payload: &[u8]) -> Result<Vec<u8>> {
+        self.delivery.sink().handle_call(&super::CallOrigin::Member, payload)
     }
 
     fn ended(&self, why: &Error) {

@@ -547,8 +547,20 @@ impl ClientEngine {
     ///
     /// # Errors
     /// [`Status::Closed`].
-    pub fn survey(&self, limit: Duration) -> Result<Vec<(String, Result<MemberReport>)>> {
-        self.link.survey(limit)
+    pub fn survey(
+        &self,
+        payload: Vec<u8>,
+        limit: Duration,
+    ) -> Result<Vec<(String, Result<MemberReport>)>> {
+        self.link.survey(payload, limit)
+    }
+
+    /// See [`super::Engine::call_cluster`].
+    pub(super) fn call(&self, payload: Vec<u8>) -> Result<Vec<u8>> {
+        match self.link.query(ClientQuery::Call(payload))? {
+            ClientQueryResult::Call(response) => Ok(response),
+            other => Err(unexpected(&other)),
+        }
     }
 
     /// Returns counts of this process's own sessions, grants and waits as last reported, without

@@ -8,9 +8,7 @@ use crate::base::ids::NODE_ID_MAX;
 use crate::base::{Error, FeatureLevel, Key, Result, Status};
 
 use super::bounds::{ENTRY_MAX, KEYS_MAX, METADATA_MAX, OPERATION_MAX, bytes, count};
-use super::catalog::{CatalogOp, CatalogStep};
 use super::command::{LogEntry, Op, Request, Spec, WHY_MAX};
-use super::components::ComponentOp;
 
 /// Metadata that make an [`Op::Annotate`] an operation of the latest level, in unit tests only.
 #[cfg(test)]
@@ -39,19 +37,6 @@ impl Request {
                 Op::Component(op) => op.may_repeat(),
                 _ => false,
             }
-    }
-}
-
-impl Request {
-    /// Returns the number and the steps of a change of the catalog that hosts may check. `None` for
-    /// other operations, and for a change of schedules alone.
-    pub fn catalog_change(&self) -> Option<(u128, &[CatalogStep])> {
-        let Op::Component(ComponentOp::Catalog(CatalogOp::Commit { id, steps, .. })) = &self.op
-        else {
-            return None;
-        };
-        let is_for_hosts = |step: &CatalogStep| !matches!(step, CatalogStep::Schedule { .. });
-        steps.iter().any(is_for_hosts).then_some((*id, steps))
     }
 }
 

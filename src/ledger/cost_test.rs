@@ -331,6 +331,8 @@ fn queries() -> Vec<CostRow<Query>> {
         Component(C::Catalog(CatalogQuery::WaitsFor { .. })) =>
             Component(C::Catalog(CatalogQuery::WaitsFor { version: 1, family: 1 }));
         Component(C::Catalog(CatalogQuery::Hosts)) => Component(C::Catalog(CatalogQuery::Hosts));
+        Component(C::Catalog(CatalogQuery::Checkers)) =>
+            Component(C::Catalog(CatalogQuery::Checkers));
         Component(C::Catalog(CatalogQuery::Changes(_))) =>
             Component(C::Catalog(CatalogQuery::Changes(0)));
         Component(C::Catalog(CatalogQuery::Position)) =>

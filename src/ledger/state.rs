@@ -10,7 +10,6 @@ use crate::base::{FeatureLevel, Key, SessionId, Token};
 use super::bounds::entries;
 use super::clock::{LedgerTime, ReplicatedClock, Stamp};
 use super::command::{LogEntry, Op, Request};
-use super::component::LedgerAccess;
 use super::event::Event;
 use super::key_range::KeyRange;
 use super::locks::all_stripes::{AllStripes, stripe_of};
@@ -143,14 +142,6 @@ impl Ledger {
     /// Returns the rights of clients.
     pub(crate) fn rights(&self) -> Arc<RightsTable> {
         lock(&self.common.components.rights).table()
-    }
-
-    /// Returns the names of the members whose hosts of the catalog check a change with this number
-    /// before it is proposed; `None` if it has happened.
-    pub(crate) fn catalog_checkers(&self, id: u128) -> Option<Vec<String>> {
-        let now = self.clock_ms();
-        let lives = |session| self.common.session_lives(session, now);
-        lock(&self.common.components.catalog).checkers(id, &lives)
     }
 
     /// Returns the use that the sessions of this name make of the ledger.

@@ -4,6 +4,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use super::Node;
+use super::calls::{self, NodeCall};
 use super::delivery::check_may_block;
 use super::status::{self, Member, SurveyedMember};
 use crate::base::{Error, NodeId, Result, SessionId, Status};
@@ -95,7 +96,7 @@ impl Node {
                 "a member does not ask the others: connect a client",
             )),
             ClusterEngine::Client(engine) => Ok(engine
-                .survey(limit)?
+                .survey(calls::encode(&NodeCall::Report)?, limit)?
                 .into_iter()
                 .map(|(address, seen)| SurveyedMember::new(address, seen))
                 .collect()),

@@ -184,6 +184,10 @@ impl NodeContext {
         )
     }
 
+    pub(super) fn request_timeout(&self) -> Duration {
+        self.config.number("request_timeout_ms").map_or(Duration::ZERO, Duration::from_millis)
+    }
+
     pub(super) fn forked(&self) -> bool {
         process::check_generation(self.generation).is_err()
     }

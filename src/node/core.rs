@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
+use super::calls::{self, NodeCall};
+use super::catalog;
 use super::clocks::{ClockCounters, ClockMonitor};
 use super::context::NodeContext;
 use super::event::{Event, LossReason};
@@ -18,7 +20,7 @@ use super::wake::WakeSignal;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
-use crate::engine::{CheckCallback, EventSink, LocalRead};
+use crate::engine::{CallOrigin, EventSink, LocalRead};
 use crate::gate::DenialReason;
 use crate::ledger::{self, GrantId, GrantStatus, PAGE_MAX, Query, QueryResult, entries};
 
@@ -360,14 +362,16 @@ impl EventSink for NodeEventSink {
         }
     }
 
-    fn report(&self) -> Option<Vec<u8>> {
-        let core = self.core.get().and_then(Weak::upgrade)?;
-        report::encode(&core)
-    }
-
-    fn check_change(&self, change: &ledger::Request, done: CheckCallback) -> Result<bool> {
-        let core = self.core.get().and_then(Weak::upgrade);
-        core.map_or(Ok(false), |core| core.context.subsystems.check_change(change, done))
+    fn handle_call(&self, origin: &CallOrigin, payload: &[u8]) -> Result<Vec<u8>> {
+        let starting = || Error::new(Status::Unavailable, "the node is starting");
+        let core = self.core.get().and_then(Weak::upgrade).ok_or_else(starting)?;
+        match calls::decode(payload)? {
+            NodeCall::Report => report::handle_call(&core, origin),
+            NodeCall::CheckChange { change, timeout_ms } => {
+                let timeout = Duration::from_millis(timeout_ms);
+                catalog::handle_check(&core.context, origin, &change, timeout)
+            }
+        }
     }
 
     fn nearer_deadline(&self) {

@@ -4,6 +4,7 @@
 //! [`Session`] holds locks. A [`Gate`] answers "do I still hold office?".
 
 mod assemble;
+mod calls;
 pub mod catalog;
 mod clocks;
 mod cluster;

@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::Node;
+use super::calls::{self, NodeCall};
 use super::cluster::ClusterEngine;
 use super::context::NodeContext;
 use super::core::NodeCore;
@@ -21,14 +22,16 @@ use super::table_feed::{TableUpdate, read_table};
 use crate::base::clock::NS_PER_MS;
 use crate::base::histogram::DurationSummary;
 use crate::base::sync::lock;
-use crate::base::{Clock, Key, Result};
+use crate::base::{Clock, Error, Key, Result, Status};
 use crate::client::MemberReport;
-use crate::consensus::PeerReport;
-use crate::engine::{Engine, LedgerReader};
+use crate::consensus::MemberResponse;
+use crate::engine::{CallOrigin, Engine, LedgerReader};
 use crate::ledger::catalog::{CatalogHostRow, CatalogQuery, CatalogQueryResult};
 use crate::ledger::routes::{MoveKind, MoveRow, MoveStep, RouteTable, office_of};
 use crate::ledger::schedules::{OrchQuery, Schedule};
-use crate::ledger::{BusiestLocks, ComponentQuery, ComponentResult, PAGE_MAX, Query, QueryResult};
+use crate::ledger::{
+    BusiestLocks, ComponentQuery, ComponentResult, PAGE_MAX, Query, QueryResult, Verb,
+};
 use crate::orchestrator::calendar::Calendar;
 
 /// Gates in a report for another process, at most.
@@ -222,16 +225,20 @@ fn of(core: &NodeCore) -> NodeReport {
         fsync_p99_us: context.engine.sync_times().and_then(|times| times.recent_p99_us()),
         disk_full: !context.forked() && context.engine.is_disk_full(),
         ops_listen_error: context.ops_listen.get().and_then(|failure| lock(failure).clone()),
-        hanging_checks: context.subsystems.hanging_checks(),
+        hanging_checks: super::catalog::hanging_checks(context),
         events: context.history.latest(),
     }
 }
 
 /// Encodes the report of this process for another one.
-pub(super) fn encode(core: &NodeCore) -> Option<Vec<u8>> {
+pub(super) fn handle_call(core: &NodeCore, origin: &CallOrigin) -> Result<Vec<u8>> {
+    if let CallOrigin::Client { name, rights } = origin {
+        rights.require(name.as_deref(), Verb::Read, b"")?;
+    }
     let mut report = of(core);
     report.status.gates.truncate(GATES_SENT);
-    serde_json::to_vec(&report).ok()
+    serde_json::to_vec(&report)
+        .map_err(|e| Error::new(Status::Internal, format!("cannot encode the report: {e}")))
 }
 
 /// Reports of a node for operators.
@@ -253,11 +260,15 @@ impl Node {
     /// [`crate::base::Status::Misuse`] on a node that belongs to no cluster, and
     /// [`crate::base::Status::WouldDeadlock`] inside a callback.
     pub fn member_answers(&self, limit: Duration) -> Result<Vec<MemberAnswer>> {
+        let call = calls::encode(&NodeCall::Report)?;
         Ok(match self.way()? {
-            ClusterEngine::Member(engine) => {
-                engine.consensus().reports(limit)?.into_iter().map(MemberAnswer::from).collect()
-            }
-            ClusterEngine::Client(engine) => of_clients(engine.survey(limit)?),
+            ClusterEngine::Member(engine) => engine
+                .consensus()
+                .call(None, call, limit)?
+                .into_iter()
+                .map(MemberAnswer::from)
+                .collect(),
+            ClusterEngine::Client(engine) => of_clients(engine.survey(call, limit)?),
         })
     }
 
@@ -359,10 +370,10 @@ impl Node {
     }
 }
 
-impl From<PeerReport> for MemberAnswer {
-    fn from(peer: PeerReport) -> MemberAnswer {
+impl From<MemberResponse> for MemberAnswer {
+    fn from(peer: MemberResponse) -> MemberAnswer {
         let (name, address) = (peer.name, peer.address);
-        match peer.report {
+        match peer.result {
             Ok((report, round_trip)) => MemberAnswer {
                 name,
                 address,

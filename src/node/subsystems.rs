@@ -1,6 +1,7 @@
 //! Subsystems that work on a node under one of its sessions, such as orchestrators. The node tells
 //! them of changes in the ledger, and closes them before its sessions.
 
+use std::any::Any;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -8,15 +9,13 @@ use super::wake::Deadline;
 use crate::base::histogram::DurationSummary;
 use crate::base::sync::lock;
 use crate::base::{NodeId, Result, SessionId};
-use crate::engine::CheckCallback;
-use crate::ledger::Request;
 
 /// Listener for changes of schedules and runs, called with the session of
 /// [`crate::ledger::Event::Wake`]. Must not block. Returns false once it is no longer needed.
 pub(super) type ScheduleChangeListener = Box<dyn Fn(SessionId) -> bool + Send>;
 
 /// Subsystem that works on a node until it or the node is closed.
-pub(super) trait NodeSubsystem: Send + Sync {
+pub(super) trait NodeSubsystem: Any + Send + Sync {
     /// Closes the subsystem. Waits for at most `timeout` until its work has ended.
     fn close(self: Arc<Self>, timeout: Duration) -> Result<()>;
 
@@ -24,25 +23,6 @@ pub(super) trait NodeSubsystem: Send + Sync {
     /// nothing.
     fn start_lags(&self) -> Option<DurationSummary> {
         None
-    }
-
-    /// Returns whether the subsystem is a host of the catalog that checks changes.
-    fn checks_changes(&self) -> bool {
-        false
-    }
-
-    /// Checks a change on another thread, and passes the result to `done`.
-    ///
-    /// # Errors
-    /// [`crate::base::Status::Unavailable`] while no further check can begin.
-    fn check_change(&self, change: &Request, done: CheckCallback) -> Result<()> {
-        let _ = (change, done);
-        Ok(())
-    }
-
-    /// Returns the names of objects for which a check of a change takes longer than it may.
-    fn hanging_checks(&self) -> Vec<String> {
-        Vec::new()
     }
 }
 
@@ -84,20 +64,13 @@ impl SubsystemRegistry {
         open.iter().filter_map(Weak::upgrade).find_map(|subsystem| subsystem.start_lags())
     }
 
-    /// Has the host of the catalog check a change, see [`crate::engine::EventSink::check_change`].
-    pub(super) fn check_change(&self, change: &Request, done: CheckCallback) -> Result<bool> {
+    /// Returns the open subsystems of type `T`.
+    pub(super) fn of_type<T: NodeSubsystem>(&self) -> impl Iterator<Item = Arc<T>> + use<T> {
         let open = lock(&self.open).clone();
-        let mut open = open.iter().filter_map(Weak::upgrade);
-        let Some(host) = open.find(|subsystem| subsystem.checks_changes()) else {
-            return Ok(false);
-        };
-        host.check_change(change, done).map(|()| true)
-    }
-
-    /// Returns all answers to [`NodeSubsystem::hanging_checks`].
-    pub(super) fn hanging_checks(&self) -> Vec<String> {
-        let open = lock(&self.open).clone();
-        open.iter().filter_map(Weak::upgrade).flat_map(|host| host.hanging_checks()).collect()
+        open.into_iter().filter_map(|subsystem| {
+            let subsystem: Arc<dyn NodeSubsystem> = subsystem.upgrade()?;
+            (subsystem as Arc<dyn Any + Send + Sync>).downcast().ok()
+        })
     }
 
     pub(super) fn listen(&self, listener: ScheduleChangeListener) {

@@ -3,7 +3,6 @@
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
 
 mod basics;
-mod change_checks;
 mod changes;
 mod commit_demand;
 mod door;

@@ -376,18 +376,16 @@ fn a_dead_host_delays_a_change_by_its_ttl() {
 }
 
 #[test]
-fn living_hosts_check_what_has_not_happened() {
+fn checkers_are_the_live_hosts_that_have_a_check() {
     let mut c = CatalogLedger::new();
     c.start("a", &["collection"]);
     c.start("b", &["collection"]);
-    assert_eq!(c.ledger.catalog_checkers(5), Some(vec![]));
+    assert_eq!(c.query(CatalogQuery::Checkers), CatalogQueryResult::Names(vec![]));
     let (number, kinds) = (c.number + 1, vec!["collection".to_owned()]);
     c.catalog("b", CatalogOp::Open { number, kinds, position: None, seed: 1, checks: true });
-    assert_eq!(c.ledger.catalog_checkers(5), Some(vec!["b".to_owned()]));
-    c.commit_as(5, &[create("collection", "x", b"")]).unwrap();
-    assert_eq!(c.ledger.catalog_checkers(5), None);
+    assert_eq!(c.query(CatalogQuery::Checkers), CatalogQueryResult::Names(vec!["b".to_owned()]));
     c.pass(&["a"]);
-    assert_eq!(c.ledger.catalog_checkers(6), Some(vec![]));
+    assert_eq!(c.query(CatalogQuery::Checkers), CatalogQueryResult::Names(vec![]));
 }
 
 #[test]

@@ -291,6 +291,8 @@ pub enum CatalogQuery {
     Changes(u64),
     /// Position of a host that has everything.
     Position,
+    /// The names of the members whose hosts check changes.
+    Checkers,
 }
 
 /// Batches in order.

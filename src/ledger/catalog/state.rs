@@ -251,20 +251,6 @@ impl CatalogState {
         self.answered.iter().rev().find(|(known, _)| *known == id).map(|(_, version)| *version)
     }
 
-    /// Returns the names of the members whose hosts check changes; `None` for a batch that has
-    /// happened.
-    pub(in crate::ledger) fn checkers(
-        &self,
-        id: u128,
-        lives: &dyn Fn(SessionId) -> bool,
-    ) -> Option<Vec<String>> {
-        if self.answer_to(id).is_some() {
-            return None;
-        }
-        let checking = living(&self.hosts, lives).into_iter().filter(|host| host.checks);
-        Some(checking.map(|host| host.name.clone()).collect())
-    }
-
     fn commit(
         &mut self,
         (id, steps): (u128, &[CatalogStep]),
@@ -477,6 +463,10 @@ impl Component for CatalogState {
             CatalogQuery::Hosts => {
                 let hosts = living(&self.hosts, &lives).into_iter();
                 CatalogQueryResult::Hosts(hosts.map(|host| host.row(cx.now)).collect())
+            }
+            CatalogQuery::Checkers => {
+                let hosts = living(&self.hosts, &lives).into_iter().filter(|host| host.checks);
+                CatalogQueryResult::Names(hosts.map(|host| host.name.clone()).collect())
             }
             CatalogQuery::Changes(limit) => {
                 let latest = self.history.records().rev().take(entries(*limit).min(NAMES));

@@ -1,15 +1,14 @@
 //! Changes of the catalog: steps that are committed together.
 
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::checks;
 use super::core::{CatalogCore, outcome};
 use super::reads::{RefusedCall, read_late_hosts, read_position, read_waits, refused};
+use super::{checks, validation};
 use crate::base::interrupt::{self, is_interrupted};
 use crate::base::status::{FATAL, MAYBE_APPLIED};
 use crate::base::{Error, Result, Status};
-use crate::engine::{Engine, late_check, unchecked};
 use crate::ledger::catalog::{
     CatalogObjection, CatalogOp, CatalogOutcome, CatalogPosition, CatalogStep,
 };
@@ -144,8 +143,8 @@ impl CatalogChange {
         let deadline = Deadline::after(wait);
         let is_checked = std::mem::take(&mut self.is_checked);
         // A host may object to what the first attempt has done.
-        if !is_checked && !self.may_have_happened() {
-            self.check()?;
+        if !self.may_have_happened() {
+            self.check(is_checked)?;
         }
         let version = loop {
             let news = self.news();
@@ -173,36 +172,27 @@ impl CatalogChange {
         Ok(self.wait_settled(version, &deadline))
     }
 
-    /// Notes that the host of this process has checked the steps. The next commit does not ask for
-    /// another check.
+    /// Notes that the host of this process has checked the steps. The next commit does not ask it
+    /// again.
     pub fn note_checked(&mut self) {
         self.is_checked = true;
     }
 
     /// Has a host check the steps: that of this catalog, or another one.
-    fn check(&self) -> Result<()> {
+    fn check(&self, is_checked: bool) -> Result<()> {
         let request = self.request(self.steps.clone());
-        let Some((_, steps)) = request.catalog_change() else { return Ok(()) };
-        if let Some(core) = self.core.as_ref().filter(|core| core.host.has_check()) {
-            return checks::call(&*core.host, steps);
+        let Some((_, steps)) = validation::checked_steps(&request) else { return Ok(()) };
+        let own = self.core.as_ref().filter(|core| core.host.has_check());
+        if let Some(core) = own.filter(|_| !is_checked) {
+            checks::call(&*core.host, steps)?;
         }
         let context = &self.session.context;
-        if let Engine::Raft(engine) = &context.engine {
-            return engine.consensus().check_change(request);
+        // The host of a client cannot vouch for the hosts of the members.
+        if (is_checked || own.is_some()) && !context.engine.is_client() {
+            return Ok(());
         }
-        // The member that takes the change of a client has it checked as well.
-        let (tell, told) = mpsc::sync_channel(1);
-        let done = Box::new(move |verdict| drop(tell.send(verdict)));
-        let limit = self.session.request_timeout();
-        let unchecked = |why: &str| unchecked(&format!("{}: {why}", context.id));
-        match context.subsystems.check_change(&request, done) {
-            Ok(false) => Ok(()),
-            Ok(true) => {
-                let verdict = told.recv_timeout(limit);
-                verdict.unwrap_or_else(|_| Err(unchecked(&late_check(limit))))
-            }
-            Err(error) => Err(unchecked(error.message())),
-        }
+        request.admit()?;
+        validation::check(context, &request, context.request_timeout())
     }
 
     /// As [`crate::node::Node::poison`], for the node of this change.
@@ -217,7 +207,7 @@ impl CatalogChange {
         let answer = outcome(self.session.context.engine.execute(&request));
         match &answer {
             Ok(CatalogOutcome::Refused { .. }) => self.stage = ChangeStage::Open,
-            // Such as the objection of a host.
+            // Such as a missing permission.
             Err(error) if !error.status().is(MAYBE_APPLIED) && !error.status().is(FATAL) => {
                 self.stage = before;
             }

@@ -8,7 +8,6 @@ use super::host::SchemaHost;
 use crate::base::sync::lock;
 use crate::base::worker_pool::WorkerPool;
 use crate::base::{Error, Result, Status};
-use crate::engine::CheckCallback;
 use crate::ledger::catalog::CatalogStep;
 use crate::node::delivery::run_callback;
 use crate::node::wake::Deadline;
@@ -17,6 +16,9 @@ use crate::node::wake::Deadline;
 const THREADS: usize = 16;
 /// Most changes that the host has to check, and most callers that wait for one of them.
 const WAITING_MAX: usize = 64;
+
+/// Receives the host's verdict, once, on a thread of the pool.
+type CheckCallback = Box<dyn FnOnce(Result<()>) + Send>;
 
 /// Change that a host has to check.
 struct OpenCheck {

@@ -8,6 +8,9 @@ use super::catalog_test::{
     CatalogCluster, SchemaStore, commit, create, node_with, options, stored,
 };
 use super::*;
+use crate::base::SessionId;
+use crate::ledger::Request;
+use crate::ledger::catalog::CatalogOp;
 use crate::waiting::{LIMIT, scaled_ms, wait_until};
 
 /// Host that objects to objects called `bad`, and does not return from the check of `slow`.
@@ -104,4 +107,13 @@ fn a_check_that_hangs_holds_up_nobody_else() {
     assert!(is_reported());
     catalog.close(Duration::from_millis(10)).unwrap();
     assert_eq!(stored(&node).objects.len(), 1);
+}
+
+#[test]
+fn change_fails_if_no_time_is_left_to_call_a_checker() {
+    let node = node_with(&[]);
+    let op = CatalogOp::Commit { id: 5, steps: vec![create("c", b"")], seed: 1 };
+    let change = Request { session: SessionId(0), seq: 0, op: op.into() };
+    let error = validation::ask_member(&node.0.context, "b", &change, Duration::ZERO).unwrap_err();
+    assert!(error.message().contains("no time was left"), "{error}");
 }

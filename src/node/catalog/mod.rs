@@ -13,6 +13,7 @@ mod core;
 mod host;
 mod leases;
 mod reads;
+mod validation;
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, Weak};
@@ -27,6 +28,8 @@ pub use crate::ledger::catalog::{
     CatalogTable, ObjectEdit, ObjectName,
 };
 
+pub(super) use self::validation::{handle_check, hanging_checks};
+
 use self::core::{CatalogCore, CatalogFollower};
 use self::reads::{query_catalog, read_catalog, read_hosts};
 use super::Node;
@@ -38,8 +41,7 @@ use super::wake::{Deadline, WakeSignal};
 use crate::base::interrupt::is_interrupted;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status, process};
-use crate::engine::{CheckCallback, Engine};
-use crate::ledger::Request;
+use crate::engine::Engine;
 use crate::ledger::catalog::{CatalogQuery, CatalogQueryResult};
 
 /// The catalog as a host uses it. Clones are the same; any thread may use it. Dropping the last clone
@@ -274,21 +276,6 @@ impl NodeSubsystem for OpenCatalog {
     fn close(self: Arc<Self>, timeout: Duration) -> Result<()> {
         self.end(timeout);
         Ok(())
-    }
-
-    fn checks_changes(&self) -> bool {
-        self.core.host.has_check() && !self.core.is_closed.load(SeqCst)
-    }
-
-    fn check_change(&self, change: &Request, done: CheckCallback) -> Result<()> {
-        match change.catalog_change() {
-            Some(change) => self.core.checks.submit(&self.core.host, change, done),
-            None => Ok(()),
-        }
-    }
-
-    fn hanging_checks(&self) -> Vec<String> {
-        self.core.checks.hanging()
     }
 }
 

@@ -69,6 +69,14 @@ pub(super) fn read_hosts(ledger: &impl LedgerReader) -> Result<Vec<CatalogHostRo
     }
 }
 
+/// Returns the names of the members whose hosts check changes.
+pub(super) fn read_checkers(ledger: &impl LedgerReader) -> Result<Vec<String>> {
+    match query_catalog(ledger, CatalogQuery::Checkers)? {
+        CatalogQueryResult::Names(names) => Ok(names),
+        other => Err(unexpected_result(&other)),
+    }
+}
+
 /// Returns the names of the hosts that a change waits for. 0 stands for all schema versions, and for
 /// all families.
 ///

@@ -100,10 +100,7 @@ impl Session {
     /// Longest time until a call is answered that does not wait for a lock: the setting
     /// `request_timeout_ms`.
     pub fn request_timeout(&self) -> Duration {
-        self.context
-            .config
-            .number("request_timeout_ms")
-            .map_or(Duration::ZERO, Duration::from_millis)
+        self.context.request_timeout()
     }
 
     #[cold]

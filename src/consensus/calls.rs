@@ -1,0 +1,54 @@
+//! Calls to other members. Their payloads are opaque here, and they need no leader and no quorum.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::core::MemberCore;
+use super::errors::unavailable;
+use super::runtime::now;
+use super::types::MemberIdentity;
+use super::wire::{MessageLane, PeerRequest, PeerResponse};
+use crate::base::Result;
+
+/// The result of a call to one member.
+#[derive(Clone, Debug)]
+pub struct MemberResponse {
+    /// The member's node ID.
+    pub name: String,
+    /// The address at which it was called.
+    pub address: String,
+    /// The response and the round-trip time.
+    pub result: Result<(Vec<u8>, Duration)>,
+}
+
+/// See [`super::Consensus::call`].
+pub(super) async fn call_members(
+    core: Arc<MemberCore>,
+    only: Option<String>,
+    payload: Vec<u8>,
+    timeout: Duration,
+) -> Result<Vec<MemberResponse>> {
+    core.check_running()?;
+    let request = PeerRequest::Call(payload);
+    let mut members = core.members();
+    members.retain(|m| m.name != core.me.name && only.as_ref().is_none_or(|name| m.name == *name));
+    let calls = members.into_iter().map(|member| call(&core, member, &request, timeout));
+    Ok(futures_util::future::join_all(calls).await)
+}
+
+async fn call(
+    core: &Arc<MemberCore>,
+    member: MemberIdentity,
+    request: &PeerRequest,
+    timeout: Duration,
+) -> MemberResponse {
+    let start = now();
+    let response = core.ask(&member, MessageLane::Client, request, &[], timeout);
+    let result = match tokio::time::timeout(timeout, response).await {
+        Ok(Ok(PeerResponse::Call(response))) => Ok((response, start.elapsed())),
+        Ok(Ok(_)) => Err(unavailable("the member sent an unexpected response")),
+        Ok(Err(error)) => Err(error),
+        Err(_) => Err(unavailable(format!("no answer within {timeout:?}"))),
+    };
+    MemberResponse { name: member.name, address: member.address, result }
+}

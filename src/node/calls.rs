@@ -1,0 +1,22 @@
+//! The payloads of calls between nodes. [`super::core`] dispatches them to their handlers.
+
+use crate::base::Result;
+use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
+use crate::ledger::{ENTRY_MAX, Request};
+
+/// A call to the node of a member.
+#[derive(Debug, Encode, Decode)]
+pub(super) enum NodeCall {
+    /// Requests the member's [`super::NodeReport`]. The response is JSON.
+    Report,
+    /// Requests a check of a catalog change, see [`super::catalog::handle_check`].
+    CheckChange { change: Request, timeout_ms: u64 },
+}
+
+pub(super) fn encode(value: &impl Encode) -> Result<Vec<u8>> {
+    codec::encode(EnvelopeKind::NodeCall, value)
+}
+
+pub(super) fn decode<T: Decode<()>>(payload: &[u8]) -> Result<T> {
+    codec::decode(EnvelopeKind::NodeCall, payload, ENTRY_MAX)
+}

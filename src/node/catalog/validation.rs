@@ -1,0 +1,170 @@
+//! Finds a host that validates a catalog change before it is proposed.
+//!
+//! A committed change cannot be rejected any more, so one host with a `check` callback sees it
+//! first. A client calls a member. That member, like one that starts a change itself, tries its own
+//! host and then the hosts of the other members. A member that is called by another member tries
+//! only its own host, so calls never form a cycle.
+
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::mpsc;
+use std::time::Duration;
+
+use super::OpenCatalog;
+use super::reads::read_checkers;
+use crate::base::codec::{Decode, Encode};
+use crate::base::mutant::mutant;
+use crate::base::{Error, Result, Status, WireError, interrupt};
+use crate::engine::CallOrigin;
+use crate::ledger::catalog::{CatalogOp, CatalogStep};
+use crate::ledger::{ComponentOp, Op, Request};
+use crate::node::calls::{self, NodeCall};
+use crate::node::context::NodeContext;
+use crate::node::wake::Deadline;
+
+/// The response to [`NodeCall::CheckChange`]. A check that could not run is an error instead.
+#[derive(Debug, Encode, Decode)]
+pub(super) enum CheckVerdict {
+    /// No host checks changes.
+    NoChecker,
+    Accepted,
+    Rejected(WireError),
+}
+
+/// Returns the ID and the steps of a change that a host must check. Hosts do not check schedules.
+pub(super) fn checked_steps(request: &Request) -> Option<(u128, &[CatalogStep])> {
+    let Op::Component(ComponentOp::Catalog(CatalogOp::Commit { id, steps, .. })) = &request.op
+    else {
+        return None;
+    };
+    let is_for_hosts = |step: &CatalogStep| !matches!(step, CatalogStep::Schedule { .. });
+    steps.iter().any(is_for_hosts).then_some((*id, steps))
+}
+
+/// Has a member's host check a change that starts in this process.
+///
+/// # Errors
+/// The host's rejection; [`Status::Unavailable`] if no host responds within `timeout`.
+pub(super) fn check(context: &NodeContext, change: &Request, timeout: Duration) -> Result<()> {
+    // The client needs the rest of the time to learn why no host responded.
+    let verdict = match context.engine.call_cluster(payload(change, timeout * 3 / 4)?) {
+        Some(response) => calls::decode(&response?)?,
+        None => ask_any_host(context, change, timeout)?,
+    };
+    match verdict {
+        CheckVerdict::Rejected(error) => Err(error.into()),
+        CheckVerdict::NoChecker | CheckVerdict::Accepted => Ok(()),
+    }
+}
+
+/// Responds to [`NodeCall::CheckChange`].
+pub(in crate::node) fn handle_check(
+    context: &NodeContext,
+    origin: &CallOrigin,
+    change: &Request,
+    timeout: Duration,
+) -> Result<Vec<u8>> {
+    change.admit()?;
+    let timeout = timeout.min(context.request_timeout());
+    let verdict = match origin {
+        CallOrigin::Member => ask_own_host(context, change, timeout)?,
+        CallOrigin::Client { name, rights } => {
+            rights.check_request(name.as_deref(), change)?;
+            // Whatever has failed here, the client should try another member.
+            ask_any_host(context, change, timeout)
+                .map_err(|error| unavailable(error.message().to_owned()))?
+        }
+    };
+    calls::encode(&verdict)
+}
+
+/// Returns the names of the objects whose checks have exceeded their time limit.
+pub(in crate::node) fn hanging_checks(context: &NodeContext) -> Vec<String> {
+    let catalogs = context.subsystems.of_type::<OpenCatalog>();
+    catalogs.flat_map(|catalog| catalog.core.checks.hanging()).collect()
+}
+
+fn payload(change: &Request, timeout: Duration) -> Result<Vec<u8>> {
+    let timeout_ms = timeout.as_millis() as u64;
+    calls::encode(&NodeCall::CheckChange { change: change.clone(), timeout_ms })
+}
+
+fn unavailable(text: String) -> Error {
+    Error::new(Status::Unavailable, text)
+}
+
+fn ask_any_host(
+    context: &NodeContext,
+    change: &Request,
+    timeout: Duration,
+) -> Result<CheckVerdict> {
+    if mutant!("change-not-checked") {
+        return Ok(CheckVerdict::Accepted);
+    }
+    let (deadline, own) = (Deadline::after(timeout), context.id.as_str());
+    let mut failures = Vec::new();
+    match ask_own_host(context, change, timeout) {
+        Ok(CheckVerdict::NoChecker) => {}
+        Ok(verdict) => return Ok(verdict),
+        Err(error) => failures.push(format!("{own}: {}", error.message())),
+    }
+    // The read is linearizable, so it includes every host that was opened before this change.
+    let mut members = read_checkers(&context.engine)?;
+    members.retain(|member| member != own);
+    for (asked, member) in members.iter().enumerate() {
+        // Equal shares, so that one host that hangs leaves time for the others.
+        let share = deadline.left() / (members.len() - asked) as u32;
+        match ask_member(context, member, change, share) {
+            Ok(CheckVerdict::NoChecker) => {}
+            Ok(verdict) => return Ok(verdict),
+            Err(error) => failures.push(format!("{member}: {}", error.message())),
+        }
+    }
+    interrupt::check()?;
+    if failures.is_empty() {
+        return Ok(CheckVerdict::NoChecker);
+    }
+    let failures = failures.join("; ");
+    Err(unavailable(format!("no host could check the change, and nothing was done ({failures})")))
+}
+
+pub(super) fn ask_member(
+    context: &NodeContext,
+    member: &str,
+    change: &Request,
+    timeout: Duration,
+) -> Result<CheckVerdict> {
+    if timeout.is_zero() {
+        return Err(unavailable("no time was left to ask it".to_owned()));
+    }
+    match context.engine.call_members(Some(member), payload(change, timeout)?, timeout)?.pop() {
+        Some(response) => calls::decode(&response.result?.0),
+        // The member was removed, and its session has not expired yet.
+        None => Ok(CheckVerdict::NoChecker),
+    }
+}
+
+fn ask_own_host(
+    context: &NodeContext,
+    change: &Request,
+    timeout: Duration,
+) -> Result<CheckVerdict> {
+    let mut cores = context.subsystems.of_type::<OpenCatalog>().map(|open| open.core.clone());
+    let core = cores.find(|core| core.host.has_check() && !core.is_closed.load(SeqCst));
+    let (Some(core), Some(steps)) = (core, checked_steps(change)) else {
+        return Ok(CheckVerdict::NoChecker);
+    };
+    let (sender, receiver) = mpsc::sync_channel(1);
+    core.checks.submit(&core.host, steps, Box::new(move |result| drop(sender.send(result))))?;
+    // Closing the catalog must release the host, even while this thread waits.
+    drop(core);
+    match interrupt::receive_within(&receiver, timeout) {
+        Ok(Ok(())) => Ok(CheckVerdict::Accepted),
+        Ok(Err(rejection)) => Ok(CheckVerdict::Rejected((&rejection).into())),
+        Err(error) if error.status() == Status::Closed => {
+            Err(unavailable("its host has closed the catalog meanwhile".to_owned()))
+        }
+        Err(_) => {
+            Err(unavailable(format!("the check of its host has not ended within {timeout:?}")))
+        }
+    }
+}
