@@ -152,7 +152,7 @@ mod tests {
     fn a_thread_of_ours_takes_no_signals() {
         let blocked = std::sync::Arc::new(AtomicU64::new(0));
         let seen = blocked.clone();
-        spawn("tenure-test", move || {
+        spawn("test", move || {
             let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
             let mask = status.lines().find_map(|l| l.strip_prefix("SigBlk:")).unwrap();
             seen.store(u64::from_str_radix(mask.trim(), 16).unwrap(), Relaxed);

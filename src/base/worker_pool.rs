@@ -1,6 +1,7 @@
-//! [`WorkerPool`]: threads for calls of the host that may block.
+//! [`WorkerPool`]: threads for jobs that may block, such as calls into the host.
 
 use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -20,6 +21,8 @@ struct PoolQueue {
     idle: usize,
     threads: usize,
     stopped: bool,
+    /// Threads exit instead of waiting for the next job.
+    retired: bool,
 }
 
 /// Threads that run jobs in the order of their arrival. They are started when they are needed, and
@@ -27,6 +30,8 @@ struct PoolQueue {
 pub struct WorkerPool {
     name: &'static str,
     most: usize,
+    /// A forked child has none of the threads, and may find the mutex locked forever.
+    generation: u64,
     queue: Mutex<PoolQueue>,
     changed: Condvar,
 }
@@ -34,7 +39,15 @@ pub struct WorkerPool {
 impl WorkerPool {
     /// Makes a pool of at most `most` threads with this name.
     pub fn new(name: &'static str, most: usize) -> Arc<WorkerPool> {
-        Arc::new(WorkerPool { name, most, queue: Mutex::default(), changed: Condvar::new() })
+        let (generation, queue, changed) =
+            (process::generation(), Mutex::default(), Condvar::new());
+        Arc::new(WorkerPool { name, most, generation, queue, changed })
+    }
+
+    /// Creates a pool in which no job waits for another, so a job may block indefinitely. The
+    /// caller must limit the number of jobs.
+    pub fn unbounded(name: &'static str) -> Arc<WorkerPool> {
+        WorkerPool::new(name, usize::MAX)
     }
 
     fn lock(&self) -> MutexGuard<'_, PoolQueue> {
@@ -45,8 +58,10 @@ impl WorkerPool {
     /// Queues a job. A pool that was stopped drops it.
     ///
     /// # Errors
-    /// [`super::Status::Io`] when the system provides no thread and the pool has none.
+    /// [`super::Status::Io`] when the system provides no thread, and the pool has none or is
+    /// unbounded; [`super::Status::Forked`] in a forked child.
     pub fn submit(self: &Arc<WorkerPool>, job: PoolJob) -> Result<()> {
+        process::check_generation(self.generation)?;
         let mut queue = self.lock();
         if queue.stopped {
             return Ok(());
@@ -57,11 +72,14 @@ impl WorkerPool {
             match process::spawn(self.name, move || lane.run()) {
                 Ok(_) => queue.threads += 1,
                 // The existing threads will run the job.
-                Err(error) if queue.threads > 0 => {
+                Err(error) if queue.threads > 0 && self.most != usize::MAX => {
                     tracing::warn!(pool = self.name, %error, "no further thread")
                 }
                 Err(error) => {
-                    queue.jobs.pop_back();
+                    // Dropping a job may submit another one.
+                    let job = queue.jobs.pop_back();
+                    drop(queue);
+                    drop(job);
                     return Err(error);
                 }
             }
@@ -76,15 +94,16 @@ impl WorkerPool {
         loop {
             if let Some(job) = queue.jobs.pop_front() {
                 drop(queue);
-                job();
+                // The panic hook has reported the panic, and the thread must stay accounted for.
+                drop(catch_unwind(AssertUnwindSafe(job)));
                 queue = self.lock();
                 continue;
             }
-            if queue.stopped {
+            if queue.stopped || queue.retired {
                 break;
             }
             queue.idle += 1;
-            let nothing = |q: &mut PoolQueue| q.jobs.is_empty() && !q.stopped;
+            let nothing = |q: &mut PoolQueue| q.jobs.is_empty() && !q.stopped && !q.retired;
             let (woken, slept) = self
                 .changed
                 .wait_timeout_while(queue, IDLE, nothing)
@@ -97,6 +116,13 @@ impl WorkerPool {
         }
         queue.threads -= 1;
         drop(queue);
+        self.changed.notify_all();
+    }
+
+    /// Makes threads exit as soon as they are idle. Jobs are still accepted, for the clean-up that
+    /// follows the close of the pool's owner.
+    pub fn retire(&self) {
+        self.lock().retired = true;
         self.changed.notify_all();
     }
 
@@ -132,5 +158,56 @@ impl WorkerPool {
     pub fn has_free(&self) -> bool {
         let queue = self.lock();
         queue.jobs.len() < queue.idle + (self.most - queue.threads)
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+    use crate::waiting::{LIMIT, wait_until};
+
+    fn runs_a_job(pool: &Arc<WorkerPool>) {
+        let (sender, receiver) = mpsc::channel();
+        pool.submit(Box::new(move || sender.send(()).unwrap())).unwrap();
+        receiver.recv_timeout(*LIMIT).unwrap();
+    }
+
+    #[test]
+    fn blocked_jobs_do_not_starve_an_unbounded_pool() {
+        let pool = WorkerPool::unbounded("test");
+        let block = |_| {
+            let (release, released) = mpsc::channel::<()>();
+            pool.submit(Box::new(move || _ = released.recv())).unwrap();
+            release
+        };
+        let _blocked: Vec<_> = (0..20).map(block).collect();
+        runs_a_job(&pool);
+    }
+
+    #[test]
+    fn pool_survives_a_panicking_job() {
+        let pool = WorkerPool::new("test", 1);
+        pool.submit(Box::new(|| std::panic::resume_unwind(Box::new(())))).unwrap();
+        runs_a_job(&pool);
+    }
+
+    #[test]
+    fn retired_pool_runs_jobs_but_keeps_no_threads() {
+        let pool = WorkerPool::unbounded("test");
+        runs_a_job(&pool);
+        pool.retire();
+        runs_a_job(&pool);
+        wait_until("no threads", || pool.lock().threads == 0);
+    }
+
+    #[test]
+    fn pool_of_the_parent_process_rejects_jobs() {
+        let mut pool = WorkerPool::unbounded("test");
+        Arc::get_mut(&mut pool).unwrap().generation -= 1;
+        let error = pool.submit(Box::new(|| {})).unwrap_err();
+        assert_eq!(error.status(), crate::base::Status::Forked);
     }
 }

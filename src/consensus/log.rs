@@ -13,6 +13,7 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::storage::{IOFlushed, RaftLogStorage};
@@ -24,6 +25,7 @@ use super::encoding::{self, LogPosition, StoredVote};
 use super::journal::{JournalIndex, RecordLocation};
 use super::types::{Entry, RaftEntryId, TypeConfig, Vote};
 use crate::base::sync::lock;
+use crate::base::worker_pool::WorkerPool;
 use crate::base::{Error, Result, Status, process};
 use crate::store::LogStore;
 
@@ -83,7 +85,7 @@ struct RaftLogState {
     /// Number of entries appended since `append` last wrote a state record.
     unmarked: u64,
     #[cfg(test)]
-    sync_time: std::time::Duration,
+    sync_time: Duration,
 }
 
 /// The log of this node. Clones are the same log.
@@ -118,7 +120,7 @@ impl RaftLog {
             store,
             room,
             dead: None,
-            preparing: Vec::new(),
+            preparing: WorkerPool::new("tenure-log-prep", 1),
         };
         if inline {
             return Ok((RaftLog::of(index, LogWriter::Inline(Box::new(writing))), None));
@@ -134,7 +136,7 @@ impl RaftLog {
             writer,
             unmarked: 0,
             #[cfg(test)]
-            sync_time: std::time::Duration::ZERO,
+            sync_time: Duration::ZERO,
         })))
     }
 
@@ -350,9 +352,9 @@ struct LogWriterState {
     store: Box<dyn LogStore>,
     room: DiskSpace,
     dead: Option<Error>,
-    /// Threads that prepare the log's next segment. They write to the data directory, so they
-    /// must end before the log is closed.
-    preparing: Vec<JoinHandle<()>>,
+    /// Prepares the log's next segment. It writes to the data directory, so it must finish before
+    /// the log is closed.
+    preparing: Arc<WorkerPool>,
     #[cfg(test)]
     synced: sight::SyncedState,
 }
@@ -368,22 +370,20 @@ impl LogWriter {
     }
 }
 
-/// Starts a thread that prepares the log's next segment while the current one is being filled.
+/// Prepares the log's next segment in the background while the current one is being filled.
 fn prepare(writing: &mut LogWriterState) {
     if writing.room.may_prepare()
         && let Some(upkeep) = writing.store.upkeep()
     {
         let room = writing.room.clone();
         // Without this thread the log makes the segment itself when it needs it.
-        let prepared = process::spawn("tenure-log-prep", move || {
+        let _ = writing.preparing.submit(Box::new(move || {
             let done = upkeep.run();
             room.prepared(&done);
             if let Err(error) = done {
                 tracing::warn!(%error, "no space was prepared for the log");
             }
-        });
-        writing.preparing.retain(|thread| !thread.is_finished());
-        writing.preparing.extend(prepared.ok());
+        }));
     }
 }
 
@@ -421,10 +421,7 @@ impl LogWriterState {
                 }
                 LogJob::Close { tell } => {
                     self.flush(&mut records, &mut tells, &mut give_up);
-                    for thread in self.preparing.drain(..) {
-                        // A thread that panicked has ended, too.
-                        drop(thread.join());
-                    }
+                    self.preparing.finish(Duration::MAX);
                     let done = match &self.dead {
                         None => self.store.close(),
                         Some(e) => Err(e.clone()),

@@ -20,7 +20,7 @@ fn much_that_gathered_does_not_end_the_log_when_space_runs_out_within_it() {
         store: Box::new(store),
         room: DiskSpace::default(),
         dead: None,
-        preparing: Vec::new(),
+        preparing: WorkerPool::new("test", 1),
         synced,
     };
     let records = vec![Bytes::from(vec![1; 500]); 100];

@@ -37,6 +37,7 @@ use crate::base::interrupt::receive;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::timekeeping::Timekeeping;
+use crate::base::worker_pool::WorkerPool;
 use crate::base::{Clock, Error, Result, Status as Code, process};
 use crate::ledger::{Ledger, Request};
 use crate::net::AdminCommand;
@@ -137,21 +138,19 @@ impl RunningMember {
     /// Opens a member inside a current-thread runtime.
     pub async fn start(options: ConsensusOptions, parts: ConsensusParts) -> Result<RunningMember> {
         let (log, log_thread) = RaftLog::open(parts.log, parts.room.clone(), options.inline)?;
-        let (base, inline) = (parts.state.clone(), options.inline);
-        let live = match snapshot::run_on_thread(inline, "tenure-snap-get", move || {
-            snapshot::load(base.as_ref())
-        })
-        .await?
-        {
-            Some((about, state)) => {
-                AppliedState { state, seated: about.seated.try_into()?, applied_at: now() }
-            }
-            None => AppliedState {
-                state: super::change::ReplicatedState::new(options.params),
-                seated: StoredMembership::default(),
-                applied_at: now(),
-            },
-        };
+        let workers = (!options.inline).then(|| WorkerPool::unbounded("tenure-snapshot"));
+        let base = parts.state.clone();
+        let live =
+            match snapshot::run_on_thread(&workers, move || snapshot::load(base.as_ref())).await? {
+                Some((about, state)) => {
+                    AppliedState { state, seated: about.seated.try_into()?, applied_at: now() }
+                }
+                None => AppliedState {
+                    state: super::change::ReplicatedState::new(options.params),
+                    seated: StoredMembership::default(),
+                    applied_at: now(),
+                },
+            };
         let end = |last: Option<LogPosition>| last.map_or(0, |last| last.index + 1);
         let (state_end, log_start) = (end(live.state.applied), end(log.purged()));
         if state_end < log_start {
@@ -180,7 +179,7 @@ impl RunningMember {
             parts.observer,
             log.clone(),
             parts.room,
-            inline,
+            workers,
         );
         let core =
             Arc::new(MemberCore::new(options, sighting, shared.clone(), parts.transport, stamper));
@@ -223,6 +222,9 @@ impl RunningMember {
         }
         if let Err(error) = self.core.shared.log.close() {
             tracing::warn!(%error, "the log was not closed in good order");
+        }
+        if let Some(workers) = &self.core.shared.workers {
+            workers.retire();
         }
         if let Some(thread) = self.log_thread {
             drop(thread.join());

@@ -162,7 +162,7 @@ impl PeerClient {
             ));
         };
         let id = self.core.options.boot ^ (self.core.transfers.fetch_add(1, Relaxed) << 32);
-        let mut stored = parts(store, self.core.shared.inline)?;
+        let mut stored = parts(store, &self.core.shared.workers)?;
         let gone = || Error::new(Status::Internal, "the stored snapshot is cut short");
         let about = stored.recv().await.ok_or_else(gone)??;
         self.expect_done(&PeerRequest::SnapshotBegin { id, about }, timeout).await?;

@@ -210,7 +210,7 @@ async fn answer(
         }
         PeerRequest::SnapshotBegin { id, about } => {
             ClusterSnapshotHeader::from_part(&about)?;
-            let mut incoming = IncomingSnapshot::begin(id, core.shared.inline)?;
+            let mut incoming = IncomingSnapshot::begin(id, &core.shared.workers)?;
             incoming.push(about).await?;
             // A sender that begins a new transfer has given up its previous one.
             *core.incoming.lock().await = Some(incoming);

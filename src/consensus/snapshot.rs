@@ -1,7 +1,7 @@
 //! Snapshots of the replicated state: makes, stores, loads, sends and receives them.
 //!
 //! A new snapshot is made from the stored one and the log's entries since then. That happens on
-//! its own thread, so the member goes on while a large state is written. A snapshot from the
+//! a worker thread, so the member goes on while a large state is written. A snapshot from the
 //! leader is built part by part into a new state. Only when it is complete and its digest is
 //! right does it replace the member's state.
 
@@ -20,6 +20,7 @@ use super::types::{RaftEntryId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
+use crate::base::worker_pool::WorkerPool;
 use crate::base::{Error, Result, Status, process};
 use crate::ledger::{Params, Restore};
 use crate::store::{SnapshotHead, StateStore};
@@ -73,36 +74,37 @@ pub(super) type RaftSnapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotC
 const THREAD_AGAIN: Duration = Duration::from_millis(50);
 const THREAD_PATIENCE: Duration = Duration::from_secs(600);
 
-/// Runs `body` on its own thread or, with `inline`, on the calling thread. Waits while the
+/// The threads for snapshot work; `None` in simulations, which have only one thread. The pool is
+/// unbounded, because a transfer blocks for as long as its peer stalls.
+pub(super) type SnapshotWorkers = Option<Arc<WorkerPool>>;
+
+/// Runs `body` on a worker thread, or on the calling thread if there are none. Waits while the
 /// system gives no thread, because a member ends when its snapshot fails.
 pub(super) async fn run_on_thread<T: Send + 'static>(
-    inline: bool,
-    name: &'static str,
+    workers: &SnapshotWorkers,
     body: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    if inline {
-        return body();
-    }
+    let Some(workers) = workers else { return body() };
     let (tell, told) = oneshot::channel();
     let work = Arc::new(Mutex::new(Some(move || drop(tell.send(body())))));
     let began = now();
     loop {
         let taken = work.clone();
-        let started = process::spawn(name, move || {
+        let started = workers.submit(Box::new(move || {
             let work = lock(&taken).take();
             if let Some(work) = work {
                 work();
             }
-        });
+        }));
         match started {
-            Ok(_) => break,
+            Ok(()) => break,
             Err(error) if began.elapsed() >= THREAD_PATIENCE => return Err(error),
             Err(_) => tokio::time::sleep(THREAD_AGAIN).await,
         }
     }
     // Now only the thread holds the work. If the thread panics, the wait below ends.
     drop(work);
-    told.await.unwrap_or_else(|_| Err(Error::new(Status::Panic, format!("thread {name} panicked"))))
+    told.await.unwrap_or_else(|_| Err(Error::new(Status::Panic, "a snapshot job panicked")))
 }
 
 /// Builds a state from the parts of a snapshot, which must come in order.
@@ -274,10 +276,10 @@ pub(super) fn rebuild(
 /// taken.
 pub(super) fn parts(
     base: Arc<dyn StateStore>,
-    inline: bool,
+    workers: &SnapshotWorkers,
 ) -> Result<mpsc::Receiver<Result<Vec<u8>>>> {
     let gone = || Error::from(Status::Cancelled);
-    if inline {
+    let Some(workers) = workers else {
         let mut all = Vec::new();
         base.load_snapshot(&mut |part| {
             all.push(Ok(part.to_vec()));
@@ -288,16 +290,16 @@ pub(super) fn parts(
             give.try_send(part).map_err(|_| gone())?;
         }
         return Ok(take);
-    }
+    };
     let (give, take) = mpsc::channel(IN_FLIGHT);
-    drop(process::spawn("tenure-snap-out", move || {
+    workers.submit(Box::new(move || {
         let done = base
             .load_snapshot(&mut |part| give.blocking_send(Ok(part.to_vec())).map_err(|_| gone()));
         if let Err(error) = done {
             // Sending fails when the receiver is gone, which then needs no error.
             drop(give.blocking_send(Err(error)));
         }
-    })?);
+    }))?;
     Ok(take)
 }
 
@@ -318,17 +320,17 @@ enum SnapshotSink {
 }
 
 impl IncomingSnapshot {
-    pub fn begin(id: u64, inline: bool) -> Result<IncomingSnapshot> {
-        if inline {
+    pub fn begin(id: u64, workers: &SnapshotWorkers) -> Result<IncomingSnapshot> {
+        let Some(workers) = workers else {
             return Ok(IncomingSnapshot {
                 id,
                 next: 0,
                 sink: SnapshotSink::Inline(Box::new(SnapshotAssembler::new())),
             });
-        }
+        };
         let (give, mut take) = mpsc::channel::<Vec<u8>>(IN_FLIGHT);
         let (tell, done) = oneshot::channel();
-        drop(process::spawn("tenure-snap-in", move || {
+        workers.submit(Box::new(move || {
             let mut building = SnapshotAssembler::new();
             let built = loop {
                 match take.blocking_recv() {
@@ -341,7 +343,7 @@ impl IncomingSnapshot {
                 }
             };
             drop(tell.send(built));
-        })?);
+        }))?;
         Ok(IncomingSnapshot { id, next: 0, sink: SnapshotSink::Thread { give, done } })
     }
 

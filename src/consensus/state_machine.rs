@@ -17,7 +17,9 @@ use super::disk_space::DiskSpace;
 use super::encoding::{LogPosition, LoggedMembership};
 use super::log::RaftLog;
 use super::runtime::now;
-use super::snapshot::{self, ClusterSnapshotHeader, RaftSnapshot, SnapshotContent};
+use super::snapshot::{
+    self, ClusterSnapshotHeader, RaftSnapshot, SnapshotContent, SnapshotWorkers,
+};
 use super::types::{RaftEntryId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
@@ -91,7 +93,7 @@ pub(super) struct StateMachineContext {
     pub observer: Arc<dyn ConsensusObserver>,
     pub log: RaftLog,
     pub room: DiskSpace,
-    pub inline: bool,
+    pub workers: SnapshotWorkers,
     /// Bytes of commands applied since the last snapshot was begun.
     pub since_snapshot: Arc<AtomicU64>,
     /// Bytes of the last snapshot.
@@ -111,7 +113,7 @@ impl StateMachineContext {
         observer: Arc<dyn ConsensusObserver>,
         log: RaftLog,
         room: DiskSpace,
-        inline: bool,
+        workers: SnapshotWorkers,
     ) -> StateMachineContext {
         let live = Arc::new(Mutex::new(live));
         StateMachineContext {
@@ -120,7 +122,7 @@ impl StateMachineContext {
             observer,
             log,
             room,
-            inline,
+            workers,
             since_snapshot: Arc::default(),
             snapshot_bytes: Arc::default(),
             skipped: Arc::default(),
@@ -258,7 +260,7 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
         };
         let seated = meta.last_membership.clone();
         let (shared, stored_seat) = (self.shared.clone(), LoggedMembership::from(&seated));
-        let saved = snapshot::run_on_thread(self.shared.inline, "tenure-snap-put", move || {
+        let saved = snapshot::run_on_thread(&self.shared.workers, move || {
             if mutant!("snapshot-not-stored") {
                 return Ok((state, 0));
             }
@@ -286,7 +288,7 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
         let store = self.shared.store.clone();
-        let about = snapshot::run_on_thread(self.shared.inline, "tenure-snap-see", move || {
+        let about = snapshot::run_on_thread(&self.shared.workers, move || {
             snapshot::stored_about(store.as_ref())
         });
         match about.await.map_err(|e| failed(&e))? {
@@ -316,7 +318,7 @@ impl RaftSnapshotBuilder<TypeConfig> for LedgerSnapshotBuilder {
             return Err(io::Error::other("nothing is applied yet"));
         };
         let (shared, params, seated) = (self.shared.clone(), self.params, self.seated.clone());
-        let made = snapshot::run_on_thread(self.shared.inline, "tenure-snapshot", move || {
+        let made = snapshot::run_on_thread(&self.shared.workers, move || {
             shared.room.retry_while_full(|| {
                 let (store, saving) = (shared.store.as_ref(), &shared.saving);
                 snapshot::rebuild(store, &shared.log, params, upto, &seated, saving)

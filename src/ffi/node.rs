@@ -14,7 +14,7 @@ use super::session::SessionObject;
 use super::table::{self, HandleObject};
 use super::types::{tenure_bytes, tenure_config, tenure_error, tenure_node, tenure_session};
 use crate::base::sync::lock;
-use crate::base::{Error, Result, Status, process};
+use crate::base::{Error, Result, Status};
 use crate::node::{Holder, LockInfo, LockMode, Node, Watch};
 use crate::ops;
 
@@ -195,7 +195,8 @@ pub extern "C" fn tenure_node_free(node: tenure_node) {
         table::remove::<SessionObject>(object.shared.session);
         if !object.shared.closed.load(SeqCst) {
             // Without a thread the node is dropped here, which waits.
-            let _ = process::spawn("tenure-free", move || drop(object));
+            let workers = object.node.workers();
+            let _ = workers.submit(Box::new(move || drop(object)));
         }
     });
 }

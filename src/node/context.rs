@@ -46,6 +46,8 @@ pub(super) struct NodeContext {
     secrets: Option<SessionSecretStore>,
     /// Thread for writes to the data directory. `None` in a manually stepped node.
     disk_jobs: Option<Arc<WorkerPool>>,
+    /// Threads for one-off jobs, which may block indefinitely in host code.
+    pub(super) workers: Arc<WorkerPool>,
     /// Serial numbers of the sessions that the keeper must visit in its next round.
     pub(super) urgent_sessions: Mutex<BTreeSet<u64>>,
     /// Set while a host keeps shards on this node.
@@ -102,6 +104,7 @@ impl NodeContext {
             subsystems: SubsystemRegistry::default(),
             secrets: parts.secrets,
             disk_jobs: (!parts.manual).then(|| WorkerPool::new("tenure-persist", 1)),
+            workers: WorkerPool::unbounded("tenure-worker"),
             urgent_sessions: Mutex::default(),
             keeps_shards: AtomicBool::new(false),
             draining: AtomicBool::new(false),

@@ -102,6 +102,7 @@ use crate::base::interrupt::{is_interrupted, receive_within};
 use crate::base::key::KEY_MAX;
 use crate::base::process;
 use crate::base::sync::lock;
+use crate::base::worker_pool::WorkerPool;
 use crate::base::{Clock, Config, Error, Key, NodeId, Result, Rng, Status, SystemClock, SystemRng};
 use crate::gate::GateStatus;
 use crate::ledger::KeyPattern;
@@ -197,6 +198,7 @@ impl OpenNode {
             tracing::error!("the keeper thread panicked");
         }
         if first {
+            context.workers.retire();
             context.stop_disk_jobs();
             context.engine.close();
             context.delivery.close();
@@ -592,6 +594,12 @@ impl Node {
     /// Returns the time until the next round is due.
     pub fn step(&self) -> Duration {
         Duration::from_nanos(keeper::step(&self.0.core, self.0.context.now()))
+    }
+
+    /// Returns the node's pool for one-off jobs. Language bindings use it to close a dropped node
+    /// without blocking. The pool does not keep the node open.
+    pub fn workers(&self) -> Arc<WorkerPool> {
+        self.0.context.workers.clone()
     }
 
     /// Poisons the node: from now on its gates deny every write, and every call but status and

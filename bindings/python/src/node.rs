@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
-use tenure::base::{Config, Status, process};
+use tenure::base::{Config, Status};
 use tenure::node::{self, Event, GossipKeyChange};
 use tenure::ops::{self, OpsRequest};
 use tenure::plug::LockService;
@@ -423,7 +423,7 @@ impl Node {
     }
 
     /// Closes a node that was dropped: on the calling thread if no other process has to answer,
-    /// otherwise on a thread of its own.
+    /// otherwise on a worker thread.
     fn close_dropped(&self, py: Python<'_>) {
         let Ok(node) = self.inner.get(py) else { return };
         let close = |node: &node::Node| {
@@ -436,7 +436,7 @@ impl Node {
             return;
         }
         let other = node.clone();
-        if let Err(error) = process::spawn("tenure-free", move || close(&other)) {
+        if let Err(error) = node.workers().submit(Box::new(move || close(&other))) {
             tracing::warn!(node = %node.id(), %error, "a dropped node was not closed: its locks run out");
         }
     }

@@ -53,7 +53,7 @@ async fn a_member_that_has_more_than_a_snapshot_keeps_it() {
     let records = rig.core(leader).shared.log.read_blocking(known.index + 1, u64::MAX).unwrap();
     let (prev, commit) = (Some(known), Some(known));
     send(&rig, way, PeerRequest::Append { ballot, prev, commit }, &records).await;
-    let (id, mut stored, mut number) = (1, parts(store, true).unwrap(), 0);
+    let (id, mut stored, mut number) = (1, parts(store, &None).unwrap(), 0);
     let about = stored.recv().await.unwrap().unwrap();
     send(&rig, way, PeerRequest::SnapshotBegin { id, about }, &[]).await;
     while let Some(part) = stored.recv().await {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::{Gate, GateRegistry};
 use crate::base::sync::lock;
-use crate::base::{Error, Key, Result, SessionId, Status, process};
+use crate::base::{Error, Key, Result, SessionId, Status};
 use crate::engine::{Engine, LedgerReader};
 use crate::ledger::{
     ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult, GATES_WATCHED, GateOp,
@@ -53,7 +53,7 @@ impl GateRegistry {
             return;
         }
         let (registry, node) = (self.clone(), context.clone());
-        if let Err(error) = process::spawn("tenure-switch", move || registry.read_orders(&node)) {
+        if let Err(error) = context.workers.submit(Box::new(move || registry.read_orders(&node))) {
             tracing::warn!(%error, "an order to hand an office over is not read");
             self.orders.is_busy.store(false, SeqCst);
         }
@@ -76,7 +76,7 @@ impl GateRegistry {
         changes.iter().any(|change| change.holding.as_ref().is_some_and(|now| now.token.0 != 0))
     }
 
-    /// Body of the thread that reads orders and carries them out.
+    /// The job that reads orders and carries them out.
     fn read_orders(self: &Arc<Self>, context: &Arc<NodeContext>) {
         while self.orders.is_unread.swap(false, SeqCst) {
             if let Err(error) = self.carry_out_orders(context) {

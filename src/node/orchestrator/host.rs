@@ -14,9 +14,9 @@ use serde_json::{Value, json};
 use super::group_targets::group_targets;
 use super::phase::{GATE_LIMIT_NS, HostAnswer, POSTPONE_MS, RunEnd};
 use super::{HostGate, HostTopology, Orchestrator, OrchestratorCore};
+use crate::base::Result;
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
-use crate::base::{Result, process};
 use crate::ledger::schedules::{AttemptEnd, NAME_MAX, Schedule};
 
 /// Most calls of gates at once. Calls of a gate that hangs stay among them.
@@ -160,7 +160,7 @@ impl OrchestratorCore {
         }
         let (schedule, target, asking) =
             (schedule.clone(), target.to_owned(), self.gate_calls.clone());
-        self.aside("tenure-gate", key, move || {
+        self.aside(key, move || {
             let said = refusal(&gates, &schedule, &target);
             asking.fetch_sub(1, SeqCst);
             match said {
@@ -215,7 +215,7 @@ impl OrchestratorCore {
             ask();
             return true;
         }
-        if let Err(error) = process::spawn("tenure-topology", ask) {
+        if let Err(error) = self.session.context.workers.submit(Box::new(ask)) {
             tracing::warn!(%error, "no thread to ask for shards");
             lock(&self.shards).known.values_mut().for_each(|known| known.asked_ns = None);
         }

@@ -340,7 +340,9 @@ mod tests {
         /// Begins in this phase, on a node with gates and a lock service.
         fn from(phase: RunPhase) -> Walk {
             let (send, released) = channel();
-            let locks = RunLockService::new(Arc::new(ReportingLocks(Mutex::new(send)))).unwrap();
+            let workers = crate::base::worker_pool::WorkerPool::unbounded("test");
+            let service = Arc::new(ReportingLocks(Mutex::new(send)));
+            let locks = RunLockService::new(service, workers).unwrap();
             Walk {
                 phase,
                 schedule: Schedule { grace_ms: 2_000, ..Schedule::default() },

@@ -12,7 +12,8 @@ use std::time::Duration;
 use super::phase::{HostAnswer, RunEnd};
 use super::{Orchestrator, OrchestratorCore};
 use crate::base::sync::lock;
-use crate::base::{Error, Result, Status, Token, process};
+use crate::base::worker_pool::WorkerPool;
+use crate::base::{Error, Result, Status, Token};
 use crate::ledger::schedules::{AttemptEnd, Schedule};
 use crate::node::options::{LockOptions, Renew, TTL_MAX, TTL_MIN};
 use crate::node::session::Session;
@@ -29,6 +30,7 @@ const RETRY_MS: u32 = 5_000;
 pub(super) struct RunLockService {
     service: Arc<dyn LockService>,
     caps: Capabilities,
+    workers: Arc<WorkerPool>,
     keys: Mutex<HashMap<String, Arc<Mutex<()>>>>,
     held: Mutex<HashSet<String>>,
 }
@@ -42,10 +44,19 @@ pub(super) enum RunLockOutcome {
 }
 
 impl RunLockService {
-    pub(super) fn new(service: Arc<dyn LockService>) -> Result<RunLockService> {
+    pub(super) fn new(
+        service: Arc<dyn LockService>,
+        workers: Arc<WorkerPool>,
+    ) -> Result<RunLockService> {
         let caps = service.capabilities();
         caps.check()?;
-        Ok(RunLockService { service, caps, keys: Mutex::default(), held: Mutex::default() })
+        Ok(RunLockService {
+            service,
+            caps,
+            workers,
+            keys: Mutex::default(),
+            held: Mutex::default(),
+        })
     }
 
     fn turn(&self, key: &str) -> Arc<Mutex<()>> {
@@ -148,7 +159,7 @@ impl RunLockGuard {
         };
         if manual {
             renew();
-        } else if let Err(error) = process::spawn("tenure-lock", renew) {
+        } else if let Err(error) = self.locks.workers.submit(Box::new(renew)) {
             tracing::warn!(key = self.key, %error, "the lock of a run was not prolonged");
         }
     }
@@ -170,7 +181,7 @@ impl Drop for RunLockGuard {
         let (locks, key, token) = (self.locks.clone(), self.key.clone(), self.token);
         let held =
             move || RunLockGuard { locks, key, token, given: false, wanted_ns: 0, taken_ns: 0 };
-        if let Err(error) = process::spawn("tenure-lock", move || held().give()) {
+        if let Err(error) = self.locks.workers.submit(Box::new(move || held().give())) {
             tracing::warn!(key = self.key, %error, "the lock of a run was not given back: it runs out");
         }
     }
@@ -187,11 +198,10 @@ fn ttl_of(schedule: &Schedule) -> Duration {
 }
 
 impl OrchestratorCore {
-    /// Runs a slow call on a thread of its own, and passes its result to the orchestrator's
+    /// Runs a slow call on a worker thread, and passes its result to the orchestrator's
     /// thread.
     pub(super) fn aside(
         self: &Arc<Self>,
-        thread: &'static str,
         key: (u64, u64),
         call: impl FnOnce() -> HostAnswer + Send + 'static,
     ) {
@@ -208,7 +218,7 @@ impl OrchestratorCore {
         if self.manual {
             return body();
         }
-        if let Err(error) = process::spawn(thread, body) {
+        if let Err(error) = self.session.context.workers.submit(Box::new(body)) {
             let answer = refused(
                 AttemptEnd::Postponed { retry_ms: RETRY_MS },
                 format!("no thread to ask whether it may begin: {error}"),
@@ -228,7 +238,7 @@ impl OrchestratorCore {
     ) {
         let (schedule, target, now_ns) =
             (schedule.clone(), target.to_owned(), self.now().boottime_ns);
-        self.aside("tenure-lock", key, move || {
+        self.aside(key, move || {
             let id = schedule.id.as_str();
             let name = if target.is_empty() { id.to_owned() } else { format!("{id}/{target}") };
             match locks.take(&name, ttl_of(&schedule), now_ns) {
@@ -253,7 +263,7 @@ impl OrchestratorCore {
 
     /// Gives a run's lock back. The run's end is recorded after that.
     pub(super) fn give_lock(self: &Arc<Self>, key: (u64, u64), held: RunLockGuard) {
-        self.aside("tenure-lock", key, move || {
+        self.aside(key, move || {
             held.give();
             HostAnswer::LockReleased
         });
@@ -289,7 +299,9 @@ impl Orchestrator {
     /// [`Status::InvalidArgument`] for capabilities that contradict each other; [`Status::Closed`].
     pub fn set_distributed_lock(&self, service: Option<Arc<dyn LockService>>) -> Result<()> {
         self.0.shared.check()?;
-        let locks = service.map(RunLockService::new).transpose()?.map(Arc::new);
+        let workers = self.0.shared.session.context.workers.clone();
+        let locks =
+            service.map(|service| RunLockService::new(service, workers)).transpose()?.map(Arc::new);
         *lock(&self.0.shared.locks) = locks;
         Ok(())
     }

@@ -14,7 +14,7 @@ use super::phase::{
 use super::{Handler, OrchestratorCore};
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
-use crate::base::{Clock, Moment, Token, process};
+use crate::base::{Clock, Moment, Token};
 use crate::ledger::schedules::{
     self, AttemptEnd, OrchAnswer, OrchOp, RunState, Schedule, TaskRecord, WindowClosePolicy,
 };
@@ -465,7 +465,8 @@ impl OrchestratorCore {
                     return body(context);
                 }
                 let own = context.clone();
-                if let Err(error) = process::spawn("tenure-task", move || body(own)) {
+                if let Err(error) = self.session.context.workers.submit(Box::new(move || body(own)))
+                {
                     context.finish(Err(format!("no thread for the handler: {error}")));
                 }
             }
