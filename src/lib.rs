@@ -22,6 +22,7 @@
 //! | [`admin`] | statements for operators: `SHOW LOCKS`, `DRAIN NODE db-1` |
 //! | `ffi` | feature `capi`: the C interface, `include/tenure.h` |
 #![deny(unsafe_code)]
+#![cfg_attr(any(test, tenure_fuzz), allow(clippy::disallowed_methods, clippy::disallowed_types))]
 
 pub mod admin;
 pub mod base;

@@ -82,6 +82,7 @@ fn nanoseconds(t: &libc::timespec) -> u64 {
 
 #[allow(unsafe_code)]
 #[inline]
+#[expect(clippy::disallowed_methods, reason = "implements the system clock")]
 fn read(id: libc::clockid_t) -> u64 {
     let mut t = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `t` is a live timespec; the ids used here exist on every supported kernel.

@@ -7,6 +7,7 @@
 //! The checksum covers version, kind, length and body, and is checked before the body is
 //! decoded. A body longer than the caller's bound is refused unread. A body with bytes left over
 //! after decoding is refused too.
+#![expect(clippy::disallowed_methods, reason = "wraps bincode")]
 
 use bincode::enc::write::SizeWriter;
 use bincode::error::DecodeError;

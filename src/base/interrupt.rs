@@ -3,6 +3,7 @@
 //! A language binding makes its calls inside [`interruptible`]. Waits on such a thread end soon
 //! after its question was answered with yes, and so does every later wait of the same call. Ask only
 //! where no lock is held: the answer may run code of the host. Other threads wait as before.
+#![expect(clippy::disallowed_methods, reason = "these waits block a real thread in real time")]
 
 use std::cell::Cell;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};

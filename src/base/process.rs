@@ -127,6 +127,7 @@ fn own_stack() -> Option<(usize, usize)> {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "starts every thread of the library")]
 fn start<T>(name: &'static str, spawn: impl FnOnce(Builder) -> std::io::Result<T>) -> Result<T> {
     debug_assert!(name.len() <= 15);
     let mut all = MaybeUninit::<libc::sigset_t>::uninit();

@@ -134,6 +134,7 @@ impl ConnectError {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "the layer's only clock")]
 pub(super) fn now() -> Instant {
     Instant::now()
 }

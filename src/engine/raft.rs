@@ -3,6 +3,7 @@
 //! Any member accepts operations. The member that was asked keeps the waits for locks. Such a
 //! wait ends with an event that this member sees in its own copy of the ledger, or with the
 //! answer of the operation itself.
+#![expect(clippy::disallowed_methods, reason = "times early releases on the member's runtime")]
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, OnceLock, Weak, mpsc};

@@ -155,6 +155,7 @@ pub(super) fn vdso_clock() -> u64 {
         const NAME: &std::ffi::CStr = c"__kernel_clock_gettime";
         #[cfg(not(target_arch = "aarch64"))]
         const NAME: &std::ffi::CStr = c"__vdso_clock_gettime";
+        #[expect(clippy::disallowed_methods, reason = "the inline gate check calls it directly")]
         let libc_clock: ClockFn = libc::clock_gettime;
         // SAFETY: both calls take NUL-terminated names; the vDSO is mapped for the life of the
         // process, so the handle need not be kept and the address stays good.

@@ -225,6 +225,7 @@ pub(crate) struct NetCore {
 }
 
 /// Returns the time of the tokio runtime, which is the system's or that of a simulation.
+#[expect(clippy::disallowed_methods, reason = "the layer's only clock")]
 fn now() -> Instant {
     Instant::now()
 }

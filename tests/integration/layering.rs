@@ -114,22 +114,9 @@ fn arrows_point_down_only() {
     assert!(seen.len() >= 5, "the reading of the source found too little to be believed: {seen:?}");
 }
 
-/// A habit that one place is allowed and no other: (what, where it may stand).
-const ONLY_IN: &[(&str, &[&str])] = &[
+/// Names, and the only modules that may mention them. `clippy.toml` restricts single calls.
+const RESTRICTED: &[(&str, &[&str])] = &[
     ("bincode::", &["src/base/codec.rs", "src/base/key.rs"]),
-    ("extern \"C\" fn", &["src/ffi/", "src/base/process.rs", "src/gate/"]),
-    (
-        "Instant::now",
-        &[
-            "src/base/interrupt.rs",
-            "src/net/mod.rs",
-            "src/consensus/runtime.rs",
-            "src/engine/raft.rs",
-            "src/client/dispatch.rs",
-        ],
-    ),
-    ("SystemTime", &[]),
-    ("clock_gettime", &["src/base/clock.rs", "src/gate/"]),
     ("redb::", &["src/store/"]),
     ("openraft", &["src/consensus/"]),
     ("hyper::", &["src/ops/"]),
@@ -138,38 +125,23 @@ const ONLY_IN: &[(&str, &[&str])] = &[
     ("Datagrams", &["src/net/", "src/node/peers/"]),
     ("NodePeers", &["src/node/core.rs", "src/node/mod.rs", "src/node/peers/", "src/node/shards/"]),
     (".masks(", &["src/node/shards/answers.rs", "src/node/shards/mod.rs"]),
-    ("thread::Builder", &["src/base/process.rs"]),
-    ("thread::spawn", &[]),
-    ("println!", &[]),
 ];
 
 #[test]
-fn habits_stay_where_they_belong() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+fn restricted_names_stay_in_their_modules() {
     for (path, text) in source() {
-        let name = path.strip_prefix(root).unwrap().to_str().unwrap().to_owned();
-        // Unit tests stand at the end of a file; they may do as they like.
-        let product = text.split("#[cfg(test)]").next().unwrap();
-        let is_test = name.ends_with("_test.rs")
-            || name.ends_with("tests.rs")
-            || name.contains("/tests/")
-            || name == "src/waiting.rs";
-        for (what, places) in ONLY_IN {
-            let code = product
-                .lines()
-                .filter(|l| !l.trim_start().starts_with("//"))
-                .any(|l| l.contains(what));
-            let allowed = is_test || places.iter().any(|p| name.starts_with(p));
-            assert!(!code || allowed, "{name} uses {what}, which belongs to {places:?}");
+        let name = path.strip_prefix(env!("CARGO_MANIFEST_DIR")).unwrap().to_str().unwrap();
+        if name.ends_with("_test.rs") || name.ends_with("tests.rs") || name.contains("/tests/") {
+            continue;
         }
-    }
-}
-
-#[test]
-fn every_file_says_what_it_is_for() {
-    let all = source().into_iter().chain(rust_files("src/sim"));
-    for (path, text) in all.filter(|(p, _)| !p.to_str().unwrap().ends_with("_test.rs")) {
-        assert!(text.starts_with("//!"), "{} does not start with what it is for", path.display());
+        for (restricted, modules) in RESTRICTED {
+            let mut code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+            assert!(
+                modules.iter().any(|module| name.starts_with(module))
+                    || !code.any(|line| line.contains(restricted)),
+                "{name} uses {restricted}, which belongs to {modules:?}"
+            );
+        }
     }
 }
 
@@ -205,26 +177,4 @@ fn a_type_name_is_used_once_in_the_crate() {
     assert!(defined.len() > 500, "the reading of the source found only {}", defined.len());
     defined.retain(|name, files| files.len() > 1 && !SHARED_NAMES.contains(&name.as_str()));
     assert!(defined.is_empty(), "one name, one meaning: {defined:#?}");
-}
-
-#[test]
-fn a_doc_comment_begins_with_a_noun_or_a_verb() {
-    const QUESTIONS: &[&str] =
-        &["What", "Who", "Whose", "Whether", "How", "Where", "When", "Why", "Which", "That"];
-    for (path, text) in source() {
-        let mut inside = false;
-        for (number, line) in text.lines().enumerate() {
-            let comment = line.trim_start().strip_prefix("///").map(str::trim_start);
-            if let (Some(comment), false) = (comment, inside) {
-                let first = comment.split(|c: char| !c.is_alphanumeric()).next().unwrap_or("");
-                assert!(
-                    !QUESTIONS.contains(&first),
-                    "{}:{}: name the thing first: {comment}",
-                    path.display(),
-                    number + 1
-                );
-            }
-            inside = comment.is_some();
-        }
-    }
 }

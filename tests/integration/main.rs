@@ -3,6 +3,7 @@
 //! They form a single binary because every test binary links the whole library, and linking
 //! dominates an incremental build.
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout, clippy::print_stderr)]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod crash_recovery;
 mod etcd;
