@@ -1,46 +1,29 @@
-//! The layout is the architecture: which layer may use which, and which habits no file may have.
+//! Checks the source tree against the tables in `docs/architecture.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Each layer and what it may use (`docs/architecture.md` draws it).
-const LAYERS: &[(&str, &[&str])] = &[
-    ("base", &[]),
-    ("gate", &["base"]),
-    ("ledger", &["base"]),
-    ("store", &["base"]),
-    ("fence", &["base", "store"]),
-    ("membership", &["base"]),
-    ("net", &["base"]),
-    ("consensus", &["base", "ledger", "store", "net"]),
-    ("plug", &["base"]),
-    ("client", &["base", "ledger", "net"]),
-    ("engine", &["base", "ledger", "store", "net", "consensus", "client", "plug"]),
-    ("orchestrator", &["base", "ledger"]),
-    ("shards", &["base", "ledger"]),
-    (
-        "node",
-        &[
-            "base",
-            "gate",
-            "engine",
-            "ledger",
-            "orchestrator",
-            "shards",
-            "membership",
-            "store",
-            "net",
-            "consensus",
-            "client",
-            "plug",
-            "shards",
-        ],
-    ),
-    ("ops", &["base", "gate", "node"]),
-    ("admin", &["base", "ledger", "engine", "orchestrator", "shards", "node", "ops"]),
-    ("ffi", &["base", "gate", "fence", "node", "plug", "ops", "admin"]),
-];
+const ARCHITECTURE: &str = include_str!("../../docs/architecture.md");
+
+/// Returns the rows of the table whose header starts with `header`. Each cell is reduced to the
+/// names that it has in backticks.
+fn table(header: &str) -> Vec<Vec<Vec<&'static str>>> {
+    let lines = ARCHITECTURE.lines().skip_while(|line| !line.starts_with(header));
+    let rows = lines.skip(2).take_while(|line| line.starts_with('|'));
+    let names = |cell: &'static str| cell.split('`').skip(1).step_by(2).collect();
+    rows.map(|row| row.split('|').skip(1).map(names).collect()).collect()
+}
+
+fn first_column(header: &str) -> BTreeSet<String> {
+    table(header).iter().flat_map(|row| &row[0]).map(|name| (*name).to_owned()).collect()
+}
+
+fn folders(parent: &str) -> BTreeSet<String> {
+    let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(parent)).unwrap();
+    let folders = entries.map(Result::unwrap).filter(|entry| entry.path().is_dir());
+    folders.map(|entry| entry.file_name().into_string().unwrap()).collect()
+}
 
 fn files(dir: &Path, ending: &str, out: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(dir).unwrap() {
@@ -91,17 +74,41 @@ fn used(text: &str) -> BTreeSet<String> {
 }
 
 #[test]
+fn layer_table_lists_the_folders_of_src() {
+    assert_eq!(first_column("| layer |"), folders("src"));
+}
+
+#[test]
+fn ledger_table_lists_the_folders_of_the_ledger() {
+    let folders = folders("src/ledger").into_iter().map(|name| format!("ledger/{name}"));
+    assert_eq!(first_column("| folder | state |"), folders.collect());
+}
+
+#[test]
+fn thread_table_lists_the_thread_names_in_the_source() {
+    const CALLS: &[&str] = &["spawn(", "start(", "thread_name(", "Pool::new(", "Pool::unbounded("];
+    let mut names = BTreeSet::new();
+    for (_, text) in source().into_iter().chain(rust_files("bindings/python/src")) {
+        for (at, _) in text.match_indices("\"tenure-") {
+            if CALLS.iter().any(|call| text[..at].trim_end().ends_with(call)) {
+                names.extend(text[at + 1..].split('"').next().map(str::to_owned));
+            }
+        }
+    }
+    assert_eq!(first_column("| name | exists |"), names);
+}
+
+#[test]
 fn arrows_point_down_only() {
+    let layers: BTreeMap<&str, Vec<&str>> =
+        table("| layer |").into_iter().map(|row| (row[0][0], row[2].clone())).collect();
     let mut seen = BTreeSet::new();
     for (path, text) in source() {
         let Some(here) = layer(&path) else { continue };
-        let (_, may) = LAYERS
-            .iter()
-            .find(|(name, _)| *name == here)
-            .unwrap_or_else(|| panic!("{here} is no layer of the table"));
+        let may = &layers[here.as_str()];
         for there in used(&text) {
             assert_ne!(there, "sim", "{} depends on the simulator", path.display());
-            if there != here && LAYERS.iter().any(|(name, _)| *name == there) {
+            if there != here && layers.contains_key(there.as_str()) {
                 assert!(
                     may.contains(&there.as_str()),
                     "{}: {here} may not use {there}",
