@@ -437,6 +437,9 @@ impl Ledger {
                 flags: image.flags,
                 meta: &image.meta,
             };
+            if image.flags & WAITING == 0 && !stripe.fits(entry, terms.kind(), terms.amount) {
+                return Err(corrupt("a key has conflicting holders"));
+            }
             let record = stripe.restore_record(&mut cx, &asker, entry, image.id, image.at, terms);
             stripe.records[record].set_since(image.since);
             if image.flags & WAITING == 0 {

@@ -376,6 +376,19 @@ fn a_dead_host_delays_a_change_by_its_ttl() {
 }
 
 #[test]
+fn close_before_the_first_open_survives_a_snapshot() {
+    let mut catalog = CatalogState::default();
+    catalog.hosts.insert(SessionId(1), Default::default());
+    let mut restored = CatalogState::default();
+    let mut load = |part| {
+        crate::ledger::component::Component::load(&mut restored, part);
+        Ok(())
+    };
+    crate::ledger::component::Component::image(&catalog, &mut load).unwrap();
+    assert_eq!(restored.hosts.len(), 1);
+}
+
+#[test]
 fn checkers_are_the_live_hosts_that_have_a_check() {
     let mut c = CatalogLedger::new();
     c.start("a", &["collection"]);

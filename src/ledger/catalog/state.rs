@@ -481,7 +481,8 @@ impl Component for CatalogState {
     }
 
     fn image(&self, out: &mut dyn FnMut(CatalogImage) -> Result<()>) -> Result<()> {
-        if self.head == CatalogHead::default() {
+        // A `Close` that overtakes the first `Open` leaves a host, but no lineage.
+        if self.head == CatalogHead::default() && self.hosts.is_empty() {
             return Ok(());
         }
         out(CatalogImage::Head(self.head.clone(), self.history.floor()))?;

@@ -421,6 +421,15 @@ fn expired_node_keeps_its_row_only_while_it_is_a_group_member() {
     assert!(!nodes.contains_key("n5"));
 }
 
+#[test]
+fn page_after_the_largest_mark_does_not_overflow() {
+    let c = two_groups();
+    for mark in [PageMark::Group(u32::MAX), PageMark::Move(u64::MAX), PageMark::Shard(u32::MAX)] {
+        let RouteQueryResult::Rows(page) = c.query(RouteQuery::Page(Some(mark))) else { panic!() };
+        assert!(!page.rows.iter().any(|row| matches!(row, RouteRow::Group(_))));
+    }
+}
+
 /// Applies random operations. A copy that follows the changes equals the table, and so does one
 /// that is read from a snapshot.
 #[test]

@@ -274,7 +274,7 @@ impl Routes {
             rows.map(|(name, row)| (RouteRow::Node(row.clone()), PageMark::Node(name.clone())))
         });
         let group = match after {
-            Some(PageMark::Group(number)) => number + 1,
+            Some(PageMark::Group(number)) => number.saturating_add(1),
             _ => 0,
         };
         let groups = (at <= 2).then(|| {
@@ -282,7 +282,7 @@ impl Routes {
             rows.map(|(number, row)| (RouteRow::Group(row.clone()), PageMark::Group(*number)))
         });
         let open = match after {
-            Some(PageMark::Move(id)) => id + 1,
+            Some(PageMark::Move(id)) => id.saturating_add(1),
             _ => 0,
         };
         let moves = (at <= 3).then(|| {
@@ -301,7 +301,7 @@ impl Routes {
             rows.map(|row| (RouteRow::Ended(row.clone()), PageMark::Ended(row.row.id)))
         });
         let shard = match after {
-            Some(PageMark::Shard(shard)) => shard + 1,
+            Some(PageMark::Shard(shard)) => shard.saturating_add(1),
             _ => 0,
         };
         let shards = table.runs(shard).filter(|(_, group)| *group != 0);
