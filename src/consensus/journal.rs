@@ -200,6 +200,10 @@ impl JournalIndex {
 
     /// Forgets the entries from `end` on.
     pub fn truncate(&mut self, end: u64) {
+        debug_assert!(
+            self.marks.committed.is_none_or(|committed| committed.index < end),
+            "committed entries are never truncated"
+        );
         self.drop_after(end);
     }
 
@@ -209,6 +213,7 @@ impl JournalIndex {
             self.marks.purged = Some(upto);
         }
         self.drop_before(upto.index + 1);
+        debug_assert!(!self.slots.is_empty() || self.cached == 0, "the cache is accounted for");
     }
 
     /// Creates the next state record. Also returns the number of the last record that is not

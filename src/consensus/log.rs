@@ -291,10 +291,18 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         if mutant!("vote-not-stored") {
             return Ok(());
         }
+        debug_assert!(
+            self.vote().is_none_or(|stored| stored.term <= StoredVote::from(vote).term),
+            "the term never decreases"
+        );
         self.mark_durably(|index| index.marks.vote = Some(vote.into())).await
     }
 
     async fn save_committed(&mut self, committed: Option<RaftEntryId>) -> io::Result<()> {
+        debug_assert!(
+            committed.map(|at| at.index) >= self.ends().1.map(|at| at.index),
+            "the commit index never decreases"
+        );
         // Stored later, together with entries (see `MARK_EVERY`). After a restart the member
         // learns the rest from the leader.
         self.lock().index.marks.committed = committed.map(LogPosition::from);

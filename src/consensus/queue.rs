@@ -321,6 +321,10 @@ impl ProposalQueue {
                 batch.waiting.push(Some(next.waiting));
             }
         }
+        debug_assert!(
+            !inner.waiting.is_empty() || inner.bytes == 0,
+            "queued bytes are accounted for"
+        );
         (!batch.requests.is_empty()).then_some(batch)
     }
 
@@ -357,6 +361,10 @@ impl ProposalQueue {
         let mut inner = self.lock();
         inner.held = Some(now() + PAUSE);
         let ended = inner.ended.clone();
+        debug_assert!(
+            batch.requests.len() == batch.waiting.len(),
+            "each request has one waiter slot"
+        );
         let pairs: Vec<_> = batch.requests.into_iter().zip(batch.waiting).collect();
         for (request, waiting) in pairs.into_iter().rev() {
             let Some(waiting) = waiting else { continue };

@@ -162,6 +162,8 @@ impl LedgerStateMachine {
         let mut outcomes = Vec::new();
         {
             let mut live = self.shared.live();
+            let last = live.state.applied;
+            debug_assert!(at.index == last.map_or(0, |last| last.index + 1), "no entry is skipped");
             live.applied_at = now();
             match entry.payload {
                 EntryPayload::Blank => live.state.applied = Some(at),
@@ -275,6 +277,10 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
         super::simulated::installs(&state);
         let mut state = *state;
         let mut live = self.shared.live();
+        debug_assert!(
+            state.applied.map(|at| at.index) >= live.state.applied.map(|at| at.index),
+            "a snapshot never rewinds the state"
+        );
         state.ledger.watch_as(&live.state.ledger);
         *live = AppliedState { state, seated, applied_at: now() };
         drop(live);

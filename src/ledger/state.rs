@@ -97,8 +97,14 @@ impl Ledger {
         debug_assert!(at.index > self.applied.index, "entries are applied once, in order");
         self.applied = at;
         self.level = entry.ops.iter().map(|r| r.op.since()).fold(self.level, FeatureLevel::max);
-        self.clock.advance(&entry.stamp, at.term, self.common.params.max_step_ms);
+        let (before, params) = (self.clock.now(), self.common.params);
+        self.clock.advance(&entry.stamp, at.term, params.max_step_ms);
         let now = self.clock.now();
+        debug_assert!(
+            now - before <= params.max_step_ms,
+            "one entry moves the clock by one step at most"
+        );
+        debug_assert!(now == before || entry.stamp.term == at.term, "stale stamps add no time");
         let mut world = AllStripes {
             stripes: &mut self.stripes,
             cx: OpContext::new(&self.common, OpTime::At(now), true),
@@ -109,9 +115,21 @@ impl Ledger {
         outcomes.reserve(entry.ops.len());
         for request in &entry.ops {
             let tokens = world.cx.common.last_token();
-            outcomes.push(world.execute(request));
+            let outcome = world.execute(request);
+            if let Outcome::Granted { token, remaining_ms, .. } = outcome {
+                debug_assert!(
+                    token.0 <= world.cx.common.last_token(),
+                    "I-05: the token was issued"
+                );
+                debug_assert!(
+                    remaining_ms <= u64::from(params.max_ttl_ms),
+                    "no lease exceeds the maximum TTL"
+                );
+            }
+            outcomes.push(outcome);
             debug_assert!(world.cx.common.last_token() >= tokens, "I-05: tokens strictly increase");
         }
+        debug_assert!(!world.cx.escalated, "no operation is left undone");
         events.append(&mut world.cx.events);
     }
 

@@ -73,6 +73,7 @@ impl BalanceModel {
             session: SessionId(*number),
             in_sync: true,
         };
+        self.table.settings.last_group = self.table.settings.last_group.max(number);
         self.table.put(RouteRow::Group(GroupRow {
             number,
             name: format!("g{number}"),

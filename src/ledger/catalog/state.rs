@@ -180,6 +180,7 @@ impl CatalogState {
         }
         let applied = position.filter(|_| !reset).map_or(0, |position| position.version);
         let version = self.head.version;
+        debug_assert!(applied <= version, "no host is ahead of the catalog");
         let from = if mutant!("newcomer-not-waited-for") { u64::MAX } else { version };
         let host = CatalogHost {
             session,
@@ -322,6 +323,7 @@ impl CatalogState {
                 if !mutant!("batch-half-done") {
                     change.undo();
                 }
+                debug_assert!(self.table.bytes() == before, "a rejected batch changes nothing");
                 return Err((at, why));
             }
         }
@@ -335,10 +337,21 @@ impl CatalogState {
         mut effects: BatchEffects,
         last_id: u64,
     ) {
+        debug_assert!(self.head.lineage != 0, "versions count within a lineage");
+        debug_assert!(last_id >= self.head.last_id, "object IDs are never reused");
+        debug_assert!(self.table.after(last_id).next().is_none(), "every object ID was issued");
+        debug_assert!(
+            self.history.records().next_back().is_none_or(|last| last.version == self.head.version),
+            "the history has no gaps"
+        );
         effects.objects.shrink_to_fit();
         let head = &mut self.head;
         (head.version, head.rev, head.last_id) = (head.version + 1, head.rev + 1, last_id);
         let (version, families) = (head.version, effects.families());
+        debug_assert!(
+            families.iter().all(|changed| !self.unsettled.has(changed.family)),
+            "at most two versions of an object are in use"
+        );
         self.unsettled.add(&families, effects.former_names, version);
         self.history.push(Arc::new(CatalogRecord {
             version,

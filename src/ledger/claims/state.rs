@@ -118,6 +118,10 @@ impl Component for Claims {
             self.make_room(cx.now)?;
         }
         let token = cx.ledger.take_token();
+        debug_assert!(
+            earlier.last().is_none_or(|last| last.tick_ms < *tick_ms && last.token < token),
+            "the ticks and tokens of a job increase together"
+        );
         let last = TickClaim { tick_ms: *tick_ms, token, nonce: *nonce };
         let node = cx.asker.as_ref().map_or_else(String::new, |(_, name)| name.clone());
         self.0.insert(job.clone(), JobRecord { last, earlier, node, at: cx.now });

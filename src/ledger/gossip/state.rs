@@ -70,11 +70,19 @@ impl GossipRegistry {
             self.rows.remove(&oldest);
             self.floor = self.floor.max(oldest);
         }
+        debug_assert!(
+            self.rows.len() == self.listed.len() + self.departures.len(),
+            "rows are indexed"
+        );
     }
 
     fn update_keys<R>(&mut self, update: impl FnOnce(&mut GossipKeys) -> R) -> R {
         let before = self.keys.clone();
         let result = update(&mut self.keys);
+        debug_assert!(
+            self.keys.last == 0 || self.keys.keys.iter().any(|key| key.id == self.keys.in_use),
+            "the key in use is never removed"
+        );
         self.rev += u64::from(self.keys != before);
         result
     }

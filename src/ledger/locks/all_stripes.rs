@@ -14,7 +14,7 @@ use super::super::refusal::{LimitKind, Refusal, RequestFault};
 use super::common::{Common, KeyGroup, NEVER, OpContext, granted};
 use super::lock_ops::CancelMatch;
 use super::session::{AnswerLookup, EndedSession, end_reasons};
-use super::slab::{GrantTerms, HashedKey, NONE, REMEMBERED};
+use super::slab::{GROUP, GrantTerms, HashedKey, NONE, REMEMBERED};
 use super::stripe::{RequestOrigin, Requester, Stripe};
 
 /// Every stripe of a ledger.
@@ -375,6 +375,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
                 return;
             }
             let r = &stripe.records[head];
+            debug_assert!(r.is(GROUP), "a multi-key request has a ticket in each queue");
             if r.since <= now {
                 return self.end_group(first, WaitEnd::Timeout);
             }
@@ -545,6 +546,10 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
             }
             if heads.is_empty() && *left > 0 {
                 let (why, _) = end_reasons(slot.life());
+                debug_assert!(
+                    (0..self.stripes.count()).all(|n| self.head_of(session, n).is_none()),
+                    "no grant or wait outlives its session"
+                );
                 self.common().sessions.clear(session);
                 self.common().sessions.index().dying.pop_front();
                 self.cx.events.push(Event::SessionEnded { session, why });

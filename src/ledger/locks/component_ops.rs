@@ -73,6 +73,7 @@ impl OpContext<'_> {
         };
         let before = state.watched();
         let result = act(&mut state, &mut cx);
+        debug_assert!(state.watched() >= before, "the revision of a component never decreases");
         if let Some((key, revision)) = state.watched().filter(|now| Some(*now) != before) {
             self.events.extend(common.component_change(key, revision));
         }

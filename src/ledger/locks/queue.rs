@@ -31,6 +31,23 @@ impl Stripe {
         }
     }
 
+    /// Checks that the counters of a key agree with its lists of holders and waiters.
+    pub(super) fn debug_check_key(&self, entry: u32) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+        let Some(x) = self.extra(entry) else { return };
+        let first_holder = self.entries[entry].holds;
+        debug_assert!(x.entry == entry, "the details belong to this key");
+        debug_assert!((x.waiting == 0) == (x.first == NONE), "waiters are counted");
+        debug_assert!((x.first == NONE) == (x.last == NONE), "a queue has both ends or none");
+        debug_assert!(x.groups <= x.waiting, "multi-key requests are waiters");
+        debug_assert!((x.holders == 0) == (first_holder == NONE), "holders are counted");
+        debug_assert!(x.used <= x.limit, "I-07: a semaphore is never overcommitted");
+        debug_assert!(x.used == 0 || x.holders != 0, "only holders use permits");
+        debug_assert!(x.permit_users <= x.holders + x.waiting, "permit users hold or wait");
+    }
+
     pub(crate) fn use_permits(&mut self, entry: u32, limit: u32) {
         let extra = self.extra_mut(entry);
         extra.permit_users += 1;
@@ -76,6 +93,11 @@ impl Stripe {
     pub(crate) fn remove_hold(&mut self, cx: &mut OpContext<'_>, record: u32) {
         let r = &self.records[record];
         let (entry, next, prev, amount) = (r.entry, r.next(), r.prev(), r.amount());
+        debug_assert!(!r.is(WAITING), "only a grant is released");
+        debug_assert!(
+            (prev == NONE) == (self.entries[entry].holds == record),
+            "holders are linked"
+        );
         if prev == NONE {
             self.entries[entry].holds = next;
         } else {
@@ -120,6 +142,7 @@ impl Stripe {
     fn leave_queue(&mut self, record: u32) {
         let r = &self.records[record];
         let (entry, next, prev) = (r.entry, r.next(), r.prev());
+        debug_assert!(r.is(WAITING), "only a waiter leaves a queue");
         let group = u32::from(self.records[record].is(GROUP));
         if prev != NONE {
             self.records[prev].set_next(next);
@@ -128,6 +151,8 @@ impl Stripe {
             self.records[next].set_prev(prev);
         }
         let extra = self.extra_mut(entry);
+        debug_assert!((prev == NONE) == (extra.first == record), "the head has no predecessor");
+        debug_assert!((next == NONE) == (extra.last == record), "the tail has no successor");
         extra.waiting -= 1;
         extra.groups -= group;
         if prev == NONE {
@@ -157,11 +182,13 @@ impl Stripe {
             cx.common.shared || asker.slot.lives(now),
             "I-08: a grant goes to a living session"
         );
+        debug_assert!((1..=cx.common.last_token()).contains(&token), "I-05: the token was issued");
         let record = self.record(cx, asker, entry, token, now, terms);
         if terms.limit != 0 {
             self.use_permits(entry, terms.limit);
         }
         self.add_hold(entry, record);
+        self.debug_check_key(entry);
         if terms.flags & MANUAL != 0 || terms.ttl < asker.slot.ttl() {
             self.arm_hold(cx, record, asker.slot);
         }
@@ -193,6 +220,10 @@ impl Stripe {
         if terms.limit != 0 {
             self.use_permits(entry, terms.limit);
         }
+        debug_assert!(
+            self.extra(entry).is_none_or(|x| x.last == NONE || self.records[x.last].id < ticket),
+            "a queue is in ticket order"
+        );
         self.join_queue(entry, record);
         if until != NEVER {
             self.arm(cx, ExpiryTarget::Record(record), until);
@@ -217,6 +248,7 @@ impl Stripe {
         r.clear(WAITING | GROUP);
         self.relist(record);
         self.add_hold(entry, record);
+        self.debug_check_key(entry);
         if let Some(slot) = self.slot_of(cx, record) {
             self.arm_hold(cx, record, slot);
         }
@@ -257,6 +289,10 @@ impl Stripe {
         why: TerminationReason,
         delay: Option<u32>,
     ) {
+        debug_assert!(
+            cx.common.shared || cx.known_now().is_none_or(|now| at <= now),
+            "a grant is never lost before its time"
+        );
         let r = &self.records[record];
         let (entry, id, is_reported) = (r.entry, r.id, r.awaits_confirmation());
         let mut delay = delay.unwrap_or(r.delay());

@@ -148,6 +148,10 @@ impl AnswerWindow {
 
     pub(crate) fn remember(&mut self, seq: u64, req: u64, outcome: Outcome, window: usize) {
         let at = self.answers.partition_point(|a| a.seq < seq);
+        debug_assert!(
+            seq > self.floor && self.answers.get(at).is_none_or(|a| a.seq != seq),
+            "a numbered request is applied once"
+        );
         self.answers.insert(at, RememberedAnswer { seq, req, outcome });
         if self.answers.len() > window {
             self.floor = self.floor.max(self.answers.remove(0).seq);
@@ -433,6 +437,7 @@ impl Sessions {
     }
 
     fn end(&self, slot: &SessionSlot, from: u64, to: u64) -> bool {
+        debug_assert!(from & ENDED == 0 && to & ENDED != 0, "a session ends once");
         let mut index = self.index();
         let ended = slot.life.compare_exchange(from, to, AcqRel, Acquire).is_ok();
         if ended {
@@ -493,6 +498,7 @@ impl Sessions {
     pub(crate) fn open(&self, nonce: u128, name: &str, ttl: u32, now: u64) -> (SessionId, u64) {
         let mut index = self.index();
         let slot = index.lowest_free();
+        debug_assert!(self.at(slot).is_none_or(|free| free.id().0 == 0), "a slot has one session");
         index.serial += 1;
         let id = SessionId(index.serial << SLOT_BITS | u64::from(slot));
         let body = SessionDetails { nonce, name: name.to_owned(), ..SessionDetails::default() };
@@ -566,6 +572,8 @@ impl Sessions {
         let mut index = self.index();
         let number = Self::slot_number(id);
         if let Some(slot) = self.at(number) {
+            debug_assert!(slot.id() == id, "a session is cleared once");
+            debug_assert!(slot.deadline() == 0, "a live session is never cleared");
             slot.id.store(0, Release);
             let body = std::mem::take(&mut *slot.body());
             self.names().remove_session(slot.name_number(), id);

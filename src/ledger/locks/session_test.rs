@@ -15,6 +15,11 @@ fn pages(sessions: &Sessions) -> usize {
         .count()
 }
 
+fn close_and_clear(sessions: &Sessions, id: SessionId) {
+    sessions.close(sessions.find(id).unwrap());
+    sessions.clear(id);
+}
+
 fn body(nonce: u128) -> SessionDetails {
     SessionDetails { nonce, ..SessionDetails::default() }
 }
@@ -40,7 +45,7 @@ fn slots_are_taken_from_below_whether_cleared_or_never_used() {
     let opened: Vec<SessionId> = (0..200).map(|n| plain.open(n, "", 1_000, 5).0).collect();
     for id in opened.iter().filter(|id| matches!(Sessions::slot_number(**id), 3 | 7 | 8 | 70..=130))
     {
-        plain.clear(*id);
+        close_and_clear(&plain, *id);
     }
     let restored = Sessions::new();
     for id in plain.all() {
@@ -50,8 +55,8 @@ fn slots_are_taken_from_below_whether_cleared_or_never_used() {
     for n in 0..70 {
         // A slot that is cleared now lies among the gaps of the restored table.
         if n == 2 {
-            plain.clear(opened[20]);
-            restored.clear(opened[20]);
+            close_and_clear(&plain, opened[20]);
+            close_and_clear(&restored, opened[20]);
         }
         assert_eq!(
             plain.open(1_000 + n, "", 1_000, 5),

@@ -290,6 +290,8 @@ impl Stripe {
     pub(crate) fn unlist(&mut self, record: u32) {
         let LockRecord { list, next_in_list: next, prev_in_list: prev, .. } = self.records[record];
         let own = &mut self.lists[list];
+        debug_assert!((prev == NONE) == (own.first == record), "a session's list has one head");
+        debug_assert!((next == NONE) == (own.last == record), "a session's list has one tail");
         if prev == NONE {
             own.first = next;
         }
@@ -318,6 +320,10 @@ impl Stripe {
             self.lists[list].first = record;
             self.idle -= 1;
         } else {
+            debug_assert!(
+                self.records[prev].id < self.records[record].id,
+                "records are in ID order"
+            );
             self.records[prev].next_in_list = record;
         }
     }
@@ -330,6 +336,7 @@ impl Stripe {
         {
             cx.common.sessions.names().remove_record(slot.name_number());
         }
+        debug_assert!(self.records[record].id != 0, "a record is freed once");
         self.unlist(record);
         self.records.clear_and_give(record, LockRecord::vacate);
         self.used -= 1;
@@ -360,14 +367,15 @@ impl Stripe {
 
     /// Removes the entry of a key if the key has no holder, no waiter and no lock-delay.
     pub(crate) fn tidy(&mut self, cx: &OpContext<'_>, entry: u32) {
+        if matches!(self.entries[entry].name, PackedKey::Vacant) {
+            return;
+        }
+        self.debug_check_key(entry);
         let KeyEntry { holds, extra, .. } = self.entries[entry];
         if holds != NONE
             || (extra != NONE
                 && (self.extras[extra].first != NONE || self.extras[extra].delay_until != 0))
         {
-            return;
-        }
-        if matches!(self.entries[entry].name, PackedKey::Vacant) {
             return;
         }
         let hash = cx.common.hash_name(&self.entries[entry].name);

@@ -195,6 +195,7 @@ impl RouteChange<'_> {
             return Err(RouteObjection::TooFewInSync);
         }
         member.in_sync = false;
+        debug_assert!(group.in_sync() >= group.min_in_sync as usize, "the write quorum remains");
         self.put_group(group);
         Ok(self.done())
     }

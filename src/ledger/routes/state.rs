@@ -12,8 +12,8 @@ use super::op::{
 };
 use super::placement::Placement;
 use super::row::{
-    GroupMember, GroupRow, MoveEnd, MoveKind, MoveRecord, MoveRow, NodeRow, NodeState, PageMark,
-    RouteRow, RouteSettings, ShardRun,
+    GroupMember, GroupRow, MoveEnd, MoveKind, MoveRecord, MoveRow, MoveStep, NodeRow, NodeState,
+    PageMark, RouteRow, RouteSettings, ShardRun,
 };
 use super::table::RouteTable;
 use super::{
@@ -109,22 +109,53 @@ impl RouteChange<'_> {
     }
 
     pub(super) fn put_group(&mut self, row: GroupRow) {
+        let table = self.table();
+        debug_assert!(
+            (1..=table.settings.last_group).contains(&row.number),
+            "the number was issued"
+        );
+        debug_assert!(
+            table.group(&row.name).is_none_or(|known| known.number == row.number),
+            "group names are unique"
+        );
+        debug_assert!(!row.members.is_empty(), "a group has members");
+        debug_assert!(
+            row.members.iter().all(|member| table.nodes.contains_key(&member.node)),
+            "members are registered nodes"
+        );
+        debug_assert!((1..=row.size).contains(&row.min_in_sync), "the write quorum is reachable");
         self.note(RouteKey::Group(row.number));
         self.offices.extend(office_of(&row.name));
         self.routes.table.put(RouteRow::Group(GroupRow { rev: self.rev, ..row }));
     }
 
     pub(super) fn remove_group(&mut self, number: u32) {
+        debug_assert!(self.table().owned(number) == 0, "a deleted group has no shards");
         self.note(RouteKey::Group(number));
         self.routes.table.put(RouteRow::GroupGone(number));
     }
 
     pub(super) fn put_move(&mut self, row: MoveRow) {
+        debug_assert!(
+            matches!(row.kind, MoveKind::Shards { .. })
+                == matches!(row.step, MoveStep::Copy | MoveStep::Fence | MoveStep::Clean),
+            "the step fits the kind of migration"
+        );
+        if let Some(known) = self.table().moves.get(&row.id) {
+            debug_assert!(known.kind == row.kind, "the subject of a migration is fixed");
+            debug_assert!(known.attempt <= row.attempt, "attempt numbers never decrease");
+            debug_assert!(known.is_open() || !row.is_open(), "a cutover is final");
+            debug_assert!(
+                known.step != MoveStep::Copy || row.is_open(),
+                "a fence precedes the cutover"
+            );
+        }
         self.note(RouteKey::Move(row.id));
         self.routes.table.put(RouteRow::Move(MoveRow { rev: self.rev, ..row }));
     }
 
     pub(super) fn end_move(&mut self, row: MoveRow, end: MoveEnd) {
+        debug_assert!(self.table().moves.contains_key(&row.id), "a migration ends once");
         self.note(RouteKey::Move(row.id));
         self.note(RouteKey::Ended(row.id));
         self.routes.table.moves.remove(&row.id);
@@ -133,6 +164,8 @@ impl RouteChange<'_> {
     }
 
     pub(super) fn set_owner(&mut self, run: ShardRun, group: u32) {
+        debug_assert!(self.table().groups.contains_key(&group), "the owner of a shard exists");
+        debug_assert!(run.last < self.table().settings.shards, "the shards exist");
         self.note(RouteKey::Shards(run));
         self.routes.table.set_owner(run, group);
     }
@@ -487,7 +520,7 @@ impl Component for Routes {
         if self.is_frozen_for(op) {
             return Ok(RouteOutcome::Refused(RouteObjection::Frozen));
         }
-        let (now, asker) = (cx.now, cx.asker.clone());
+        let (now, asker, rev) = (cx.now, cx.asker.clone(), self.table.rev);
         let reader = cx.lock_holders.first().copied().flatten();
         let lives = |session: SessionId| cx.ledger.session_lives(session, now);
         let number = || cx.ledger.take_token().0;
@@ -523,6 +556,10 @@ impl Component for Routes {
                 Ok(change.drive(office, &name, step, reader, &lives))
             }
         });
+        debug_assert!(
+            matches!(result, Ok(Ok(_))) || self.table.rev == rev,
+            "a refusal changes nothing"
+        );
         cx.locks_to_serve.extend(offices);
         result.map(|answer| answer.unwrap_or_else(RouteOutcome::Refused))
     }
