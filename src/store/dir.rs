@@ -51,7 +51,7 @@ pub struct DirectoryIdentity {
 pub struct DataDir {
     disk: Arc<dyn Disk>,
     /// `None` on a simulated disk.
-    lock: Option<DirectoryLock>,
+    _lock: Option<DirectoryLock>,
     identity: DirectoryIdentity,
     marked: bool,
 }
@@ -155,7 +155,7 @@ impl DataDir {
         check_permissions(&disk)?;
         let lock = DirectoryLock::new(&path)?;
         let opened = DataDir::open_on(Arc::new(disk), beside.as_ref(), &name, owner, rng, fill)?;
-        Ok(DataDir { lock: Some(lock), ..opened })
+        Ok(DataDir { _lock: Some(lock), ..opened })
     }
 
     /// Opens the data directory at `path` to look at it, whoever owns it. It is locked and checked
@@ -184,7 +184,7 @@ impl DataDir {
         let mut rng = SystemRng::new()?;
         let opened =
             DataDir::open_on(Arc::new(disk), &beside, &name, &owner, &mut rng, &mut never)?;
-        Ok(DataDir { lock: Some(lock), ..opened })
+        Ok(DataDir { _lock: Some(lock), ..opened })
     }
 
     /// Does the work of [`DataDir::open`] for a directory that exists and is locked. `beside`
@@ -306,7 +306,7 @@ impl DataDir {
             }
             Err(e) => return Err(e),
         };
-        Ok(DataDir { disk, lock: None, identity, marked })
+        Ok(DataDir { disk, _lock: None, identity, marked })
     }
 
     /// Returns the identity of the directory.
@@ -317,11 +317,6 @@ impl DataDir {
     /// Returns the disk with the files of the directory.
     pub fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
-    }
-
-    /// Returns whether the directory is locked against other processes and nodes.
-    pub fn is_locked(&self) -> bool {
-        self.lock.is_some()
     }
 
     /// Returns whether the parent directory holds the marker. Without a marker, a wiped

@@ -232,11 +232,6 @@ impl OrchestratorState {
         self.runs.values().filter(move |r| r.worker == worker && r.token.0 != 0)
     }
 
-    /// Returns whether the session has joined as a worker.
-    pub fn has_worker(&self, session: SessionId) -> bool {
-        self.workers.contains_key(&session.0)
-    }
-
     /// Returns the workers.
     pub fn workers(&self) -> impl Iterator<Item = &Worker> {
         self.workers.values()
