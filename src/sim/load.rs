@@ -79,8 +79,9 @@ pub async fn holder(world: Arc<World>, up: Arc<Up>, number: u32, mut rng: Seeded
             (format!("{}/{}", up.name, session.id().0), world.judge.lock().unwrap().told());
         let at = world.asked(Line { by: by.clone(), ..line });
         let (tell, answer) = oneshot::channel();
-        let (caller, holder, ttl, counts) =
-            (up.clone(), session.clone(), options.ttl, world.counts.clone());
+        // A reentrant lock that is still held keeps the TTL of its first acquisition.
+        let ttl = if options.reentrant { SHORT_TTL } else { options.ttl };
+        let (caller, holder, counts) = (up.clone(), session.clone(), world.counts.clone());
         let done = Box::new(move |result: Result<Token>| {
             if let Ok(token) = result {
                 let left = holder.remaining(name.as_bytes(), token);

@@ -116,7 +116,11 @@ impl Stripe {
             if mine && r.is(REENTRANT) && r.amount() < AMOUNT_MAX {
                 r.set_amount(r.amount() + 1);
                 r.req = asker.req;
+                // If the earlier acquisition is in doubt, the holder counts its lease from this
+                // request and with this TTL. The ledger's lease must not end before that one.
                 let (id, depth, now) = (r.id, r.amount(), cx.now());
+                r.ttl = r.ttl.max(terms.ttl);
+                r.set_since(now);
                 return granted(id, self.remaining(cx, first, now), depth);
             }
         }

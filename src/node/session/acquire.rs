@@ -158,7 +158,8 @@ impl Session {
     ) -> Result<Token> {
         let tracked = self.tracks(options)?;
         let (sent, req) = (self.context.now(), self.state.next_req.fetch_add(1, SeqCst));
-        let answer = self.context.engine.try_acquire(session, &key, &spec(&options.terms()), req);
+        let op = Op::Acquire { key: key.clone(), spec: spec(&options.terms()), wait_ms: None, req };
+        let answer = self.context.engine.execute(&self.acquire_request(session, options, op));
         if answer.as_ref().is_err_and(in_doubt) {
             self.state.cancel_in_doubt(vec![key.clone()], req);
         }
@@ -409,8 +410,19 @@ impl Session {
         Ok(AcquireId(number))
     }
 
+    /// Numbers a reentrant acquisition. A grant records only its latest request, so the ledger needs
+    /// the cached response of an earlier one in order to cancel it.
+    pub(super) fn acquire_request(
+        &self,
+        session: SessionId,
+        options: &LockOptions,
+        op: Op,
+    ) -> Request {
+        Request { session, seq: if options.reentrant { self.next_seq() } else { 0 }, op }
+    }
+
     pub(super) fn send(&self, keys: Vec<Key>, wait_ms: Option<u64>, asked: AcquireRequest) {
-        let request = Request { session: asked.session, seq: 0, op: asked.op(keys, wait_ms) };
+        let request = self.acquire_request(asked.session, &asked.options, asked.op(keys, wait_ms));
         let this = self.clone();
         self.context.engine.submit(
             &request,

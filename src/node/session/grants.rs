@@ -169,8 +169,8 @@ impl Grants {
     }
 
     /// Adds a grant. `warn`: the node renews the grant, and its holder is told when it is at
-    /// risk. A second acquisition of the same grant does not extend its lease, which the ledger
-    /// counts from the first one. Returns false, and does nothing, if the grant is already lost.
+    /// risk. A second acquisition of the same grant does not extend its lease in this view.
+    /// Returns false, and does nothing, if the grant is already lost.
     pub(super) fn add(
         &self,
         key: Key,

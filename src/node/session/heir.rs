@@ -57,7 +57,8 @@ impl Session {
         mut asked: AcquireRequest,
     ) {
         asked.req = self.state.next_req.fetch_add(1, SeqCst);
-        let request = Request { session: asked.session, seq: 0, op: asked.op(keys.clone(), None) };
+        let request =
+            self.acquire_request(asked.session, &asked.options, asked.op(keys.clone(), None));
         let this = self.clone();
         let seen = move |outcome: Result<Outcome>| {
             let own = outcome.as_ref().ok().and_then(|o| this.inherited_token(o));

@@ -366,6 +366,7 @@ impl Model {
                 if first.is_some() {
                     let h = &mut self.locks.get_mut(key).unwrap().holds[0];
                     (h.depth, h.req) = (h.depth + 1, req);
+                    (h.spec.ttl_ms, h.since) = (h.spec.ttl_ms.max(spec.ttl_ms), self.now);
                     let h = h.clone();
                     return Outcome::Granted {
                         token: Token(h.id),
