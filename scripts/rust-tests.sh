@@ -12,7 +12,7 @@ real_time=(
   shards::single_node
 )
 sweeps=(
-  consensus::tests::installing engine::durable::poison_test fuzz:: ledger::cost_test
+  consensus::tests::installing fuzz:: ledger::cost_test
   ledger::model_check orchestrator::fault_injection sim::envelope sim::runs sim::shards
   # The slowest tests of modules that are otherwise fast.
   a_follower_that_is_far_behind_gets_a_snapshot

@@ -153,6 +153,7 @@ pub(crate) fn sample_commands() -> Vec<Vec<u8>> {
         RosterChange::TokenMade { hash, node: name.clone(), ttl_ms: 60_000 },
         RosterChange::TokenShown { hash, node: name.clone(), disk: 9 },
         RosterChange::Retired { name, disk: 9 },
+        RosterChange::RequireTokens,
     ];
     let command = |change| RaftProposal::roster_change(change).unwrap().command().bytes.to_vec();
     changes.iter().map(command).collect()

@@ -75,7 +75,7 @@ impl DiskSpace {
     /// Watches the space of the data directory `disk`, whose log has segments of
     /// `segment_bytes`.
     pub fn new(disk: Arc<dyn Disk>, segment_bytes: u64) -> DiskSpace {
-        let reserve = SpaceReserve::new(disk, segment_bytes, 0).into();
+        let reserve = SpaceReserve::new(disk, segment_bytes).into();
         let (short, handed_over, stopped, stop) = Default::default();
         DiskSpace(Some(Arc::new(DiskSpaceState {
             began: now(),

@@ -239,6 +239,35 @@ async fn try_to_found(
     }
 }
 
+/// Records the address of a sole member that has none yet, or a different one. This is how a
+/// standalone node becomes a cluster that others can join.
+pub(super) async fn publish_address(core: Arc<MemberCore>) {
+    while core.check_running().is_ok() && !core.options.address.is_empty() {
+        match &core.members()[..] {
+            [] => {}
+            [sole] if sole.disk == core.options.disk && sole.address != core.options.address => {
+                if core.is_founded()
+                    && let Err(error) = try_to_publish_address(&core, sole).await
+                {
+                    tracing::debug!(%error, "cannot record this member's address; retrying");
+                }
+            }
+            _ => return,
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+async fn try_to_publish_address(core: &MemberCore, recorded: &MemberIdentity) -> Result<()> {
+    // First, because nobody is admitted while the address is empty.
+    if recorded.address.is_empty() && core.options.tokens_required {
+        core.write_roster_change(&RosterChange::RequireTokens).await?;
+    }
+    let change = ChangeMembers::SetNodes(BTreeMap::from([(core.number, core.me.member())]));
+    let changed = core.raft()?.change_membership(change, true).await;
+    changed.map(drop).map_err(|e| unavailable(e.to_string()))
+}
+
 /// Asks a founder for its identity. If `to` has no name, any node at the address may answer.
 async fn probe(
     core: &Arc<MemberCore>,
@@ -337,6 +366,9 @@ pub(super) async fn admit_member(
     token: Option<[u8; 32]>,
 ) -> Result<()> {
     let (known, _) = members(core)?;
+    if known.len() == 1 && known.values().any(|sole| sole.address != core.options.address) {
+        return Err(unavailable("the leader has not recorded its address yet"));
+    }
     let number = number_of(member.disk);
     if let Some(other) = known.values().find(|m| m.name == member.name && m.disk != member.disk) {
         return Err(NodeRefusal::OtherDisk.error(&other.name));

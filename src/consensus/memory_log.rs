@@ -119,14 +119,6 @@ impl LogStore for MemoryLog {
         usize::MAX
     }
 
-    fn written_bytes(&self) -> u64 {
-        self.with(|r| r.all.iter().map(|b| b.len() as u64).sum())
-    }
-
-    fn wants_upkeep(&self) -> bool {
-        false
-    }
-
     fn upkeep(&mut self) -> Option<SegmentPreparation> {
         None
     }

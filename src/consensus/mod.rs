@@ -73,12 +73,13 @@ pub use options::{ConsensusOptions, ElectionTiming};
 pub(crate) use peer_network::MESSAGE;
 pub use peer_network::{LocalIdentity, NodeAddresses, PeerNetwork};
 #[cfg(test)]
-pub(crate) use peer_transport::{GoneFuture, PeerResponseFuture, PeerTransport};
+pub(crate) use peer_transport::{GoneFuture, PeerResponseFuture};
+pub(crate) use peer_transport::{PeerTransport, Unconnected};
 pub use queue::QueueBounds;
 pub use recovery::{Survivor, SurvivorStatus};
 pub use roster::token_digest;
+pub(crate) use runtime::now;
 pub use serve::PeerServer;
-pub use stamper::Stamper;
 pub use state_machine::ConsensusObserver;
 #[cfg(test)]
 pub(crate) use wire::{MessageLane, is_message};

@@ -202,6 +202,7 @@ impl RunningMember {
         drop(spawn(super::succession::run(core.clone())));
         drop(spawn(members::introduce(core.clone())));
         drop(spawn(members::found(core.clone())));
+        drop(spawn(members::publish_address(core.clone())));
         drop(spawn(members::mark(core.clone())));
         drop(spawn(members::finish_changes(core.clone())));
         let knows_members = core.raft()?.is_initialized().await.map_err(fatal)?;
@@ -313,18 +314,22 @@ impl Consensus {
     ///
     /// # Errors
     /// The error of `prepare`, or of opening the log, the snapshot or the thread.
-    pub fn open<F>(prepare: impl FnOnce() -> F + Send + 'static) -> Result<Consensus>
+    pub fn open<F>(
+        has_network: bool,
+        prepare: impl FnOnce() -> F + Send + 'static,
+    ) -> Result<Consensus>
     where
         F: Future<Output = Result<(ConsensusOptions, ConsensusParts)>>,
     {
         let (tell, told) = mpsc::channel();
         let (stop, stopped) = oneshot::channel();
         let thread = process::spawn("tenure-raft", move || {
-            let runtime = match tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .thread_name("tenure-block")
-                .build()
-            {
+            let mut builder = tokio::runtime::Builder::new_current_thread();
+            // The I/O driver's descriptors would be at risk from a host that calls closefrom(3).
+            if has_network {
+                builder.enable_io();
+            }
+            let runtime = match builder.enable_time().thread_name("tenure-block").build() {
                 Ok(runtime) => runtime,
                 Err(e) => return drop(tell.send(Err(Error::io("starting the runtime", &e)))),
             };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::wire::MessageLane;
-use crate::base::{FeatureLevel, Result};
+use crate::base::{Error, FeatureLevel, Result, Status};
 
 /// Future of another node's answer.
 pub type PeerResponseFuture = Pin<Box<dyn Future<Output = Result<Bytes>> + Send>>;
@@ -54,5 +54,22 @@ pub trait PeerTransport: Send + Sync {
     /// recovered, among other numbers.
     fn founded(&self, lineage: u128, former: &BTreeSet<u128>) {
         let _ = (lineage, former);
+    }
+}
+
+/// The transport of a standalone node: every request fails.
+pub struct Unconnected;
+
+impl PeerTransport for Unconnected {
+    fn call(
+        &self,
+        _: &str,
+        _: &str,
+        _: MessageLane,
+        _: Vec<u8>,
+        _: Duration,
+    ) -> PeerResponseFuture {
+        let error = Error::new(Status::Io, "a standalone node has no network");
+        Box::pin(std::future::ready(Err(error)))
     }
 }

@@ -125,6 +125,8 @@ pub(super) enum RosterChange {
     Marked { ends: Vec<(String, u128, u64)> },
     /// Last known token of a lost cluster that this one replaces. Comes before `Founded`.
     Succeeds { last_token: u64 },
+    /// A standalone node has become a cluster that requires join tokens.
+    RequireTokens,
 }
 
 impl RosterChange {
@@ -132,7 +134,9 @@ impl RosterChange {
     pub fn check(&self) -> base::Result<()> {
         let name = |name: &str| NodeId::new(name).map(drop);
         match self {
-            RosterChange::Founded { .. } | RosterChange::Succeeds { .. } => Ok(()),
+            RosterChange::Founded { .. }
+            | RosterChange::Succeeds { .. }
+            | RosterChange::RequireTokens => Ok(()),
             RosterChange::Marked { ends } => ends.iter().try_for_each(|(node, ..)| name(node)),
             RosterChange::Seen { name: node, .. }
             | RosterChange::Retired { name: node, .. }
@@ -187,6 +191,7 @@ impl Roster {
                 self.tokens_required = tokens;
             }
             RosterChange::Founded { .. } | RosterChange::Succeeds { .. } => {}
+            RosterChange::RequireTokens => self.tokens_required = true,
             RosterChange::TokenMade { hash, node, ttl_ms } => {
                 self.tokens.retain(|_, t| t.expires_ms > clock_ms);
                 if self.tokens.len() < TOKENS_MAX {

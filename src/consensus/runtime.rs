@@ -5,7 +5,7 @@ use tokio::time::Instant;
 
 /// Returns the time of the runtime's clock. In simulations that is virtual time.
 #[expect(clippy::disallowed_methods, reason = "the layer's only clock")]
-pub(super) fn now() -> Instant {
+pub(crate) fn now() -> Instant {
     Instant::now()
 }
 

@@ -122,11 +122,6 @@ impl Stamper {
         self.owed_ns -= step_ns;
         true
     }
-
-    /// CLOCK_MONOTONIC at the last stamp, ns.
-    pub fn monotonic_ns(&self) -> u64 {
-        self.monotonic_ns
-    }
 }
 
 /// Returns the time between two readings of a pair of clocks: the smaller of the two

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Engine;
+use super::{ClusterEngine, Engine};
 use crate::base::Result;
 use crate::consensus::MemberResponse;
 use crate::ledger::RightsTable;
@@ -23,11 +23,6 @@ pub enum CallOrigin {
 }
 
 impl Engine {
-    /// Returns whether this process is a client of a cluster.
-    pub(crate) fn is_client(&self) -> bool {
-        matches!(self, Engine::Client(_))
-    }
-
     /// On a member, calls the other member named `only`, or all other members. Any other engine
     /// has nobody to call. Blocks for at most `timeout`.
     pub(crate) fn call_members(
@@ -36,14 +31,13 @@ impl Engine {
         payload: Vec<u8>,
         timeout: Duration,
     ) -> Result<Vec<MemberResponse>> {
-        let Engine::Raft(member) = self else { return Ok(Vec::new()) };
+        let Some(ClusterEngine::Member(member)) = self.as_cluster() else { return Ok(Vec::new()) };
         member.consensus().call(only, payload, timeout)
     }
 
     /// On a client, calls any member, with retries and hedging until the request timeout. Returns
     /// `None` on any other engine.
     pub(crate) fn call_cluster(&self, payload: Vec<u8>) -> Option<Result<Vec<u8>>> {
-        let Engine::Client(client) = self else { return None };
-        Some(client.call(payload))
+        Some(self.as_cluster()?.client()?.call(payload))
     }
 }

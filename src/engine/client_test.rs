@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::raft::RaftEngine;
 use super::raft_test::RaftTestCluster;
-use super::{ClientEngine, EventSink, LedgerReader};
+use super::{Backend, ClientEngine, EventSink, LedgerReader};
 use crate::base::{Key, Result, SessionId, Status, SystemRng, Token};
 use crate::client::ClusterLinkOptions;
 use crate::ledger::{Event, Op, Outcome, Request, Spec, TerminationReason};

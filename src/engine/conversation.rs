@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 
-use super::EventSink;
 use super::raft::{RaftEngine, RaftOptions};
+use super::{Backend, EventSink};
 use crate::base::codec::{EnvelopeKind, HEADER, seal_into};
 use crate::base::ids::NODE_ID_MAX;
 use crate::base::sync::lock;
@@ -68,11 +68,7 @@ impl FuzzedMember {
         let ms = Duration::from_millis;
         // A plain connection answers no pings, and may have to wait for a slow step of the other.
         let limits = ConnectionLimits { dead_after: LIMIT, ..Default::default() };
-        let options = RaftOptions {
-            data_dir: Default::default(),
-            create: true,
-            cluster: "c".into(),
-            node: NodeId::new("m").unwrap(),
+        let member = super::MemberOptions {
             addresses: consensus::NodeAddresses { listen: address.clone(), ..Default::default() },
             advertise: String::new(),
             founders: vec![("m".into(), address.clone())],
@@ -81,10 +77,15 @@ impl FuzzedMember {
             // Without tokens every node that asks would become a member, and this one would lose
             // its majority.
             tokens_required: true,
-            first_token: 0,
             security: TransportSecurity::Loopback,
             net: NetSettings { limits, ..Default::default() },
             rights: Default::default(),
+        };
+        let options = RaftOptions {
+            cluster: "c".into(),
+            node: NodeId::new("m").unwrap(),
+            member: Some(member),
+            first_token: 0,
             params: Params::default(),
             timing: ElectionTiming {
                 heartbeat: ms(20),
@@ -371,7 +372,7 @@ mod tests {
 
     fn snapshot_parts(member: &FuzzedMember) -> usize {
         let mut parts = 0;
-        let read = member.engine.state().load_snapshot(&mut |_| {
+        let read = member.engine.state_store().unwrap().load_snapshot(&mut |_| {
             parts += 1;
             Ok(())
         });

@@ -21,7 +21,9 @@ use crate::ledger::{
 };
 
 use super::delivery::OutcomeDelivery;
-use super::{Completion, EventSink, KeyWatch, LedgerReader, LocalRead, SessionRequestId};
+use super::{
+    Backend, Completion, EngineKind, EventSink, KeyWatch, LedgerReader, LocalRead, SessionRequestId,
+};
 
 const OPEN: u8 = 0;
 const CLOSED: u8 = 1;
@@ -371,12 +373,24 @@ impl MemoryEngine {
         self.escalated(session, || Op::Release { key: key.to_key(), token }).map(read)
     }
 
-    /// Runs an operation and, if it has to wait for a lock, blocks until the wait ends. Another
-    /// thread must call [`MemoryEngine::tick`] meanwhile, or waits with a time limit never end.
-    ///
-    /// # Errors
-    /// As [`MemoryEngine::try_acquire`].
-    pub fn execute(&self, request: &Request) -> Result<Outcome> {
+    fn stripe<'a>(&'a self, cell: &'a StripeCell) -> Result<MutexGuard<'a, Stripe>> {
+        cell.0.lock().map_err(|_| self.refusal_after_panic())
+    }
+
+    fn lock_view(&self, key: &Key) -> Result<Option<LockView>> {
+        let probe = self.common.hash_key(key.borrowed());
+        let stripe = self.cell(probe.hash)?;
+        Ok(stripe
+            .lock_info(&mut OpContext::new(&self.common, OpTime::At(self.now()), false), &probe))
+    }
+}
+
+impl Backend for MemoryEngine {
+    fn kind(&self) -> EngineKind {
+        EngineKind::Memory
+    }
+
+    fn execute(&self, request: &Request) -> Result<Outcome> {
         let mut waiting = None;
         let outcome = self.run(request, &mut |op| {
             let (tell, told) = mpsc::sync_channel(1);
@@ -398,9 +412,7 @@ impl MemoryEngine {
         }
     }
 
-    /// Runs an operation without blocking. `done` is called once: immediately, or when the wait
-    /// for a lock ends.
-    pub fn submit(&self, request: &Request, done: Completion) {
+    fn submit(&self, request: &Request, done: Completion) {
         let mut done = Some(done);
         let result = self.run(request, &mut |op| {
             if let Some(done) = done.take() {
@@ -417,12 +429,7 @@ impl MemoryEngine {
         }
     }
 
-    /// Ends the sessions, grants and waits that have expired; a call handles a limited number of
-    /// them.
-    ///
-    /// # Errors
-    /// As [`MemoryEngine::try_acquire`].
-    pub fn tick(&self) -> Result<()> {
+    fn tick(&self) -> Result<()> {
         self.ready()?;
         if self.common.nearest() > self.now() {
             return Ok(());
@@ -430,9 +437,7 @@ impl MemoryEngine {
         self.whole(|world| world.expire()).map(drop)
     }
 
-    /// Returns the time until the next tick is due; `None` while nothing can expire. The result
-    /// may be too early, never too late.
-    pub fn next_tick(&self) -> Option<Duration> {
+    fn next_tick(&self) -> Option<Duration> {
         match self.common.nearest() {
             NEVER => None,
             at => Some(Duration::from_nanos(
@@ -441,27 +446,18 @@ impl MemoryEngine {
         }
     }
 
-    /// Ends every wait with [`Status::Closed`] and refuses every later operation.
-    pub fn close(&self) {
+    fn close(&self) {
         if self.state.compare_exchange(OPEN, CLOSED, AcqRel, Acquire).is_ok() {
             self.delivery.end(&Status::Closed.into());
             self.delivery.deliver();
         }
     }
 
-    /// As [`MemoryEngine::lock`]: there is no other replica that could know more.
-    ///
-    /// # Errors
-    /// As [`MemoryEngine::try_acquire`].
-    pub fn lock_local(&self, key: &Key) -> Result<LocalRead<Option<LockView>>> {
+    fn lock_local(&self, key: &Key) -> Result<LocalRead<Option<LockView>>> {
         Ok(LocalRead { value: self.lock(key)?, applied: 0, age: Duration::ZERO })
     }
 
-    /// Watches the holders of a key, or of all keys of a prefix.
-    ///
-    /// # Errors
-    /// As [`MemoryEngine::try_acquire`].
-    pub fn watch(&self, pattern: KeyPattern) -> Result<KeyWatch> {
+    fn watch(&self, pattern: KeyPattern) -> Result<KeyWatch> {
         self.ready()?;
         self.delivery.watches().open(pattern, |pattern| {
             // Read before the stripes: a change reported later has a larger revision.
@@ -489,32 +485,17 @@ impl MemoryEngine {
         })
     }
 
-    /// Calls `look` with the orchestrator's part of the ledger and the ledger's clock in ms.
-    ///
-    /// # Errors
-    /// As [`MemoryEngine::try_acquire`].
-    pub fn orch<R>(
+    fn read_schedules(
         &self,
-        look: impl FnOnce(&schedules::OrchestratorState, LedgerTime) -> R,
-    ) -> Result<R> {
+        read: &mut dyn FnMut(&schedules::OrchestratorState, LedgerTime),
+    ) -> Result<()> {
         self.ready()?;
         let unwind = MemoryPanicGuard(self);
         // The clock of a ledger in memory never stands still, so it has one run.
         let clock = LedgerTime { now_ms: self.now(), run: ClockRun::default() };
-        let result = look(&lock(&self.common.components.schedules), clock);
+        read(&lock(&self.common.components.schedules), clock);
         std::mem::forget(unwind);
-        Ok(result)
-    }
-
-    fn stripe<'a>(&'a self, cell: &'a StripeCell) -> Result<MutexGuard<'a, Stripe>> {
-        cell.0.lock().map_err(|_| self.refusal_after_panic())
-    }
-
-    fn lock_view(&self, key: &Key) -> Result<Option<LockView>> {
-        let probe = self.common.hash_key(key.borrowed());
-        let stripe = self.cell(probe.hash)?;
-        Ok(stripe
-            .lock_info(&mut OpContext::new(&self.common, OpTime::At(self.now()), false), &probe))
+        Ok(())
     }
 }
 

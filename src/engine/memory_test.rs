@@ -11,7 +11,7 @@ use crate::ledger::{
     WaitEnd,
 };
 
-use super::{EventSink, LedgerReader, MemoryEngine};
+use super::{Backend, EventSink, LedgerReader, MemoryEngine};
 use crate::waiting::wait_until;
 
 #[derive(Default)]

@@ -1,4 +1,7 @@
-//! The engine of a cluster member: an operation runs once a majority of members has it on disk.
+//! The Raft engine: an operation takes effect once a quorum has persisted it.
+//!
+//! A standalone node is a Raft group of one member without a network. It writes the same files as
+//! a cluster member, so it can become one by restarting with a listen address.
 //!
 //! Any member accepts operations. The member that was asked keeps the waits for locks. Such a
 //! wait ends with an event that this member sees in its own copy of the ledger, or with the
@@ -6,35 +9,38 @@
 #![expect(clippy::disallowed_methods, reason = "times early releases on the member's runtime")]
 
 use std::collections::VecDeque;
+use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, Weak, mpsc};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::base::interrupt::receive;
+use crate::base::interrupt::{self, receive};
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::worker_pool::WorkerPool;
 use crate::base::{Clock, Error, Key, NodeId, Result, Rng, SessionId, Status, SystemRng, Token};
 use crate::consensus::{
     self, Consensus, ConsensusObserver, ConsensusOptions, ConsensusParts, DiskSpace,
-    ElectionTiming, LocalIdentity, NodeAddresses, PeerNetwork, PeerServer, QueueBounds,
+    ElectionTiming, LocalIdentity, NodeAddresses, PeerNetwork, PeerServer, PeerTransport,
+    QueueBounds, Unconnected,
 };
 use crate::ledger::{
-    Event, KeyPattern, LedgerTime, LockView, Op, Outcome, Params, Query, QueryResult, Request,
-    RightsTable, Spec, WatchStart, schedules,
+    Event, KeyPattern, Ledger, LedgerTime, LockView, Op, Outcome, Params, Query, QueryResult,
+    Request, RightsTable, WatchStart, schedules,
 };
 use crate::net::{self, NetStatus, TransportSecurity};
 use crate::store::disk::Disk;
-use crate::store::{
-    ClockMarkFile, DataDir, DirectoryOwner, LogStore, RedbState, StateStore, SyncTimes, Wal,
-};
+use crate::store::{ClockMarkFile, DataDir, RedbState, StateStore, SyncTimes, Wal};
 
 use super::client_access::ClientAccess;
 use super::client_service::ClientService;
 use super::delivery::OutcomeDelivery;
 use super::remote::read_in_pages;
-use super::{Completion, EventSink, KeyWatch, LedgerReader, LocalRead, SessionRequestId};
+use super::{
+    Backend, ClusterEngine, Completion, EngineKind, EventSink, KeyWatch, LedgerReader, LocalRead,
+    SessionRequestId, StorageStatus,
+};
 
 /// Bytes of log after which a snapshot is made, at most. The log keeps this much in memory, so
 /// that a snapshot need not read it from the disk.
@@ -55,49 +61,52 @@ pub(super) const LINEAGE: &str = "cluster.lineage";
 pub(super) const REMOVED: &str = "cluster.removed";
 /// Time that closing waits for a pending write to the data directory.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for a standalone node to elect itself and replay its log.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Options for opening a member.
+/// Options of a Raft engine.
 pub struct RaftOptions {
-    /// The member's data directory.
-    pub data_dir: std::path::PathBuf,
-    /// Allows the data directory to be created.
-    pub create: bool,
     /// The cluster's name.
     pub cluster: String,
-    /// The member's name.
+    /// The node's name, as its data directory has it.
     pub node: NodeId,
-    /// Addresses at which the member listens.
-    pub addresses: NodeAddresses,
-    /// Address at which the other members reach this one; empty: the address at which it
-    /// listens.
-    pub advertise: String,
-    /// Names and addresses of the nodes that found the cluster together, this one included.
-    /// Empty if the member joins an existing cluster.
-    pub founders: Vec<(String, String)>,
-    /// Addresses of members that a new node asks for admission.
-    pub seeds: Vec<String>,
-    /// Token with which the node asks for admission.
-    pub join_token: Option<String>,
-    /// Requires join tokens in a cluster that this node founds.
-    pub tokens_required: bool,
-    /// Last known token of a lost cluster that the one replaces that this node founds; 0 for none.
+    /// Network options; `None` for a standalone node.
+    pub member: Option<MemberOptions>,
+    /// Last known token of a lost cluster that a newly bootstrapped one replaces; 0 for none.
     pub first_token: u64,
-    /// Protection of the member's connections.
-    pub security: TransportSecurity,
-    /// Limits of the member's network.
-    pub net: net::NetSettings,
-    /// Rights of clients that count while the cluster has none of its own.
-    pub rights: Arc<RightsTable>,
-    /// The ledger's parameters, the same on all founders.
+    /// The ledger's parameters, which must be the same on all initial members.
     pub params: Params,
     /// Heartbeat interval and election timeouts.
     pub timing: ElectionTiming,
-    /// Longest time until an operation is answered, in any case.
+    /// Request timeout.
     pub timeout: Duration,
-    /// Size of one segment of the log, bytes.
+    /// Size of one log segment, bytes.
     pub segment_bytes: u64,
-    /// Bytes of log after which a snapshot is made, if fewer than the member's own limit.
+    /// Log growth that triggers a snapshot, bytes. Capped at [`SNAPSHOT_AFTER`].
     pub snapshot_bytes: u64,
+}
+
+/// Network options of a cluster member.
+pub struct MemberOptions {
+    /// Listen addresses.
+    pub addresses: NodeAddresses,
+    /// Address at which the other members reach this one; empty for the listen address.
+    pub advertise: String,
+    /// Names and addresses of the initial members, including this one. Empty if the node joins an
+    /// existing cluster.
+    pub founders: Vec<(String, String)>,
+    /// Addresses of the members that a joining node contacts.
+    pub seeds: Vec<String>,
+    /// Token that a joining node presents.
+    pub join_token: Option<String>,
+    /// Whether a cluster that this node bootstraps requires join tokens.
+    pub tokens_required: bool,
+    /// Transport security.
+    pub security: TransportSecurity,
+    /// Network limits.
+    pub net: net::NetSettings,
+    /// Client permissions that apply until the cluster has its own.
+    pub rights: Arc<RightsTable>,
 }
 
 /// Files of a member, on a real disk or in memory.
@@ -144,17 +153,21 @@ impl RaftEngineCore {
         state: &Arc<RedbState>,
         access: ClientAccess,
         writer: Option<Arc<WorkerPool>>,
-    ) -> (Arc<ClientService>, Arc<RaftEngineCore>) {
-        let clients = Arc::new(ClientService::new(access, sink.clone()));
-        let front = RaftEngineCore {
+    ) -> Arc<RaftEngineCore> {
+        Arc::new(RaftEngineCore {
+            clients: Arc::new(ClientService::new(access, sink.clone())),
             delivery: OutcomeDelivery::new(sink),
             state: state.clone(),
             writer,
-            clients: clients.clone(),
             ended: Mutex::default(),
             released: Mutex::default(),
-        };
-        (clients, Arc::new(front))
+        })
+    }
+
+    /// Connects the watches and the client service to the running member.
+    fn bind(&self, consensus: &Consensus) {
+        consensus.read_local(|ledger| self.delivery.watches().connect(ledger.watched()));
+        self.clients.bind(consensus.access(), self.delivery.watches().clone());
     }
 
     /// Stores a value in the data directory, in the background.
@@ -242,8 +255,8 @@ impl ConsensusObserver for RaftEngineCore {
 pub struct RaftEngine {
     consensus: Arc<Consensus>,
     front: Arc<RaftEngineCore>,
+    kind: EngineKind,
     timeout: Duration,
-    state: Arc<RedbState>,
     sync_times: Arc<SyncTimes>,
     cluster: String,
     links: Arc<OnceLock<Arc<PeerNetwork>>>,
@@ -388,40 +401,22 @@ fn settle(front: &Arc<RaftEngineCore>, consensus: &Weak<Consensus>) {
 }
 
 impl RaftEngine {
-    /// Opens a member: its data directory, log and snapshots, and its connections.
+    /// Opens the log and snapshots in `dir` and, for a member, starts listening. A standalone node
+    /// is ready when this returns.
     ///
     /// # Errors
-    /// As [`DataDir::open`]; [`Status::Io`] if the member cannot listen at its address.
+    /// The `Data...` statuses for damaged or mismatched files, and [`Status::DataForeign`] if a
+    /// standalone node is given the directory of a larger cluster; [`Status::Io`].
     pub fn open(
+        dir: DataDir,
         options: RaftOptions,
         clock: Arc<dyn Clock>,
         sink: Arc<dyn EventSink>,
     ) -> Result<RaftEngine> {
-        let mut rng = SystemRng::new()?;
-        let owner = DirectoryOwner {
-            cluster_id: &options.cluster,
-            node_id: Some(&options.node),
-            create: options.create,
-        };
-        let segment = options.segment_bytes;
-        let mut fill = |disk: &Arc<dyn Disk>, disk_id: u128| {
-            drop(RedbState::create(disk.as_ref(), disk_id)?);
-            // Closed cleanly, or the first opening would take it for the log of a killed
-            // process.
-            Wal::create(disk.clone(), disk_id, segment, Box::new(SystemRng::new()?))?.close()
-        };
-        let dir = DataDir::open(&options.data_dir, &owner, &mut rng, &mut fill)?;
-        RaftEngine::open_on(
-            MemberDisk {
-                disk: dir.disk().clone(),
-                id: dir.identity().disk_id,
-                opens: dir.identity().opens,
-            },
-            Some(dir),
-            options,
-            clock,
-            sink,
-        )
+        let identity = dir.identity();
+        let files =
+            MemberDisk { disk: dir.disk().clone(), id: identity.disk_id, opens: identity.opens };
+        RaftEngine::open_on(files, Some(dir), options, clock, sink)
     }
 
     fn open_on(
@@ -447,17 +442,23 @@ impl RaftEngine {
         } else {
             DiskSpace::default()
         };
-        let kept = (state.clone(), log.sync_times().clone());
+        let (sync_times, path) = (log.sync_times().clone(), files.disk.path().to_owned());
         let marks = ClockMarkFile::open(files.disk.as_ref());
-        let access = ClientAccess::new(options.rights.clone(), options.net.max_connections);
+        let (kind, access) = match &options.member {
+            Some(member) => (
+                EngineKind::Member,
+                ClientAccess::new(member.rights.clone(), member.net.max_connections),
+            ),
+            None => (EngineKind::Standalone, ClientAccess::new(Arc::default(), 0)),
+        };
         if let Some(message) = state.get_meta(REMOVED)?.filter(|message| !message.is_empty()) {
             // Former members must not restart the old cluster among themselves.
             let message = String::from_utf8_lossy(&message).into_owned();
             return Err(Error::new(Status::DataForeign, message));
         }
         let writer = Some(WorkerPool::new("tenure-persist", 1));
-        let (clients, front) = RaftEngineCore::new(sink, &state, access, writer);
-        let served: Arc<dyn crate::net::ConnectionHandler> = Arc::new(clients.clone());
+        let front = RaftEngineCore::new(sink, &state, access, writer);
+        let served: Arc<dyn net::ConnectionHandler> = Arc::new(front.clients.clone());
         let lineage = match state.get_meta(LINEAGE)?.map(<[u8; 16]>::try_from) {
             None => 0,
             Some(Ok(bytes)) => u128::from_le_bytes(bytes),
@@ -468,84 +469,109 @@ impl RaftEngine {
                 ));
             }
         };
-        let (cluster, links) = (options.cluster.clone(), Arc::new(OnceLock::new()));
+        let (cluster, links) =
+            (options.cluster.clone(), Arc::new(OnceLock::<Arc<PeerNetwork>>::new()));
         let opened = links.clone();
         let (boot, timeout, observer) = (rng.next_u128() | 1, options.timeout, front.clone());
-        let consensus = Consensus::open(move || async move {
-            let who = LocalIdentity {
-                cluster: options.cluster,
-                name: options.node.clone(),
-                disk: files.id,
-                boot,
-                lineage,
-            };
-            let transport = Arc::new(crate::net::Tcp(crate::net::TcpOptions::default()));
-            let server = PeerServer::default();
-            let links = PeerNetwork::open(
-                who,
-                &options.addresses,
-                transport,
-                (options.security, options.net),
-                Box::new(SystemRng::new()?),
-                server.clone(),
-                served,
-            );
-            let (links, bound) = links.await?;
-            let links = Arc::new(links);
-            drop(opened.set(links.clone()));
-            let address = if options.advertise.is_empty() { bound } else { options.advertise };
-            let options = ConsensusOptions {
-                name: options.node.as_str().to_owned(),
-                address,
+        let consensus = Consensus::open(kind == EngineKind::Member, move || async move {
+            let (name, server) = (options.node.as_str().to_owned(), PeerServer::default());
+            let mut raft = ConsensusOptions {
+                founders: vec![(name.clone(), String::new())],
+                name,
+                address: String::new(),
                 disk: files.id,
                 opens: files.opens,
                 boot: boot as u64,
-                founders: options.founders,
-                seeds: options.seeds,
-                join_token: options.join_token.as_deref().map(consensus::token_digest),
-                tokens_required: options.tokens_required,
+                seeds: Vec::new(),
+                join_token: None,
+                tokens_required: false,
                 first_token: options.first_token,
                 params: options.params,
                 timing: options.timing,
-                timeout: options.timeout,
+                timeout,
                 bounds: QueueBounds::default(),
                 snapshot_after: SNAPSHOT_AFTER.min(options.snapshot_bytes),
                 keep: KEEP,
                 inline: false,
             };
+            let mut transport: Arc<dyn PeerTransport> = Arc::new(Unconnected);
+            if let Some(member) = options.member {
+                let who = LocalIdentity {
+                    cluster: options.cluster,
+                    name: options.node,
+                    disk: files.id,
+                    boot,
+                    lineage,
+                };
+                let network = PeerNetwork::open(
+                    who,
+                    &member.addresses,
+                    Arc::new(net::Tcp(net::TcpOptions::default())),
+                    (member.security, member.net),
+                    Box::new(SystemRng::new()?),
+                    server.clone(),
+                    served,
+                );
+                let (network, bound) = network.await?;
+                transport = opened.get_or_init(|| Arc::new(network)).clone();
+                raft.address = if member.advertise.is_empty() { bound } else { member.advertise };
+                (raft.founders, raft.seeds) = (member.founders, member.seeds);
+                raft.join_token = member.join_token.as_deref().map(consensus::token_digest);
+                raft.tokens_required = member.tokens_required;
+            }
+            let log = Box::new(log);
             Ok((
-                options,
-                ConsensusParts {
-                    log: Box::new(log),
-                    state,
-                    clock,
-                    marks,
-                    room,
-                    transport: links,
-                    observer,
-                    server,
-                },
+                raft,
+                ConsensusParts { log, state, clock, marks, room, transport, observer, server },
             ))
         })?;
-        Ok(RaftEngine::over(consensus, (clients, front), timeout, kept, cluster, links, dir))
+        front.bind(&consensus);
+        let (consensus, dir) = (Arc::new(consensus), dir.into());
+        let engine =
+            RaftEngine { consensus, front, kind, timeout, sync_times, cluster, links, dir };
+        if kind == EngineKind::Standalone {
+            engine.wait_until_elected(&path).inspect_err(|_| engine.close())?;
+        }
+        Ok(engine)
+    }
+
+    /// Waits until a standalone node has elected itself and applied its log.
+    fn wait_until_elected(&self, path: &Path) -> Result<()> {
+        let started = consensus::now();
+        loop {
+            let status = self.status();
+            if status.members.len() > 1 {
+                let names: Vec<&str> = status.members.iter().map(|m| m.name.as_str()).collect();
+                let text = format!(
+                    "cannot open {} as a standalone node: it belongs to a cluster with the members \
+                     {}; set `listen` and either `peers` or `seeds`",
+                    path.display(),
+                    names.join(", ")
+                );
+                return Err(Error::new(Status::DataForeign, text));
+            }
+            self.tick()?;
+            if status.leads && status.applied_end == status.log_end {
+                return Ok(());
+            }
+            if started.elapsed() > STARTUP_TIMEOUT {
+                let text = format!("cannot open {}: timed out replaying the log", path.display());
+                return Err(Error::new(Status::Timeout, text));
+            }
+            interrupt::sleep(Duration::from_millis(1))?;
+        }
     }
 
     /// Opens a member whose files are in memory. The first opening (`opens` is 1) creates them.
     #[cfg(any(test, tenure_fuzz))]
-    pub(super) fn open_in_memory(
+    pub(crate) fn open_in_memory(
         (disk, opens): (&crate::store::crash_disk::CrashDisk, u64),
         options: RaftOptions,
         sink: Arc<dyn EventSink>,
     ) -> Result<RaftEngine> {
         let (id, shared): (u128, Arc<dyn Disk>) = (1, Arc::new(disk.clone()));
         if opens == 1 {
-            drop(Wal::create(
-                shared.clone(),
-                id,
-                options.segment_bytes,
-                Box::new(SystemRng::new()?),
-            )?);
-            drop(RedbState::create(disk, id)?);
+            crate::store::create_files(&shared, id, options.segment_bytes)?;
         }
         RaftEngine::open_on(
             MemberDisk { disk: shared, id, opens },
@@ -556,46 +582,23 @@ impl RaftEngine {
         )
     }
 
-    fn over(
-        consensus: Consensus,
-        (clients, front): (Arc<ClientService>, Arc<RaftEngineCore>),
-        timeout: Duration,
-        (state, sync_times): (Arc<RedbState>, Arc<SyncTimes>),
-        cluster: String,
-        links: Arc<OnceLock<Arc<PeerNetwork>>>,
-        dir: Option<DataDir>,
-    ) -> RaftEngine {
-        consensus.read_local(|ledger| front.delivery.watches().connect(ledger.watched()));
-        clients.bind(consensus.access(), front.delivery.watches().clone());
-        RaftEngine {
-            consensus: Arc::new(consensus),
-            front,
-            timeout,
-            state,
-            sync_times,
-            cluster,
-            links,
-            dir: dir.into(),
-        }
-    }
-
     /// Opens a member in the runtime of a simulation, with the simulation's disk and network.
     #[cfg(test)]
     pub(crate) async fn open_here(
         options: ConsensusOptions,
         (log, state, marks): (Wal, RedbState, Option<ClockMarkFile>),
         clock: Arc<dyn Clock>,
-        transport: Arc<dyn consensus::PeerTransport>,
+        transport: Arc<dyn PeerTransport>,
         server: PeerServer,
         sink: Arc<dyn EventSink>,
     ) -> Result<RaftEngine> {
         let (state, sync_times) = (Arc::new(state), log.sync_times().clone());
         let access = ClientAccess::new(Arc::default(), usize::MAX);
-        let (clients, front) = RaftEngineCore::new(sink, &state, access, None);
+        let front = RaftEngineCore::new(sink, &state, access, None);
         let (timeout, observer) = (options.timeout, front.clone());
         let parts = ConsensusParts {
             log: Box::new(log),
-            state: state.clone(),
+            state,
             clock,
             marks,
             room: DiskSpace::default(),
@@ -604,15 +607,17 @@ impl RaftEngine {
             server,
         };
         let consensus = Consensus::open_here(options, parts).await?;
-        Ok(RaftEngine::over(
-            consensus,
-            (clients, front),
+        front.bind(&consensus);
+        Ok(RaftEngine {
+            consensus: Arc::new(consensus),
+            front,
+            kind: EngineKind::Member,
             timeout,
-            (state, sync_times),
-            "sim".to_owned(),
-            Arc::default(),
-            None,
-        ))
+            sync_times,
+            cluster: "sim".to_owned(),
+            links: Arc::default(),
+            dir: Mutex::default(),
+        })
     }
 
     /// Returns the member's part in the consensus: its role, and the members of the cluster.
@@ -620,19 +625,65 @@ impl RaftEngine {
         &self.consensus
     }
 
-    /// Returns the durations of the syncs of the member's log.
-    pub(super) fn sync_times(&self) -> &SyncTimes {
-        &self.sync_times
+    /// Releases a lock of a session of this process. The answer may come before a majority has
+    /// the release on disk. If the leader fails in that moment, this member notices that the
+    /// lock is still held and releases it again. If this process ends too, its session expires
+    /// and frees the lock.
+    fn release_early(&self, request: &Request, key: Key, token: Token, done: Completion) {
+        let (front, consensus, session) =
+            (self.front.clone(), Arc::downgrade(&self.consensus), request.session);
+        self.consensus.submit_early(
+            request.clone(),
+            Box::new(move |answer| {
+                if matches!(answer, Ok(Outcome::Released { left: 0 })) {
+                    settle_later(
+                        &front,
+                        &consensus,
+                        UnconfirmedRelease { look: Instant::now() + SETTLE, session, key, token },
+                    );
+                }
+                done(answer);
+            }),
+        );
     }
 
-    /// Returns the store of snapshots and small values in the data directory.
-    pub fn state(&self) -> &Arc<RedbState> {
-        &self.state
+    /// Returns how stale this replica may be. A standalone node's is always current.
+    fn age(&self) -> Duration {
+        self.as_cluster().map_or(Duration::ZERO, |_| self.consensus.applied_age())
     }
 
-    /// Runs an operation without blocking. `done` is called once: when the operation is
-    /// answered, or when the wait for a lock ends.
-    pub fn submit(&self, request: &Request, done: Completion) {
+    /// Returns the cluster's name.
+    pub fn cluster(&self) -> &str {
+        &self.cluster
+    }
+
+    /// Returns the rights that this member's clients have.
+    pub fn client_rights(&self) -> Arc<RightsTable> {
+        self.consensus.read_local(|ledger| self.front.clients.rights(ledger))
+    }
+
+    /// Returns the state of the member's network; `None` in a simulation.
+    pub fn net(&self) -> Option<NetStatus> {
+        self.links.get().map(|links| links.status())
+    }
+
+    /// Returns the members that cannot be reached, each with the reason.
+    pub fn failures(&self) -> Vec<(String, Error)> {
+        self.links.get().map(|links| links.failures()).unwrap_or_default()
+    }
+
+    /// Returns the member's role, term and progress.
+    pub fn status(&self) -> consensus::ConsensusStatus {
+        self.consensus.status()
+    }
+}
+
+impl Backend for RaftEngine {
+    fn kind(&self) -> EngineKind {
+        self.kind
+    }
+
+    fn submit(&self, request: &Request, done: Completion) {
         let Some((op, wait_ms)) = waits(request) else {
             return match &request.op {
                 // Only a release without a number is answered early. A numbered one may be
@@ -664,73 +715,17 @@ impl RaftEngine {
         );
     }
 
-    /// Releases a lock of a session of this process. The answer may come before a majority has
-    /// the release on disk. If the leader fails in that moment, this member notices that the
-    /// lock is still held and releases it again. If this process ends too, its session expires
-    /// and frees the lock.
-    fn release_early(&self, request: &Request, key: Key, token: Token, done: Completion) {
-        let (front, consensus, session) =
-            (self.front.clone(), Arc::downgrade(&self.consensus), request.session);
-        self.consensus.submit_early(
-            request.clone(),
-            Box::new(move |answer| {
-                if matches!(answer, Ok(Outcome::Released { left: 0 })) {
-                    settle_later(
-                        &front,
-                        &consensus,
-                        UnconfirmedRelease { look: Instant::now() + SETTLE, session, key, token },
-                    );
-                }
-                done(answer);
-            }),
-        );
-    }
-
-    /// Runs an operation and, if it has to wait for a lock, blocks until the wait ends.
-    ///
-    /// # Errors
-    /// [`Status::Unavailable`] without a majority; the error that ended the member. Every other
-    /// result is in the outcome.
-    pub fn execute(&self, request: &Request) -> Result<Outcome> {
+    fn execute(&self, request: &Request) -> Result<Outcome> {
         let (tell, told) = mpsc::sync_channel(1);
         self.submit(request, Box::new(move |answer| drop(tell.send(answer))));
         receive(&told).map_err(|error| self.front.ended().unwrap_or(error))?
     }
 
-    /// Takes a lock if it is free. `req` is the caller's number for the request.
-    ///
-    /// # Errors
-    /// As [`RaftEngine::execute`].
-    pub fn try_acquire(
-        &self,
-        session: SessionId,
-        key: &Key,
-        spec: &Spec,
-        req: u64,
-    ) -> Result<Outcome> {
-        let op = Op::Acquire { key: key.clone(), spec: spec.clone(), wait_ms: None, req };
-        self.execute(&Request { session, seq: 0, op })
+    fn tick(&self) -> Result<()> {
+        self.front.ended().map_or_else(|| self.front.state.check(), Err)
     }
 
-    /// Releases a lock.
-    ///
-    /// # Errors
-    /// As [`RaftEngine::execute`].
-    pub fn release(&self, session: SessionId, key: &Key, token: Token) -> Result<Outcome> {
-        self.execute(&Request { session, seq: 0, op: Op::Release { key: key.clone(), token } })
-    }
-
-    /// Does nothing, because the leader moves the ledger's clock.
-    ///
-    /// # Errors
-    /// The error that ended the member.
-    pub fn tick(&self) -> Result<()> {
-        self.front.ended().map_or(Ok(()), Err)
-    }
-
-    /// Ends every wait, and the member's part in the cluster, cleanly. Afterwards the data
-    /// directory may be opened again.
-    pub fn close(&self) {
+    fn close(&self) {
         self.consensus.close();
         if let Some(writer) = &self.front.writer {
             writer.finish(FLUSH_TIMEOUT);
@@ -738,35 +733,26 @@ impl RaftEngine {
         let dir = lock(&self.dir).take();
         if dir.is_some() {
             // Waits for threads that still write to the directory.
-            self.state.close();
+            self.front.state.close();
         }
         // From here on another process may open the directory.
         drop(dir);
     }
 
-    /// Returns a lock as this member knows it. The result may be stale.
-    ///
-    /// # Errors
-    /// The error that ended the member.
-    pub fn lock_local(&self, key: &Key) -> Result<LocalRead<Option<LockView>>> {
+    fn lock_local(&self, key: &Key) -> Result<LocalRead<Option<LockView>>> {
         self.tick()?;
         let (applied, value) =
             self.consensus.read_local(|ledger| (ledger.applied().index, ledger.lock(key)));
-        Ok(LocalRead { value, applied, age: self.consensus.applied_age() })
+        Ok(LocalRead { value, applied, age: self.age() })
     }
 
-    /// Answers a query from this member's copy of the ledger.
-    pub(super) fn query_local(&self, query: &Query) -> LocalRead<QueryResult> {
+    fn query_local(&self, query: &Query) -> Result<LocalRead<QueryResult>> {
         let (applied, value) =
             self.consensus.read_local(|ledger| (ledger.applied().index, ledger.query(query)));
-        LocalRead { value, applied, age: self.consensus.applied_age() }
+        Ok(LocalRead { value, applied, age: self.age() })
     }
 
-    /// Watches the holders of a key, or of all keys of a prefix, as this member learns of them.
-    ///
-    /// # Errors
-    /// The error that ended the member.
-    pub fn watch(&self, pattern: KeyPattern) -> Result<KeyWatch> {
+    fn watch(&self, pattern: KeyPattern) -> Result<KeyWatch> {
         self.tick()?;
         let (watches, was_idle) = (self.front.delivery.watches(), !self.front.needs_commits());
         let watch = watches.open(pattern, |pattern| {
@@ -778,42 +764,30 @@ impl RaftEngine {
         Ok(watch)
     }
 
-    /// Calls `look` with the orchestrator's part of the ledger, as far as this member has
-    /// applied it, and the ledger's clock in ms.
-    ///
-    /// # Errors
-    /// None.
-    pub fn orch<R: Send + 'static>(
+    fn read_schedules(
         &self,
-        look: impl FnOnce(&schedules::OrchestratorState, LedgerTime) -> R + Send + 'static,
-    ) -> Result<R> {
-        Ok(self
-            .consensus
-            .read_local(move |ledger| ledger.orch(|state| look(state, ledger.clock_reading()))))
+        read: &mut dyn FnMut(&schedules::OrchestratorState, LedgerTime),
+    ) -> Result<()> {
+        self.consensus
+            .read_local(|ledger| ledger.orch(|state| read(state, ledger.clock_reading())));
+        Ok(())
     }
 
-    /// Returns the cluster's name.
-    pub fn cluster(&self) -> &str {
-        &self.cluster
+    fn state_store(&self) -> Option<Arc<RedbState>> {
+        Some(self.front.state.clone())
     }
 
-    /// Returns the rights that this member's clients have.
-    pub fn client_rights(&self) -> Arc<RightsTable> {
-        self.consensus.read_local(|ledger| self.front.clients.rights(ledger))
+    fn storage(&self) -> Option<StorageStatus> {
+        Some(StorageStatus {
+            sync_times: self.sync_times.clone(),
+            is_full: self.consensus.is_disk_full(),
+            is_marked: lock(&self.dir).as_ref().is_none_or(DataDir::is_marked),
+            skipped_entries: self.consensus.skipped_entries(),
+            ledger_level: self.consensus.read_local(Ledger::level),
+        })
     }
 
-    /// Returns the state of the member's network; `None` in a simulation.
-    pub fn net(&self) -> Option<NetStatus> {
-        self.links.get().map(|links| links.status())
-    }
-
-    /// Returns the members that cannot be reached, each with the reason.
-    pub fn failures(&self) -> Vec<(String, Error)> {
-        self.links.get().map(|links| links.failures()).unwrap_or_default()
-    }
-
-    /// Returns the member's role, term and progress.
-    pub fn status(&self) -> consensus::ConsensusStatus {
-        self.consensus.status()
+    fn as_cluster(&self) -> Option<ClusterEngine<'_>> {
+        (self.kind == EngineKind::Member).then_some(ClusterEngine::Member(self))
     }
 }

@@ -1,6 +1,6 @@
 //! Members on real threads, disks and sockets.
 
-use super::LedgerReader;
+use super::{Backend, LedgerReader};
 use std::net::TcpListener;
 use std::path::Path;
 use std::sync::{Arc, mpsc};
@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use super::EventSink;
 use super::conversation::own_address;
-use super::raft::{RaftEngine, RaftOptions};
-use crate::base::{Key, NodeId, Result, SessionId, Status, SystemClock, Token};
+use super::raft::{MemberOptions, RaftEngine, RaftOptions};
+use crate::base::{Key, NodeId, Result, SessionId, Status, SystemClock, SystemRng, Token};
 use crate::consensus::ElectionTiming;
 use crate::ledger::{Event, KeyPattern, Op, Outcome, Params, Request, Spec};
 use crate::net::TransportSecurity;
+use crate::store::{DataDir, DirectoryOwner, create_files};
 use crate::waiting::{LIMIT, scaled, wait_until};
 
 struct NullSink;
@@ -50,22 +51,29 @@ impl RaftTestCluster {
 
     fn open_with(&self, i: usize, timeout: Duration) -> Result<RaftEngine> {
         let (name, listen) = self.founders[i].clone();
-        let options = RaftOptions {
-            data_dir: self.dir.path().join(&name),
-            create: true,
-            cluster: "test".into(),
-            node: NodeId::new(&name).unwrap(),
+        let node = NodeId::new(&name).unwrap();
+        let owner = DirectoryOwner { cluster_id: "test", node_id: Some(&node), create: true };
+        let path = self.dir.path().join(&name);
+        let dir = DataDir::open(&path, &owner, &mut SystemRng::new()?, &mut |disk, id| {
+            create_files(disk, id, 1 << 20)
+        })?;
+        let member = MemberOptions {
             addresses: crate::consensus::NodeAddresses { listen, ..Default::default() },
             advertise: String::new(),
             founders: self.founders.clone(),
             seeds: Vec::new(),
             join_token: None,
             tokens_required: false,
-            first_token: 0,
             security: TransportSecurity::Loopback,
             net: crate::net::NetSettings::default(),
-            params: Params::default(),
             rights: Default::default(),
+        };
+        let options = RaftOptions {
+            cluster: "test".into(),
+            node,
+            member: Some(member),
+            first_token: 0,
+            params: Params::default(),
             timing: ElectionTiming {
                 heartbeat: scaled(Duration::from_millis(60)),
                 election_min: scaled(Duration::from_millis(300)),
@@ -75,7 +83,7 @@ impl RaftTestCluster {
             segment_bytes: 1 << 20,
             snapshot_bytes: 8 << 20,
         };
-        RaftEngine::open(options, Arc::new(SystemClock), Arc::new(NullSink))
+        RaftEngine::open(dir, options, Arc::new(SystemClock), Arc::new(NullSink))
     }
 }
 
@@ -99,6 +107,10 @@ fn acquire(engine: &RaftEngine, session: SessionId, seq: u64, key: &str) -> Toke
         Outcome::Granted { token, .. } => token,
         other => panic!("{other:?}"),
     }
+}
+
+fn release(engine: &RaftEngine, session: SessionId, key: &Key, token: Token) -> Result<Outcome> {
+    engine.execute(&request(session, 0, Op::Release { key: key.clone(), token }))
 }
 
 #[test]
@@ -130,7 +142,7 @@ fn three_members_over_tcp() {
     assert!(told.try_recv().is_err());
     // Repeated, because a change of the leader can leave it without an answer.
     wait_until("it is released", || {
-        members[0].as_ref().unwrap().release(session, &key, token).is_ok()
+        release(members[0].as_ref().unwrap(), session, &key, token).is_ok()
     });
     let Ok(Outcome::Granted { token: next, .. }) = told.recv_timeout(*LIMIT).unwrap() else {
         panic!("not granted")
@@ -198,7 +210,7 @@ fn a_release_that_was_answered_and_lost_is_made_again() {
     assert_eq!(acquire(&engine, session, 3, "later"), Token(kept.0 + 1));
     wait_until("it is free as well", || engine.lock(&later).unwrap().is_none());
     // A normal release in a cluster of one member: it is answered, and then the lock is free.
-    engine.release(session, &Key::new(b"kept").unwrap(), kept).unwrap();
+    release(&engine, session, &Key::new(b"kept").unwrap(), kept).unwrap();
     wait_until("that one too", || engine.counts().unwrap().locks == 0);
 }
 
@@ -209,7 +221,8 @@ fn a_release_that_is_made_again_gives_back_once() {
     let session = open_session(&engine);
     let (key, spec) =
         (Key::new(b"k").unwrap(), Spec { reentrant: true, ttl_ms: 600_000, ..Spec::default() });
-    let taken = [1, 2].map(|req| engine.try_acquire(session, &key, &spec, req).unwrap());
+    let op = |req| Op::Acquire { key: key.clone(), spec: spec.clone(), wait_ms: None, req };
+    let taken = [1, 2].map(|req| engine.execute(&request(session, 0, op(req))).unwrap());
     let Outcome::Granted { token, depth: 2, .. } = taken[1] else { panic!("{taken:?}") };
     for _ in 0..2 {
         let (tell, told) = mpsc::channel();
@@ -236,7 +249,7 @@ fn a_member_needs_commits_at_once_while_a_watch_or_a_request_waits_for_them() {
     let (tell, told) = mpsc::channel();
     engine.submit(&request(session, 2, op), Box::new(move |r| tell.send(r).unwrap()));
     assert!(engine.needs_commits(), "a request waits");
-    engine.release(session, &key, token).unwrap();
+    release(&engine, session, &key, token).unwrap();
     assert!(matches!(told.recv_timeout(*LIMIT), Ok(Ok(Outcome::Granted { .. }))));
     wait_until("nobody waits again", || !engine.needs_commits());
 }

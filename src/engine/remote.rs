@@ -12,9 +12,10 @@ use std::time::Duration;
 use super::delivery::OutcomeDelivery;
 use super::raft::{late_end, waits};
 use super::{
-    Completion, EventSink, KeyWatch, LedgerReader, LocalRead, NumberedCompletion, SessionRequestId,
+    Backend, ClusterEngine, Completion, EngineKind, EventSink, GrantsCompletion, KeyWatch,
+    LedgerReader, LocalRead, NumberedCompletion, SessionRequestId,
 };
-use crate::base::interrupt::{receive, receive_within};
+use crate::base::interrupt::receive_within;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Result, SessionId, Status, Token};
 use crate::client::{
@@ -23,7 +24,7 @@ use crate::client::{
 };
 use crate::ledger::{
     Event, GrantId, GrantStatus, HolderChange, KeyPattern, LedgerCounts, LockView, Op, Outcome,
-    Query, QueryResult, Refusal, Request, Spec, TerminationReason, WatchStart, entries,
+    Query, QueryResult, Refusal, Request, TerminationReason, WatchStart, entries,
 };
 use crate::net::AdminCommand;
 
@@ -513,12 +514,12 @@ impl ClientEngine {
     }
 
     /// Returns the name of the member in use; `None` without a connection.
-    pub(super) fn member_in_use(&self) -> Option<String> {
+    pub fn member_in_use(&self) -> Option<String> {
         self.link.member()
     }
 
     /// As [`ClusterLink::leave_member`].
-    pub(super) fn leave_member(&self, name: &str) {
+    pub fn leave_member(&self, name: &str) {
         self.link.leave_member(name);
     }
 
@@ -563,30 +564,21 @@ impl ClientEngine {
         }
     }
 
-    /// Returns counts of this process's own sessions, grants and waits as last reported, without
-    /// asking the cluster.
-    pub fn own_counts(&self) -> LedgerCounts {
-        let kept = self.front.kept();
-        let held = || kept.sessions.values().flat_map(|own| &own.held);
-        let waiting = kept.waits.values().filter_map(|request| match &request.op {
-            Op::Acquire { key, .. } => Some(std::slice::from_ref(key)),
-            Op::AcquireAll { keys, .. } => Some(keys.as_slice()),
-            _ => None,
-        });
-        let keys: HashSet<&Key> =
-            held().map(|(_, key)| key).chain(waiting.clone().flatten()).collect();
-        LedgerCounts {
-            sessions: kept.sessions.len() as u64,
-            keys: keys.len() as u64,
-            locks: (held().count() + waiting.map(<[Key]>::len).sum::<usize>()) as u64,
-            last_token: held().map(|(token, _)| token.0).max().unwrap_or(0),
-            clamped: 0,
-        }
+    /// Sends a command to the leader that changes the cluster itself.
+    ///
+    /// # Errors
+    /// The reason why the cluster refuses the command; [`Status::Unavailable`].
+    pub fn admin(&self, command: AdminCommand) -> Result<()> {
+        self.link.ask(ClientRequest::Admin(command))
+    }
+}
+
+impl Backend for ClientEngine {
+    fn kind(&self) -> EngineKind {
+        EngineKind::Client
     }
 
-    /// Runs an operation without blocking. `done` is called once: when the operation is
-    /// answered, or when the wait for a lock ends.
-    pub fn submit(&self, request: &Request, done: Completion) {
+    fn submit(&self, request: &Request, done: Completion) {
         let Some((op, wait_ms)) = waits(request) else {
             return self.submit_numbered(request.clone(), Box::new(|_, answer| done(answer)));
         };
@@ -606,9 +598,7 @@ impl ClientEngine {
         );
     }
 
-    /// Runs an operation that does not wait for a lock. `done` receives the operation as it was
-    /// sent, with the number by which the cluster recognises it.
-    pub fn submit_numbered(&self, request: Request, done: NumberedCompletion) {
+    fn submit_numbered(&self, request: Request, done: NumberedCompletion) {
         let front = self.front.clone();
         let note = move |request: Request, answer: Result<Outcome>| {
             if let Ok(outcome) = &answer {
@@ -620,77 +610,13 @@ impl ClientEngine {
         self.link.submit(request, Box::new(note));
     }
 
-    /// Runs an operation and, if it has to wait for a lock, blocks until the wait ends.
-    ///
-    /// # Errors
-    /// [`Status::Unavailable`] when the cluster does not answer in time, [`Status::Closed`].
-    /// Every other result is in the outcome.
-    pub fn execute(&self, request: &Request) -> Result<Outcome> {
-        let (tell, told) = mpsc::sync_channel(1);
-        self.submit(request, Box::new(move |answer| drop(tell.send(answer))));
-        receive(&told)?
-    }
-
-    /// Takes a lock if it is free. `req` is the caller's number for the request.
-    ///
-    /// # Errors
-    /// As [`ClientEngine::execute`].
-    pub fn try_acquire(
-        &self,
-        session: SessionId,
-        key: &Key,
-        spec: &Spec,
-        req: u64,
-    ) -> Result<Outcome> {
-        let op = Op::Acquire { key: key.clone(), spec: spec.clone(), wait_ms: None, req };
-        self.execute(&Request { session, seq: 0, op })
-    }
-
-    /// Releases a lock.
-    ///
-    /// # Errors
-    /// As [`ClientEngine::execute`].
-    pub fn release(&self, session: SessionId, key: &Key, token: Token) -> Result<Outcome> {
-        self.execute(&Request { session, seq: 0, op: Op::Release { key: key.clone(), token } })
-    }
-
-    /// Ends every wait, and the connection.
-    pub fn close(&self) {
+    fn close(&self) {
         self.link.close();
         self.front.delivery.fail(&Status::Closed.into());
         self.front.delivery.deliver();
     }
 
-    /// Returns a lock as the connected member knows it. The result may be stale.
-    ///
-    /// # Errors
-    /// As [`ClientEngine::execute`].
-    pub fn lock_local(&self, key: &Key) -> Result<LocalRead<Option<LockView>>> {
-        match self.link.query_timed(ClientQuery::Local(key.clone()))? {
-            (ClientQueryResult::Local(value, applied, age_ms), took) => {
-                Ok(LocalRead { value, applied, age: took + Duration::from_millis(age_ms) })
-            }
-            (other, _) => Err(unexpected(&other)),
-        }
-    }
-
-    /// As [`ClientEngine::lock_local`], for at most `limit`; `None` also without an answer.
-    pub fn lock_within(&self, key: &Key, limit: Duration) -> Option<LockView> {
-        let (tell, told) = mpsc::sync_channel(1);
-        let done = move |answer| drop(tell.send(answer));
-        self.link.query_later(ClientQuery::Local(key.clone()), done);
-        match receive_within(&told, limit) {
-            Ok(Ok(ClientQueryResult::Local(lock, ..))) => lock,
-            _ => None,
-        }
-    }
-
-    /// Answers a query from the copy of the ledger that the connected member has. Many locks are
-    /// fetched in pages; the position and the age are those of the oldest one.
-    ///
-    /// # Errors
-    /// As [`ClientEngine::execute`].
-    pub(super) fn query_local(&self, query: &Query) -> Result<LocalRead<QueryResult>> {
+    fn query_local(&self, query: &Query) -> Result<LocalRead<QueryResult>> {
         let (mut oldest, mut longest) = (u64::MAX, Duration::ZERO);
         let value = read_in_pages(query.clone(), |query| {
             match self.link.query_timed(ClientQuery::LocalLedger(query))? {
@@ -705,14 +631,50 @@ impl ClientEngine {
         Ok(LocalRead { value, applied: oldest, age: longest })
     }
 
-    /// Watches the holders of a key, or of all keys of a prefix, as the connected member learns
-    /// of them. If the connection moves to another member, the watch goes on there: it reports
-    /// what differs by then, and misses changes that were undone meanwhile.
-    ///
-    /// # Errors
-    /// As [`ClientEngine::execute`]; [`Status::Limit`] when more locks are held at the start
-    /// than one watch can report.
-    pub fn watch(&self, pattern: KeyPattern) -> Result<KeyWatch> {
+    fn lock_local(&self, key: &Key) -> Result<LocalRead<Option<LockView>>> {
+        match self.link.query_timed(ClientQuery::Local(key.clone()))? {
+            (ClientQueryResult::Local(value, applied, age_ms), took) => {
+                Ok(LocalRead { value, applied, age: took + Duration::from_millis(age_ms) })
+            }
+            (other, _) => Err(unexpected(&other)),
+        }
+    }
+
+    fn lock_within(&self, key: &Key, limit: Duration) -> Option<LockView> {
+        if limit.is_zero() {
+            return None;
+        }
+        let (tell, told) = mpsc::sync_channel(1);
+        let done = move |answer| drop(tell.send(answer));
+        self.link.query_later(ClientQuery::Local(key.clone()), done);
+        match receive_within(&told, limit) {
+            Ok(Ok(ClientQueryResult::Local(lock, ..))) => lock,
+            _ => None,
+        }
+    }
+
+    /// Counts only this process's own sessions, grants and waits.
+    fn local_counts(&self) -> Result<LedgerCounts> {
+        let kept = self.front.kept();
+        let held = || kept.sessions.values().flat_map(|own| &own.held);
+        let waiting = kept.waits.values().filter_map(|request| match &request.op {
+            Op::Acquire { key, .. } => Some(std::slice::from_ref(key)),
+            Op::AcquireAll { keys, .. } => Some(keys.as_slice()),
+            _ => None,
+        });
+        let keys: HashSet<&Key> =
+            held().map(|(_, key)| key).chain(waiting.clone().flatten()).collect();
+        Ok(LedgerCounts {
+            sessions: kept.sessions.len() as u64,
+            keys: keys.len() as u64,
+            locks: (held().count() + waiting.map(<[Key]>::len).sum::<usize>()) as u64,
+            last_token: held().map(|(token, _)| token.0).max().unwrap_or(0),
+            clamped: 0,
+        })
+    }
+
+    /// After a reconnect the watch reports the net change, and misses changes that were undone.
+    fn watch(&self, pattern: KeyPattern) -> Result<KeyWatch> {
         self.front.delivery.watches().open(pattern, |pattern| {
             // The member sends the initial state before its answer.
             self.link.ask(ClientRequest::Watch(pattern.clone()))?;
@@ -720,20 +682,25 @@ impl ClientEngine {
         })
     }
 
-    /// As [`ClientEngine::watch`], without waiting for the member to confirm it.
-    pub(super) fn watch_later(&self, pattern: KeyPattern) -> Result<KeyWatch> {
-        self.front.delivery.watches().open(pattern, |pattern| {
+    fn watch_later(&self, pattern: KeyPattern) -> Result<Option<KeyWatch>> {
+        let watch = self.front.delivery.watches().open(pattern, |pattern| {
             self.front.reconcile_watch(pattern.clone());
             Ok(WatchStart::default())
-        })
+        });
+        watch.map(Some)
     }
 
-    /// Sends a command to the leader that changes the cluster itself.
-    ///
-    /// # Errors
-    /// The reason why the cluster refuses the command; [`Status::Unavailable`].
-    pub fn admin(&self, command: AdminCommand) -> Result<()> {
-        self.link.ask(ClientRequest::Admin(command))
+    fn query_grants(&self, grants: Vec<GrantId>, done: GrantsCompletion) {
+        self.link.query_later(ClientQuery::Ledger(Query::Grants(grants)), move |response| {
+            done(response.and_then(|result| match result {
+                ClientQueryResult::Ledger(QueryResult::Grants(statuses)) => Ok(statuses),
+                other => Err(unexpected(&other)),
+            }));
+        });
+    }
+
+    fn as_cluster(&self) -> Option<ClusterEngine<'_>> {
+        Some(ClusterEngine::Client(self))
     }
 }
 

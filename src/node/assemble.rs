@@ -7,13 +7,14 @@ use std::time::Duration;
 use super::Env;
 use super::member;
 use crate::base::{Config, Error, NodeId, Result, SystemRng};
+use crate::consensus::ElectionTiming;
 use crate::engine::{
-    ClientEngine, DurableEngine, DurableOptions, Engine, EventSink, MemoryEngine, PluggedEngine,
-    PluggedOptions, RaftEngine,
+    ClientEngine, Engine, EventSink, MemoryEngine, PluggedEngine, PluggedOptions, RaftEngine,
+    RaftOptions,
 };
 use crate::ledger::Params;
 use crate::plug::LockService;
-use crate::store::DirectoryOwner;
+use crate::store::{DataDir, DirectoryOwner, create_files};
 
 /// Reads the ledger's parameters from the settings.
 fn params(config: &Config) -> Result<Params> {
@@ -40,21 +41,34 @@ pub(super) fn engine(
             None => NodeId::new(&format!("client-{:016x}", env.rng.next_u64()))?,
         };
         let options = member::client(config, &id, env)?;
-        return Ok((Engine::Client(ClientEngine::open(options, sink)?), id));
+        return Ok((Engine::boxed(ClientEngine::open(options, sink)?), id));
     }
-    if member::is_member(config)? {
-        let options = member::options(config, named.as_ref(), params(config)?, &env.clock)?;
-        let id = options.node.clone();
-        return Ok((Engine::Raft(RaftEngine::open(options, env.clock.clone(), sink)?), id));
-    }
-    for lonely in ["advertise", "join_token", "tls_ca", "tls_cert", "tls_key"] {
-        if !config.get(lonely)?.is_empty() {
-            return Err(Error::invalid(lonely, "means nothing without listen"));
+    let is_member = member::is_member(config)?;
+    for name in ["advertise", "join_token", "tls_ca", "tls_cert", "tls_key"] {
+        if !is_member && !config.get(name)?.is_empty() {
+            return Err(Error::invalid(name, "means nothing without listen"));
         }
     }
-    let path = config.get("data_dir")?;
-    if !path.is_empty() {
-        return durable(Path::new(path), config, named.as_ref(), env, sink);
+    if is_member || !config.get("data_dir")?.is_empty() {
+        // Validated first, so that invalid settings do not create a directory.
+        let member = is_member.then(|| member::options(config, named.as_ref(), &env.clock));
+        let (member, timing) = match member.transpose()? {
+            Some((member, timing)) => (Some(member), timing),
+            None => (None, ElectionTiming::default()),
+        };
+        let (dir, id) = data_dir(config, named.as_ref(), env)?;
+        let options = RaftOptions {
+            cluster: config.get("cluster_id")?.to_owned(),
+            node: id.clone(),
+            member,
+            first_token: config.number("first_token")?,
+            params: params(config)?,
+            timing,
+            timeout: Duration::from_millis(config.number("request_timeout_ms")?),
+            segment_bytes: config.number("wal_segment_bytes")?,
+            snapshot_bytes: config.number("snapshot_bytes")?,
+        };
+        return Ok((Engine::boxed(RaftEngine::open(dir, options, env.clock.clone(), sink)?), id));
     }
     let id = match named {
         Some(id) => id,
@@ -64,28 +78,19 @@ pub(super) fn engine(
     Ok((Engine::Memory(MemoryEngine::new(params(config)?, shards, env.clock.clone(), sink)), id))
 }
 
-fn durable(
-    path: &Path,
-    config: &Config,
-    named: Option<&NodeId>,
-    env: &mut Env,
-    sink: Arc<dyn EventSink>,
-) -> Result<(Engine, NodeId)> {
+/// Opens or creates the data directory, and returns it with the node id that it records.
+fn data_dir(config: &Config, named: Option<&NodeId>, env: &mut Env) -> Result<(DataDir, NodeId)> {
     let owner = DirectoryOwner {
         cluster_id: config.get("cluster_id")?,
         node_id: named,
         create: config.flag("data_dir_create")?,
     };
-    let options = DurableOptions {
-        params: params(config)?,
-        segment_bytes: config.number("wal_segment_bytes")?,
-        snapshot_bytes: config.number("snapshot_bytes")?,
-        sync_releases: false,
-    };
-    let engine =
-        DurableEngine::open(path, &owner, options, env.clock.clone(), &mut *env.rng, sink)?;
-    let id = NodeId::new(engine.identity().map_or("", |i| &i.node_id))?;
-    Ok((Engine::Durable(engine), id))
+    let (path, segment_bytes) = (config.get("data_dir")?, config.number("wal_segment_bytes")?);
+    let dir = DataDir::open(Path::new(path), &owner, &mut *env.rng, &mut |disk, disk_id| {
+        create_files(disk, disk_id, segment_bytes)
+    })?;
+    let id = NodeId::new(&dir.identity().node_id)?;
+    Ok((dir, id))
 }
 
 /// Connects to the lock service that the settings name, if they name one.
@@ -150,6 +155,6 @@ pub(super) fn plugged(
         Some(named) if named != id => {
             Err(Error::invalid("node_id", format_args!("the lock service knows this node as {id}")))
         }
-        _ => Ok((Engine::Plugged(engine), id)),
+        _ => Ok((Engine::boxed(engine), id)),
     }
 }

@@ -8,7 +8,7 @@ use super::calls::{self, NodeCall};
 use super::delivery::check_may_block;
 use super::status::{self, Member, SurveyedMember};
 use crate::base::{Error, NodeId, Result, SessionId, Status};
-use crate::engine::{ClientEngine, Engine, LedgerReader, RaftEngine};
+use crate::engine::{ClusterEngine, LedgerReader};
 use crate::ledger::gossip::{GOSSIP_KEYS_MAX, GossipKeyOp, GossipOp, GossipOutcome, GossipRefusal};
 use crate::ledger::{
     ClientUsage, ComponentOp, ComponentOutcome, Op, Outcome, Request, RightsOp, RightsOutcome,
@@ -34,20 +34,6 @@ pub enum GossipKeyChange {
     Rotate,
 }
 
-pub(super) enum ClusterEngine<'a> {
-    Member(&'a RaftEngine),
-    Client(&'a ClientEngine),
-}
-
-impl ClusterEngine<'_> {
-    fn admin(&self, command: AdminCommand) -> Result<()> {
-        match self {
-            ClusterEngine::Member(engine) => engine.consensus().admin(command),
-            ClusterEngine::Client(engine) => engine.admin(command),
-        }
-    }
-}
-
 /// Administration of a cluster.
 ///
 /// The leader carries out all calls but [`Node::members`] and [`Node::survey`], wherever it
@@ -61,11 +47,8 @@ impl Node {
         check_may_block()?;
         let context = &self.0.context;
         context.check()?;
-        match &context.engine {
-            Engine::Raft(engine) => Ok(ClusterEngine::Member(engine)),
-            Engine::Client(engine) => Ok(ClusterEngine::Client(engine)),
-            _ => Err(Error::new(Status::Misuse, "this node belongs to no cluster")),
-        }
+        let cluster = context.engine.as_cluster();
+        cluster.ok_or_else(|| Error::new(Status::Misuse, "this node belongs to no cluster"))
     }
 
     /// Returns the members that this node knows: none until it has heard of the cluster. A

@@ -17,7 +17,7 @@ use crate::base::process;
 use crate::base::sync::lock;
 use crate::base::worker_pool::WorkerPool;
 use crate::base::{Clock, Config, Error, Moment, NodeId, Result, Rng, Status};
-use crate::engine::Engine;
+use crate::engine::{Engine, StorageStatus};
 use crate::gate::EpochStore;
 use crate::ledger::gossip::GossipSecret;
 use crate::ledger::routes::NodeState;
@@ -147,44 +147,23 @@ impl NodeContext {
         self.history.note_change(change, self.clock.realtime_ns() / NS_PER_MS);
     }
 
-    /// Returns whether the ledger answers only while a majority of a cluster can be reached.
-    pub(super) fn waits_for_a_majority(&self) -> bool {
-        matches!(self.engine, Engine::Raft(_) | Engine::Client(_))
-    }
-
     /// Explains why a session is not open yet: the members that are not reached, the reasons,
     /// and what to do about it.
     #[cold]
     pub(super) fn explain_unopened(&self) -> String {
-        if let Engine::Raft(member) = &self.engine
-            && let Some(refusal) = member.status().refused.into_values().next()
-        {
-            return format!("the session is not open. {refusal}");
+        if let Some(cluster) = self.engine.as_cluster() {
+            return cluster.explain_unavailable().unwrap_or_else(|| {
+                "the session is not open: the cluster has not answered yet, or the session has \
+                 expired and is being opened anew"
+                    .to_owned()
+            });
         }
-        let (failures, advice) = match &self.engine {
-            Engine::Client(client) => (
-                client.failures(),
-                "the members have to run, and `connect` has to name where they listen",
-            ),
-            Engine::Raft(member) => (
-                member.failures(),
-                "a majority of the members has to run, each with its address in `peers` or `seeds`",
-            ),
-            _ => {
-                return "the session is not open: it has expired and is being opened anew"
-                    .to_owned();
-            }
-        };
-        if failures.is_empty() {
-            return "the session is not open: the cluster has not answered yet, or the session has expired and is being opened anew"
-                .to_owned();
-        }
-        let missing: Vec<String> =
-            failures.iter().map(|(who, why)| format!("{who} ({})", why.message())).collect();
-        format!(
-            "the session is not open, for no answer comes from {}; {advice}",
-            missing.join(", ")
-        )
+        "the session is not open: it has expired and is being opened anew".to_owned()
+    }
+
+    /// Returns the state of the log. `None` in a forked child, where its locks may be held forever.
+    pub(super) fn storage(&self) -> Option<StorageStatus> {
+        if self.forked() { None } else { self.engine.storage() }
     }
 
     pub(super) fn request_timeout(&self) -> Duration {

@@ -73,7 +73,7 @@ impl NodeCore {
         takeover: Option<Takeover>,
     ) -> Result<Session> {
         let name = self.context.id.as_str().to_owned();
-        if self.context.waits_for_a_majority() {
+        if self.context.engine.needs_quorum() {
             return Ok(self.keep_session(self.new_session(name, ttl_ms, takeover)));
         }
         match self.open_session(name.clone(), ttl_ms, takeover) {

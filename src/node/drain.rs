@@ -8,7 +8,7 @@ use super::Node;
 use super::delivery::check_may_block;
 use super::wake::Deadline;
 use crate::base::{Error, Result, Status, interrupt};
-use crate::engine::Engine;
+use crate::engine::ClusterEngine;
 
 /// Longest pause before a drain looks whether the one before it has ended.
 const TURN: Duration = Duration::from_millis(10);
@@ -74,7 +74,9 @@ impl Node {
     }
 
     fn leave_leadership(&self) -> Result<()> {
-        let Engine::Raft(engine) = &self.0.context.engine else { return Ok(()) };
+        let Some(ClusterEngine::Member(engine)) = self.0.context.engine.as_cluster() else {
+            return Ok(());
+        };
         let status = engine.status();
         let voters = status.members.iter().filter(|member| member.voter).count();
         if status.leads && voters > 1 { self.transfer_leader(None) } else { Ok(()) }

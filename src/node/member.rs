@@ -10,8 +10,8 @@ use super::Env;
 use crate::base::{Clock, Config, Error, NodeId, Result, SystemRng};
 use crate::client;
 use crate::consensus::{ElectionTiming, NodeAddresses};
-use crate::engine::RaftOptions;
-use crate::ledger::{Params, RightsTable};
+use crate::engine::MemberOptions;
+use crate::ledger::RightsTable;
 use crate::net::{self, Party, Secret, Tcp, TcpOptions, Tls, TlsFiles, TransportSecurity};
 
 /// Returns whether these settings make the node a member of a cluster.
@@ -246,9 +246,8 @@ fn check_plain<'a>(setting: &str, addresses: impl IntoIterator<Item = &'a str>) 
 pub(super) fn options(
     config: &Config,
     named: Option<&NodeId>,
-    params: Params,
     clock: &Arc<dyn Clock>,
-) -> Result<RaftOptions> {
+) -> Result<(MemberOptions, ElectionTiming)> {
     let listen = config.get("listen")?;
     if listen.is_empty() {
         let given = if config.get("peers")?.is_empty() { "seeds" } else { "peers" };
@@ -262,8 +261,7 @@ pub(super) fn options(
     let (listen_host, listen_port) = split("listen", listen)?;
     let node = named
         .ok_or_else(|| Error::invalid("node_id", "is missing: a member of a cluster has a name"))?;
-    let data_dir = config.get("data_dir")?;
-    if data_dir.is_empty() {
+    if config.get("data_dir")?.is_empty() {
         return Err(Error::invalid(
             "data_dir",
             "is missing: a member of a cluster keeps its log on disk",
@@ -331,18 +329,13 @@ pub(super) fn options(
         choice => choice == "required",
     };
     let join_token = Some(config.get("join_token")?).filter(|t| !t.is_empty()).map(str::to_owned);
-    Ok(RaftOptions {
-        data_dir: Path::new(data_dir).to_owned(),
-        create: config.flag("data_dir_create")?,
-        cluster: config.get("cluster_id")?.to_owned(),
-        node: node.clone(),
+    let options = MemberOptions {
         addresses: NodeAddresses { listen: listen.to_owned(), listen_clients, advertise_clients },
         advertise,
         founders,
         seeds,
         join_token,
         tokens_required,
-        first_token: config.number("first_token")?,
         security,
         net: net::NetSettings {
             client_bytes,
@@ -351,13 +344,9 @@ pub(super) fn options(
             breaker: net::BreakerSettings::read(config)?,
             ..net::NetSettings::default()
         },
-        params,
         rights: rights(config)?,
-        timing,
-        timeout: Duration::from_millis(config.number("request_timeout_ms")?),
-        segment_bytes: config.number("wal_segment_bytes")?,
-        snapshot_bytes: config.number("snapshot_bytes")?,
-    })
+    };
+    Ok((options, timing))
 }
 
 /// Reads the options of a cluster client.
@@ -429,7 +418,7 @@ mod tests {
             id => Some(NodeId::new(id).unwrap()),
         };
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-        options(&config, named.as_ref(), Params::default(), &clock).map(drop).unwrap_err()
+        options(&config, named.as_ref(), &clock).map(drop).unwrap_err()
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use super::Node;
 use crate::base::sync::lock;
-use crate::engine::Engine;
+use crate::engine::ClusterEngine;
 use crate::ledger::routes::NodeState;
 
 /// Reason for which a node should get no work.
@@ -30,8 +30,8 @@ impl Node {
         if context.check().is_err() {
             return vec![NotReady::Ended];
         }
-        let (is_learner, is_led) = match &context.engine {
-            Engine::Raft(engine) => {
+        let (is_learner, is_led) = match context.engine.as_cluster() {
+            Some(ClusterEngine::Member(engine)) => {
                 let status = engine.status();
                 let me = status.members.iter().find(|m| m.name == context.id.as_str());
                 (me.is_some_and(|m| !m.voter), status.is_led)
@@ -40,7 +40,7 @@ impl Node {
         };
         let duty = *lock(&context.shard_duty);
         let is_draining = context.draining.load(SeqCst) || duty == Some(NodeState::Draining);
-        let answers = !context.waits_for_a_majority() || self.0.session.state.is_answered();
+        let answers = !context.engine.needs_quorum() || self.0.session.state.is_answered();
         let reasons = [
             (is_draining, NotReady::Draining),
             (matches!(duty, Some(NodeState::Leaving | NodeState::Gone)), NotReady::Decommissioned),

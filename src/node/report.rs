@@ -11,7 +11,6 @@ use serde_json::Value;
 
 use super::Node;
 use super::calls::{self, NodeCall};
-use super::cluster::ClusterEngine;
 use super::context::NodeContext;
 use super::core::NodeCore;
 use super::history::RecentEvent;
@@ -25,7 +24,7 @@ use crate::base::sync::lock;
 use crate::base::{Clock, Error, Key, Result, Status};
 use crate::client::MemberReport;
 use crate::consensus::MemberResponse;
-use crate::engine::{CallOrigin, Engine, LedgerReader};
+use crate::engine::{CallOrigin, ClusterEngine, Engine, LedgerReader};
 use crate::ledger::catalog::{CatalogHostRow, CatalogQuery, CatalogQueryResult};
 use crate::ledger::routes::{MoveKind, MoveRow, MoveStep, RouteTable, office_of};
 use crate::ledger::schedules::{OrchQuery, Schedule};
@@ -219,11 +218,12 @@ impl LedgerReader for LocalLedger<'_> {
 
 fn of(core: &NodeCore) -> NodeReport {
     let context = &core.context;
+    let storage = context.storage();
     NodeReport {
         status: status::of(core),
         now_ms: context.clock.realtime_ns() / NS_PER_MS,
-        fsync_p99_us: context.engine.sync_times().and_then(|times| times.recent_p99_us()),
-        disk_full: !context.forked() && context.engine.is_disk_full(),
+        fsync_p99_us: storage.as_ref().and_then(|s| s.sync_times.recent_p99_us()),
+        disk_full: storage.is_some_and(|s| s.is_full),
         ops_listen_error: context.ops_listen.get().and_then(|failure| lock(failure).clone()),
         hanging_checks: super::catalog::hanging_checks(context),
         events: context.history.latest(),
@@ -276,7 +276,7 @@ impl Node {
     pub fn figures(&self) -> NodeFigures {
         let context = &self.0.context;
         NodeFigures {
-            syncs: context.engine.sync_times().map(|times| times.summary()),
+            syncs: context.storage().map(|s| s.sync_times.summary()),
             acquires: context.acquire_times.summary(),
             start_lags: context.subsystems.start_lags(),
             lost: context.history.lost(),

@@ -9,7 +9,7 @@ use super::context::NodeContext;
 use super::core::NodeCore;
 use crate::base::{FeatureLevel, Status};
 use crate::client::{MemberInfo, MemberReport};
-use crate::engine::{ClientEngine, Engine, LedgerReader, RaftEngine};
+use crate::engine::{ClientEngine, ClusterEngine, EngineKind, RaftEngine};
 use crate::gate::{GateMode, GateStatus, is_wiped_by_kernel};
 use crate::net::NetStatus;
 use crate::plug::Capabilities;
@@ -259,29 +259,22 @@ fn client(engine: &ClientEngine) -> ClusterStatus {
 pub(super) fn of(core: &NodeCore) -> NodeStatus {
     let context = &core.context;
     // A poisoned or forked node still has a status; its counts are 0.
-    let counts = match &context.engine {
-        _ if context.forked() => None,
-        // A status must not block, so a client does not ask the cluster.
-        Engine::Client(engine) => Some(engine.own_counts()),
-        engine => engine.counts().ok(),
-    };
-    let counts = counts.unwrap_or_default();
+    let engine = Some(&context.engine).filter(|_| !context.forked());
+    let counts = engine.and_then(|engine| engine.local_counts().ok()).unwrap_or_default();
     let gates: Vec<GateStatus> = core.gates.iter().map(|g| g.status()).collect();
-    let unmarked = matches!(&context.engine, Engine::Durable(e) if !e.is_marked());
+    let storage = context.storage();
+    let unmarked = storage.as_ref().is_some_and(|storage| !storage.is_marked);
     let unmarked = unmarked
         .then(|| "data_dir: unmarked, a wiped directory would be taken for a new one".to_owned());
-    let cluster = match &context.engine {
-        Engine::Raft(engine) if !context.forked() => Some(cluster(context.id.as_str(), engine)),
-        Engine::Client(engine) if !context.forked() => Some(client(engine)),
-        _ => None,
-    };
+    let cluster_engine = engine.and_then(|engine| engine.as_cluster());
+    let cluster = cluster_engine.map(|engine| match engine {
+        ClusterEngine::Member(engine) => cluster(context.id.as_str(), engine),
+        ClusterEngine::Client(engine) => client(engine),
+    });
     let gossip = core.peers.get().filter(|_| !context.forked()).map(|peers| peers.status());
-    let rights = match &context.engine {
-        Engine::Raft(engine) if !context.forked() => {
-            Some(if engine.client_rights().allows_all() { "all" } else { "by name" })
-        }
-        _ => None,
-    };
+    let rights = cluster_engine
+        .and_then(ClusterEngine::member)
+        .map(|engine| if engine.client_rights().allows_all() { "all" } else { "by name" });
     let unwiped = !gates.is_empty() && !is_wiped_by_kernel();
     let unwiped = unwiped.then(|| "fork: gates stay open for a while in children that the host makes by a clone(2) of its own".to_owned());
     let insecure =
@@ -294,10 +287,7 @@ pub(super) fn of(core: &NodeCore) -> NodeStatus {
     });
     let of_gates =
         gates.iter().flat_map(|g| weaker_modes(g).map(move |m| format!("{}: {m}", g.name)));
-    let caps = match &context.engine {
-        Engine::Plugged(e) => Some(*e.capabilities()),
-        _ => None,
-    };
+    let caps = context.engine.lock_service().copied();
     let of_service = caps.into_iter().flat_map(|c| service_modes(context, c)).map(str::to_owned);
     let weaker_modes = unmarked
         .into_iter()
@@ -316,15 +306,14 @@ pub(super) fn of(core: &NodeCore) -> NodeStatus {
     NodeStatus {
         version: env!("CARGO_PKG_VERSION"),
         level: FeatureLevel::OWN.0,
-        ledger_level: if context.forked() { None } else { context.engine.ledger_level() }
-            .map(|level| (level.0, level.release())),
+        ledger_level: storage.as_ref().map(|s| (s.ledger_level.0, s.ledger_level.release())),
         node_id: context.id.to_string(),
-        form: match context.engine {
-            Engine::Memory(_) => "memory",
-            Engine::Durable(_) => "durable",
-            Engine::Raft(_) => "raft",
-            Engine::Plugged(_) => "plugged",
-            Engine::Client(_) => "client",
+        form: match context.engine.kind() {
+            EngineKind::Memory => "memory",
+            EngineKind::Standalone => "durable",
+            EngineKind::Member => "raft",
+            EngineKind::LockService => "plugged",
+            EngineKind::Client => "client",
         },
         state,
         poisoned: context.poison_text().to_owned(),
@@ -334,7 +323,7 @@ pub(super) fn of(core: &NodeCore) -> NodeStatus {
         locks: counts.locks,
         last_token: counts.last_token,
         clock_clamped: counts.clamped,
-        skipped_entries: if context.forked() { 0 } else { context.engine.skipped_entries() },
+        skipped_entries: storage.map_or(0, |storage| storage.skipped_entries),
         rights,
         lock_service: caps.map(|c| LockServiceStatus::of(&c)),
         clock: core.clock_counts.status(),

@@ -7,47 +7,13 @@ use std::sync::{Arc, Mutex};
 use super::session::Takeover;
 use crate::base::sync::lock;
 use crate::base::{Clock, Config, Error, Result, Status};
-use crate::engine::{DataDirValues, Engine};
+use crate::engine::Engine;
 use crate::gate::{EpochStore, MemoryEpochs};
 use crate::store::{RedbState, StateStore};
 
-/// Store for small values in a data directory.
-trait ValueStore: Send + Sync {
-    fn get(&self, key: &str) -> Result<Option<Vec<u8>>>;
-    /// Sets the values of these keys in one commit.
-    fn put(&self, values: &[(&str, &[u8])]) -> Result<()>;
-}
-
-impl ValueStore for DataDirValues {
-    fn get(&self, key: &str) -> Result<Option<Vec<u8>>> {
-        DataDirValues::get(self, key)
-    }
-    fn put(&self, values: &[(&str, &[u8])]) -> Result<()> {
-        DataDirValues::put(self, values)
-    }
-}
-
-impl ValueStore for RedbState {
-    fn get(&self, key: &str) -> Result<Option<Vec<u8>>> {
-        self.get_meta(key)
-    }
-    fn put(&self, values: &[(&str, &[u8])]) -> Result<()> {
-        self.put_meta(values)
-    }
-}
-
-/// Returns the values in the data directory of a node; `None` if the node has no directory.
-fn values(engine: &Engine) -> Option<Arc<dyn ValueStore>> {
-    match engine {
-        Engine::Memory(_) | Engine::Plugged(_) | Engine::Client(_) => None,
-        Engine::Durable(engine) => Some(Arc::new(engine.values())),
-        Engine::Raft(engine) => Some(engine.state().clone()),
-    }
-}
-
 /// Store for the secret of a node's own session, in the node's data directory.
 pub(super) struct SessionSecretStore {
-    values: Arc<dyn ValueStore>,
+    values: Arc<RedbState>,
     /// Identifies this boot of the machine and this copy of the data directory; empty if unknown.
     location: Vec<u8>,
 }
@@ -58,7 +24,7 @@ const LOCATION: &str = "session.location";
 impl SessionSecretStore {
     /// Returns the takeover of the session that the previous process left behind, if there is one.
     pub(super) fn takeover(&self, keep: bool) -> Result<Option<Takeover>> {
-        let Some(stored) = self.values.get(SECRET)? else { return Ok(None) };
+        let Some(stored) = self.values.get_meta(SECRET)? else { return Ok(None) };
         let Ok(bytes) = stored.try_into() else {
             let text = "cannot take over the previous session: its stored secret is not 16 bytes";
             return Err(Error::new(Status::DataCorrupt, text));
@@ -66,12 +32,12 @@ impl SessionSecretStore {
         // This process holds the directory's lock. That proves that the previous process has exited
         // only if it used the same directory, not a copy, during the same boot.
         let predecessor_exited = !self.location.is_empty()
-            && self.values.get(LOCATION)?.as_ref() == Some(&self.location);
+            && self.values.get_meta(LOCATION)?.as_ref() == Some(&self.location);
         Ok(Some(Takeover { secret: u128::from_le_bytes(bytes), keep, predecessor_exited }))
     }
 
     pub(super) fn put(&self, secret: u128) -> Result<()> {
-        self.values.put(&[(SECRET, &secret.to_le_bytes()), (LOCATION, &self.location)])
+        self.values.put_meta(&[(SECRET, &secret.to_le_bytes()), (LOCATION, &self.location)])
     }
 }
 
@@ -107,7 +73,7 @@ pub(super) fn take_over_policy(
         "keep" => TakeOverPolicy::Keep,
         _ => return Ok((TakeOverPolicy::Leave, None)),
     };
-    let Some(values) = values(engine) else {
+    let Some(values) = engine.state_store() else {
         return Err(Error::invalid(
             "take_over",
             "needs a data_dir, where the proof of the session is kept",
@@ -119,21 +85,21 @@ pub(super) fn take_over_policy(
 
 /// Store for the generation id of the machine, in the node's data directory.
 #[derive(Clone)]
-pub(super) struct MachineGenerationStore(Arc<dyn ValueStore>);
+pub(super) struct MachineGenerationStore(Arc<RedbState>);
 
 const GENERATION: &str = "machine.generation";
 
 impl MachineGenerationStore {
     /// Returns the store of a node; `None` if the node has no data directory.
     pub(super) fn new(engine: &Engine) -> Option<MachineGenerationStore> {
-        values(engine).map(MachineGenerationStore)
+        engine.state_store().map(MachineGenerationStore)
     }
 
     /// Stores the id of the present generation. Returns whether another one was stored before.
     pub(super) fn replace(&self, generation: &[u8]) -> Result<bool> {
-        let stored = self.0.get(GENERATION)?;
+        let stored = self.0.get_meta(GENERATION)?;
         if stored.as_deref() != Some(generation) {
-            self.0.put(&[(GENERATION, generation)])?;
+            self.0.put_meta(&[(GENERATION, generation)])?;
         }
         Ok(stored.is_some_and(|before| before != generation))
     }
@@ -141,7 +107,7 @@ impl MachineGenerationStore {
 
 /// Store for the epochs of gates, in a data directory.
 struct DurableEpochs {
-    values: Arc<dyn ValueStore>,
+    values: Arc<RedbState>,
     /// Locked from the comparison with the stored epochs until the commit, so that no epoch goes
     /// back.
     writing: Mutex<()>,
@@ -161,7 +127,7 @@ impl DurableEpochs {
 
 impl EpochStore for DurableEpochs {
     fn load(&self, gate: &str) -> Result<Option<u64>> {
-        let Some(stored) = self.values.get(&Self::key(gate))? else { return Ok(None) };
+        let Some(stored) = self.values.get_meta(&Self::key(gate))? else { return Ok(None) };
         match stored.try_into() {
             Ok(bytes) => Ok(Some(u64::from_le_bytes(bytes))),
             Err(_) => Err(Error::new(
@@ -184,7 +150,7 @@ impl EpochStore for DurableEpochs {
         }
         let values: Vec<(&str, &[u8])> =
             higher.iter().map(|(key, epoch)| (key.as_str(), &epoch[..])).collect();
-        self.values.put(&values)
+        self.values.put_meta(&values)
     }
 
     fn is_on_disk(&self) -> bool {
@@ -195,7 +161,7 @@ impl EpochStore for DurableEpochs {
 /// Returns the store for the epochs of gates: in the data directory if the node has one, else in
 /// memory.
 pub(super) fn epochs(engine: &Engine) -> Arc<dyn EpochStore> {
-    match values(engine) {
+    match engine.state_store() {
         Some(values) => Arc::new(DurableEpochs { values, writing: Mutex::default() }),
         None => Arc::new(MemoryEpochs::default()),
     }
@@ -204,38 +170,23 @@ pub(super) fn epochs(engine: &Engine) -> Arc<dyn EpochStore> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use super::*;
-
-    /// Values, and the number of commits.
-    #[derive(Default)]
-    struct CountedValues(Mutex<(BTreeMap<String, Vec<u8>>, u32)>);
-
-    impl ValueStore for CountedValues {
-        fn get(&self, key: &str) -> Result<Option<Vec<u8>>> {
-            Ok(lock(&self.0).0.get(key).cloned())
-        }
-        fn put(&self, values: &[(&str, &[u8])]) -> Result<()> {
-            let mut stored = lock(&self.0);
-            stored.1 += 1;
-            stored.0.extend(values.iter().map(|(key, value)| ((*key).to_owned(), value.to_vec())));
-            Ok(())
-        }
-    }
+    use crate::store::crash_disk::CrashDisk;
 
     #[test]
     fn epochs_never_go_back_and_only_higher_ones_cost_a_commit() {
-        let values = Arc::new(CountedValues::default());
-        let epochs = DurableEpochs { values: values.clone(), writing: Mutex::default() };
+        let disk = CrashDisk::new(1);
+        let values = Arc::new(RedbState::create(&disk, 1).unwrap());
+        let epochs = DurableEpochs { values, writing: Mutex::default() };
         for (batch, commits) in [
-            (&[("a", 5), ("b", 7)][..], 1),
-            (&[("a", 5), ("b", 6)], 1),
-            (&[("a", 4), ("b", 8), ("c", 1)], 2),
-            (&[], 2),
+            (&[("a", 5), ("b", 7)][..], true),
+            (&[("a", 5), ("b", 6)], false),
+            (&[("a", 4), ("b", 8), ("c", 1)], true),
+            (&[], false),
         ] {
+            let before = disk.syncs("state.redb");
             epochs.persist_all(batch).unwrap();
-            assert_eq!(lock(&values.0).1, commits, "{batch:?}");
+            assert_eq!(disk.syncs("state.redb") > before, commits, "{batch:?}");
         }
         assert_eq!(["a", "b", "c"].map(|gate| epochs.load(gate).unwrap()), [5, 8, 1].map(Some));
     }

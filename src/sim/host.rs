@@ -339,7 +339,7 @@ async fn open(
     config.set("vmgenid_path", "/nowhere")?;
     let node = Node::open_over(&config, Env { clock, rng: own, manual: true }, |sink| {
         drop(late.sink.set(sink));
-        Ok((Engine::Raft(engine), id))
+        Ok((Engine::boxed(engine), id))
     })?;
     let gate = node.gate("gate", &Config::new())?;
     gate.hold(OFFICE.as_bytes(), OFFICE_TTL)?;

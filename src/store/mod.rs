@@ -23,9 +23,10 @@ mod sync_times;
 pub mod wal;
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use crate::base::sync::lock;
-use crate::base::{Error, Result};
+use crate::base::{Error, Result, SystemRng};
 
 pub use clock_mark::{ClockMark, ClockMarkFile};
 pub use dir::{DataDir, DirectoryCreationHook, DirectoryIdentity, DirectoryOwner};
@@ -103,12 +104,6 @@ pub trait LogStore: Send {
     /// records. If space runs out, a part of a larger batch may be written, which ends the log.
     /// A single record of any length is written as a whole or not at all.
     fn max_batch(&self) -> usize;
-
-    /// Bytes written since the log was created or opened, purged ones included.
-    fn written_bytes(&self) -> u64;
-
-    /// Returns whether [`LogStore::upkeep`] has a segment to prepare.
-    fn wants_upkeep(&self) -> bool;
 
     /// Returns the preparation of the next segment, or `None` when the segment is ready or
     /// being made. Another thread may run the preparation while the log is in use. An append
@@ -188,4 +183,14 @@ pub trait StateStore: Send + Sync {
 /// Returns `error` with the name of its file at the start of the message.
 fn in_file(file: impl std::fmt::Display, error: &Error) -> Error {
     Error::new(error.status(), format!("{file}: {}", error.message())).with_errno(error.os_errno())
+}
+
+/// Creates the log and the state file of a new data directory whose random id is `disk_id`.
+///
+/// # Errors
+/// [`Status::Io`](crate::base::Status::Io).
+pub fn create_files(disk: &Arc<dyn disk::Disk>, disk_id: u128, segment_bytes: u64) -> Result<()> {
+    drop(RedbState::create(disk.as_ref(), disk_id)?);
+    // A log that was not closed would be treated as that of a crashed process.
+    Wal::create(disk.clone(), disk_id, segment_bytes, Box::new(SystemRng::new()?))?.close()
 }

@@ -5,7 +5,6 @@
 //! and the log reuses its own space once a snapshot is written.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::*};
 
 use super::disk::Disk;
 use crate::base::{Error, Result, Status};
@@ -37,30 +36,25 @@ pub struct SpaceReserve {
     pub snapshot_bytes: u64,
     ballast: bool,
     looked_ns: Option<u64>,
-    full: Arc<AtomicBool>,
+    full: bool,
     /// Error of the last shortage, if something other than disk space was lacking.
     lacking: Option<Error>,
 }
 
 impl SpaceReserve {
     /// Creates the reserve for the directory of `disk`. `segment_bytes` is the size of a log
-    /// segment, `snapshot_bytes` that of the newest snapshot.
-    pub fn new(disk: Arc<dyn Disk>, segment_bytes: u64, snapshot_bytes: u64) -> SpaceReserve {
+    /// segment.
+    pub fn new(disk: Arc<dyn Disk>, segment_bytes: u64) -> SpaceReserve {
         let ballast = disk.open(BALLAST).is_ok();
         SpaceReserve {
             disk,
             segment_bytes,
-            snapshot_bytes,
+            snapshot_bytes: 0,
             ballast,
             looked_ns: None,
-            full: Arc::default(),
+            full: false,
             lacking: None,
         }
-    }
-
-    /// Returns the flag that is set while no session or lock can be added. Any thread may read it.
-    pub fn full(&self) -> Arc<AtomicBool> {
-        self.full.clone()
     }
 
     /// Free space below which no session or lock can be added, bytes: two log segments, two
@@ -72,7 +66,7 @@ impl SpaceReserve {
     /// Reads the free space from time to time, and returns whether sessions and locks must be
     /// refused. `now_ns` is the time on any clock that never goes back.
     pub fn check_space(&mut self, now_ns: u64) -> bool {
-        let was = self.full.load(Relaxed);
+        let was = self.full;
         if self.looked_ns.is_some_and(|at| now_ns.saturating_sub(at) < PERIOD_NS) {
             return was;
         }
@@ -84,7 +78,7 @@ impl SpaceReserve {
         let full =
             if was && self.lacking.is_none() { free < needed + needed / 4 } else { free < needed };
         if full != was {
-            self.full.store(full, Release);
+            self.full = full;
             let path = self.disk.path().display();
             if full {
                 tracing::warn!(directory = %path, free, needed, "space runs out: no session or lock can be added");
@@ -96,17 +90,12 @@ impl SpaceReserve {
         full
     }
 
-    /// Returns whether the free space was read, or a shortage reported, at `now_ns`.
-    pub fn looked(&self, now_ns: u64) -> bool {
-        self.looked_ns == Some(now_ns)
-    }
-
     /// Records a shortage of the resource that `error` names. No session or lock can be added
     /// until [`SpaceReserve::check_space`] reads the free space again.
     pub fn report_shortage(&mut self, error: &Error, now_ns: u64) {
         self.lacking =
             (!is_space(error.os_errno()) && error.os_errno() != 0).then(|| error.clone());
-        if !self.full.swap(true, Release) {
+        if !std::mem::replace(&mut self.full, true) {
             tracing::warn!(%error, "no session or lock can be added for now");
         }
         self.looked_ns = Some(now_ns);
@@ -142,11 +131,6 @@ impl SpaceReserve {
             Error::io(format_args!("removing {}", self.disk.path().join(BALLAST).display()), &e)
         })?;
         Ok(true)
-    }
-
-    /// Returns whether the ballast file is missing.
-    pub fn wants_ballast(&self) -> bool {
-        !self.ballast
     }
 
     /// Creates the ballast file if it is missing and there is enough free space for it.

@@ -7,7 +7,7 @@
 use crate::base::mutant::mutant;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use redb::{Builder, Database, ReadableDatabase, StorageBackend, TableDefinition};
 
@@ -68,6 +68,8 @@ pub struct RedbState {
     path: String,
     file: Arc<dyn DiskFile>,
     inner: Mutex<DatabaseState>,
+    /// Outside `inner`, which is locked during commits, so that reading it never blocks.
+    failure: OnceLock<Error>,
 }
 
 #[derive(Debug)]
@@ -87,7 +89,8 @@ impl RedbState {
         let path = disk.path().join(FILE).display().to_string();
         let file = disk.create(FILE).map_err(|e| Error::io(format_args!("creating {path}"), &e))?;
         let db = guarded(|| database(&file)).map_err(|e| in_file(&path, &e))?;
-        let state = RedbState { path, file, inner: Mutex::new(DatabaseState::Open(db)) };
+        let inner = Mutex::new(DatabaseState::Open(db));
+        let state = RedbState { path, file, inner, failure: OnceLock::new() };
         state
             .put_meta(&[(DISK_ID, &disk_id.to_le_bytes()), (RELEASE, own_release().as_bytes())])?;
         disk.sync_dir()
@@ -125,7 +128,8 @@ impl RedbState {
             }
         });
         let db = checked.map_err(|e| in_file(&path, &e))?;
-        let state = RedbState { path, file, inner: Mutex::new(DatabaseState::Open(db)) };
+        let inner = Mutex::new(DatabaseState::Open(db));
+        let state = RedbState { path, file, inner, failure: OnceLock::new() };
         match state.get_meta(DISK_ID)? {
             Some(id) if id == disk_id.to_le_bytes() => {
                 state.note_release()?;
@@ -138,6 +142,17 @@ impl RedbState {
             None => {
                 Err(Error::new(Status::DataLost, format!("{}: its values are gone", state.path)))
             }
+        }
+    }
+
+    /// Checks that no I/O error has made the store unusable. Does not block.
+    ///
+    /// # Errors
+    /// [`Status::Poisoned`], with the cause.
+    pub fn check(&self) -> Result<()> {
+        match self.failure.get().filter(|_| !mutant!("disk-error-survived")) {
+            None => Ok(()),
+            Some(cause) => Err(Error::new(Status::Poisoned, cause.message().to_owned())),
         }
     }
 
@@ -178,7 +193,9 @@ impl RedbState {
         };
         match &answer {
             Err(e) if e.status() == Status::Limit => *inner = DatabaseState::Shut,
-            Err(e) if e.status() == Status::Io => *inner = DatabaseState::Dead(e.clone()),
+            Err(e) if e.status() == Status::Io => {
+                *inner = DatabaseState::Dead(self.failure.get_or_init(|| e.clone()).clone());
+            }
             _ => {}
         }
         answer

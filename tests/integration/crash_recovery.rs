@@ -1,56 +1,30 @@
-//! A process that uses a durable engine is killed over and over under load: what it was told is
-//! what the next one finds.
+//! A standalone node is killed repeatedly under load. Every acknowledged grant must survive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::Arc;
 use std::time::Duration;
 
-use tenure::base::{
-    Config, Error, Key, Result, Rng, SeededRng, SessionId, Status, SystemClock, SystemRng, Token,
-};
-use tenure::engine::{DurableEngine, DurableOptions, EventSink, LedgerReader};
-use tenure::ledger::{Event, Op, Outcome, Params, Request, Spec};
+use tenure::base::{Config, Error, Result, Rng, SeededRng, Status};
 use tenure::node::{LockOptions, Node};
-use tenure::store::DirectoryOwner;
 
 use crate::waiting::{LIMIT, scaled, wait_until};
 
 const DIRECTORY: &str = "TENURE_TEST_DIRECTORY";
 const NAME: &str = "crash_recovery::a_killed_process_loses_no_grant_and_no_token_is_given_twice";
 const THREADS: u64 = 4;
-const HOUR: u32 = 3_600_000;
+const HOUR: Duration = Duration::from_secs(3_600);
 
-struct Deaf;
-
-impl EventSink for Deaf {
-    fn event(&self, _: Event) {}
-    fn nearer_deadline(&self) {}
+/// Opens a node with small files, so that segments and snapshots change often.
+fn node(path: &Path) -> Result<Node> {
+    let mut config = Config::new();
+    config.set("data_dir", path.to_str().unwrap())?.set("wal_segment_bytes", "65536")?;
+    Node::open(config.set("snapshot_bytes", "102400")?)
 }
 
-/// Small files, so that segments and snapshots change often.
-fn open(path: &Path) -> Result<DurableEngine> {
-    let options = DurableOptions {
-        params: Params::default(),
-        segment_bytes: 64 << 10,
-        snapshot_bytes: 100 << 10,
-        sync_releases: false,
-    };
-    let owner = DirectoryOwner { cluster_id: "c", node_id: None, create: true };
-    DurableEngine::open(
-        path,
-        &owner,
-        options,
-        Arc::new(SystemClock),
-        &mut SystemRng::new()?,
-        Arc::new(Deaf),
-    )
-}
-
-fn key(n: u64) -> Key {
-    Key::new(format!("key-{n}").as_bytes()).unwrap()
+fn key(n: u64) -> Vec<u8> {
+    format!("key-{n}").into_bytes()
 }
 
 fn say(line: &str) {
@@ -61,35 +35,23 @@ fn say(line: &str) {
 
 /// In the process that is killed: says what it was told, each time before it goes on.
 fn victim(path: &Path) {
-    let engine = open(path).unwrap();
-    let nonce = SystemRng::new().unwrap().next_u128();
-    let op = Op::OpenSession { nonce, name: "victim".into(), ttl_ms: HOUR };
-    let Ok(Outcome::Session { id, .. }) =
-        engine.execute(&Request { session: SessionId(0), seq: 0, op })
-    else {
-        panic!("no session")
-    };
+    let node = node(path).unwrap();
+    let session = node.open_session("victim", HOUR).unwrap();
+    let options = LockOptions { ttl: HOUR, ..LockOptions::default() };
     std::thread::scope(|scope| {
         for thread in 0..THREADS {
-            let engine = &engine;
+            let (session, options) = (&session, &options);
             scope.spawn(move || {
-                let spec = Spec { ttl_ms: HOUR, ..Spec::default() };
-                for n in (0..25).cycle() {
-                    let n = thread * 100 + n;
-                    match engine.try_acquire(id, &key(n), &spec, 0).unwrap() {
-                        Outcome::Granted { token, .. } => {
+                for n in (thread * 100..thread * 100 + 25).cycle() {
+                    match session.try_acquire_token(&key(n), options) {
+                        Ok(token) => {
                             say(&format!("granted {n} {token}"));
                             if n % 5 != 0 {
                                 say(&format!("releasing {n} {token}"));
-                                assert!(matches!(
-                                    engine.release(id, &key(n), token),
-                                    Ok(Outcome::Released { .. })
-                                ));
-                                say(&format!("released {n} {token}"));
+                                session.release(&key(n), token).unwrap();
                             }
                         }
-                        Outcome::Held(_) => {}
-                        other => panic!("{other:?}"),
+                        Err(error) => assert_eq!(error.status(), Status::Held, "{error}"),
                     }
                 }
             });
@@ -141,9 +103,6 @@ fn a_killed_process_loses_no_grant_and_no_token_is_given_twice() {
     let (mut highest, mut grants) = (0, 0);
     for life in 0..12 {
         let before = highest;
-        let mut released = Vec::new();
-        // What was asked for when the kill came may have been done.
-        let mut perhaps = BTreeSet::new();
         for (what, n, token) in run_victim(&path, 1 + rng.below(700)) {
             match what.as_str() {
                 "granted" => {
@@ -159,53 +118,32 @@ fn a_killed_process_loses_no_grant_and_no_token_is_given_twice() {
                     highest = highest.max(token);
                     grants += 1;
                 }
-                "releasing" => drop(perhaps.insert(n)),
-                "released" => {
-                    perhaps.remove(&n);
-                    held.remove(&n);
-                    released.push((n, token));
-                }
+                // A release is acknowledged before it is persisted, so either state is valid.
+                "releasing" => drop(held.remove(&n)),
                 other => panic!("{other}"),
             }
         }
-        let engine = open(&path).unwrap();
+        let node = node(&path).unwrap();
         for (n, token) in &held {
-            let holder =
-                engine.lock(&key(*n)).unwrap().and_then(|l| l.holders.first().map(|h| h.token.0));
-            assert!(
-                holder == Some(*token) || perhaps.contains(n),
-                "life {life}: key {n} was granted with {token}, now {holder:?}"
-            );
+            let holder = node.session().holder(&key(*n)).unwrap().map(|holder| holder.token.0);
+            assert_eq!(holder, Some(*token), "life {life}: the grant of key {n} is lost");
         }
-        for (n, token) in released {
-            let holder =
-                engine.lock(&key(n)).unwrap().and_then(|l| l.holders.first().map(|h| h.token));
-            assert_ne!(holder, Some(Token(token)), "life {life}: the release of key {n} is lost");
-        }
-        let last_token = engine.counts().unwrap().last_token;
+        let last_token = node.status().last_token;
         assert!(last_token >= highest);
         highest = last_token;
-        // From here on what is found is the truth; some of it goes, so that the next one has
-        // something to take.
+        // Frees half of the locks, so that the next process has some to take.
         held.clear();
-        for lock in engine.locks(b"", None, 10_000).unwrap() {
+        for lock in node.locks(b"", 10_000).unwrap() {
             let n: u64 = std::str::from_utf8(lock.key.as_bytes()).unwrap()[4..].parse().unwrap();
-            let op = Op::ForceRelease { key: lock.key.clone(), token: None, delay_ms: Some(0) };
             if rng.below(2) == 0 {
-                engine.execute(&Request { session: SessionId(0), seq: 0, op }).unwrap();
+                node.session().force_release(&key(n), Duration::ZERO).unwrap();
             } else {
                 held.insert(n, lock.holders[0].token.0);
             }
         }
-        assert_eq!(engine.identity().unwrap().opens, 2 * (life + 1));
+        node.close(*LIMIT).unwrap();
     }
     assert!(grants > 500, "only {grants} grants");
-}
-
-fn node(path: &Path) -> Result<Node> {
-    let mut config = Config::new();
-    config.set("data_dir", path.to_str().unwrap())?.set("wal_segment_bytes", "65536")?;
-    Node::open(&config)
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tenure::base::{Clock, Key, SessionId, VirtualClock};
-use tenure::engine::{LedgerReader, MemoryEngine};
+use tenure::engine::{Backend, LedgerReader, MemoryEngine};
 use tenure::ledger::{
     Ledger, LogEntry, LogId, Op, Outcome, Params, RenewalMode, Request, Restore, Spec, Stamp,
 };

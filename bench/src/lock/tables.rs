@@ -6,7 +6,7 @@ use std::ffi::c_void;
 use std::sync::Arc;
 
 use tenure::base::{Key, SessionId, SystemClock};
-use tenure::engine::{Engine, EventSink, MemoryEngine};
+use tenure::engine::{Backend, EventSink, MemoryEngine};
 use tenure::ledger::{Event, Op, Outcome, Params, Request, Spec};
 
 pub type Name = [u64; 2];
@@ -64,7 +64,7 @@ fn timed(
 
 /// Through the engine's Rust interface, the name made into a key each time.
 pub struct Ours {
-    engine: Engine,
+    engine: MemoryEngine,
     session: SessionId,
     names: Vec<Name>,
     spec: Spec,
@@ -88,12 +88,8 @@ fn key(name: &Name) -> Key {
 impl Ours {
     pub fn new(work: &Work) -> Ours {
         let shards = std::env::var("SHARDS").ok().and_then(|s| s.parse().ok()).unwrap_or(0);
-        let engine = Engine::Memory(MemoryEngine::new(
-            Params::default(),
-            shards,
-            Arc::new(SystemClock),
-            Arc::new(Deaf),
-        ));
+        let engine =
+            MemoryEngine::new(Params::default(), shards, Arc::new(SystemClock), Arc::new(Deaf));
         let open = |nonce, name: &str| {
             let op = Op::OpenSession { nonce, name: name.to_owned(), ttl_ms: 3_600_000 };
             match engine.execute(&Request { session: SessionId(0), seq: 0, op }) {

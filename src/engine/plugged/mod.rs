@@ -19,15 +19,14 @@ use self::service_locks::{
 };
 use self::thread_pools::{CallKind, CallThreadPools};
 use super::delivery::OutcomeDelivery;
-use super::{Completion, EventSink, KeyWatch, LedgerReader, LocalRead};
+use super::{Backend, Completion, EngineKind, EventSink, KeyWatch, LedgerReader, LocalRead};
 use crate::base::clock::NS_PER_MS;
-use crate::base::interrupt::{receive, receive_within};
+use crate::base::interrupt::receive_within;
 use crate::base::{
     Clock, Error, Key, Moment, NodeId, Result, Rng, SessionId, Status, Token, process,
 };
 use crate::ledger::{
-    GrantMode, HolderView, KeyPattern, LockView, Op, Outcome, Params, Query, QueryResult, Request,
-    Spec,
+    GrantMode, HolderView, KeyPattern, LockView, Params, Query, QueryResult, Request,
 };
 use crate::plug::{AcquireOutcome, Capabilities, LockService, ReportedHolder, unsupported};
 
@@ -220,68 +219,6 @@ impl PluggedEngine {
         &self.shared.node
     }
 
-    /// Returns the capabilities of the service.
-    pub fn capabilities(&self) -> &Capabilities {
-        &self.shared.caps
-    }
-
-    /// Returns the time at which the call was sent that acquired or last renewed this session's
-    /// grant; `None` if the session does not hold it.
-    pub fn since(&self, session: SessionId, key: &Key, token: Token) -> Option<Moment> {
-        self.shared.desk().ok()?.entries.get(key)?.held_by(session, token).map(|h| h.sent)
-    }
-
-    pub(super) fn execute(&self, request: &Request) -> Result<Outcome> {
-        let (tx, rx) = mpsc::sync_channel(1);
-        self.submit(request, Box::new(move |answer| _ = tx.send(answer)));
-        receive(&rx)?
-    }
-
-    pub(super) fn submit(&self, request: &Request, done: Completion) {
-        let slot = Mutex::new(Some(done));
-        let taken = || slot.lock().ok().and_then(|mut s| s.take());
-        let asked = self.shared.step(|desk, now, out| {
-            if let Some(done) = taken() {
-                desk.submit(request, done, now, out);
-            }
-        });
-        if let (Err(error), Some(done)) = (asked, taken()) {
-            done(Err(error));
-        }
-    }
-
-    pub(super) fn try_acquire(
-        &self,
-        session: SessionId,
-        key: &Key,
-        spec: &Spec,
-        req: u64,
-    ) -> Result<Outcome> {
-        let op = Op::Acquire { key: key.clone(), spec: spec.clone(), wait_ms: None, req };
-        self.execute(&Request { session, seq: 0, op })
-    }
-
-    pub(super) fn release(&self, session: SessionId, key: &Key, token: Token) -> Result<Outcome> {
-        self.execute(&Request { session, seq: 0, op: Op::Release { key: key.clone(), token } })
-    }
-
-    pub(super) fn tick(&self) -> Result<()> {
-        self.shared.step(|desk, now, out| desk.tick(now, out))
-    }
-
-    pub(super) fn next_tick(&self) -> Option<Duration> {
-        let desk = self.shared.desk().ok()?;
-        desk.next_ns(self.shared.now()).map(Duration::from_nanos)
-    }
-
-    /// Ends the engine, after a short wait for calls in progress.
-    pub(super) fn close(&self) {
-        let ended = self.shared.step(|desk, _, out| desk.close(out));
-        tracing::debug!(?ended, "the lock service is left");
-        self.shared.lanes.stop();
-        self.shared.lanes.wait(CLOSE_WAIT);
-    }
-
     /// Asks the service who holds the lock.
     fn ask_holder(&self, key: &Key) -> Result<Option<LockView>> {
         if self.shared.desk()?.closed {
@@ -330,13 +267,56 @@ impl PluggedEngine {
             delay_ms: 0,
         })
     }
+}
 
-    pub(super) fn lock_local(&self, _: &Key) -> Result<LocalRead<Option<LockView>>> {
+impl Backend for PluggedEngine {
+    fn kind(&self) -> EngineKind {
+        EngineKind::LockService
+    }
+
+    fn submit(&self, request: &Request, done: Completion) {
+        let slot = Mutex::new(Some(done));
+        let taken = || slot.lock().ok().and_then(|mut s| s.take());
+        let asked = self.shared.step(|desk, now, out| {
+            if let Some(done) = taken() {
+                desk.submit(request, done, now, out);
+            }
+        });
+        if let (Err(error), Some(done)) = (asked, taken()) {
+            done(Err(error));
+        }
+    }
+
+    fn tick(&self) -> Result<()> {
+        self.shared.step(|desk, now, out| desk.tick(now, out))
+    }
+
+    fn next_tick(&self) -> Option<Duration> {
+        let desk = self.shared.desk().ok()?;
+        desk.next_ns(self.shared.now()).map(Duration::from_nanos)
+    }
+
+    fn close(&self) {
+        let ended = self.shared.step(|desk, _, out| desk.close(out));
+        tracing::debug!(?ended, "the lock service is left");
+        self.shared.lanes.stop();
+        self.shared.lanes.wait(CLOSE_WAIT);
+    }
+
+    fn lock_local(&self, _: &Key) -> Result<LocalRead<Option<LockView>>> {
         Err(unsupported("holder_local"))
     }
 
-    pub(super) fn watch(&self, _: KeyPattern) -> Result<KeyWatch> {
+    fn watch(&self, _: KeyPattern) -> Result<KeyWatch> {
         Err(unsupported("watch"))
+    }
+
+    fn since(&self, session: SessionId, key: &Key, token: Token) -> Option<Moment> {
+        self.shared.desk().ok()?.entries.get(key)?.held_by(session, token).map(|h| h.sent)
+    }
+
+    fn lock_service(&self) -> Option<&Capabilities> {
+        Some(&self.shared.caps)
     }
 }
 

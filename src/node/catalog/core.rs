@@ -118,7 +118,7 @@ impl CatalogCore {
     fn is_asked(&self) -> bool {
         let context = &self.session.context;
         self.host.has_check()
-            && matches!(context.engine, Engine::Raft(_))
+            && context.engine.kind() == crate::engine::EngineKind::Member
             && self.session.name() == context.id.as_str()
     }
 

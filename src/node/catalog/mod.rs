@@ -41,7 +41,6 @@ use super::wake::{Deadline, WakeSignal};
 use crate::base::interrupt::is_interrupted;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status, process};
-use crate::engine::Engine;
 use crate::ledger::catalog::{CatalogQuery, CatalogQueryResult};
 
 /// The catalog as a host uses it. Clones are the same; any thread may use it. Dropping the last clone
@@ -62,10 +61,7 @@ impl std::fmt::Debug for Catalog {
 
 fn check_engine(context: &NodeContext) -> Result<()> {
     context.check()?;
-    if matches!(context.engine, Engine::Plugged(_)) {
-        return Err(Error::new(Status::Misuse, "a host's lock service keeps no catalog"));
-    }
-    Ok(())
+    context.engine.check_stores("catalog")
 }
 
 impl Node {

@@ -19,7 +19,7 @@ struct OwnLedgerCopy<'a>(&'a Engine);
 impl OwnLedgerCopy<'_> {
     /// Returns the copy of an engine; `None` for a client, which has none.
     fn of(engine: &Engine) -> Option<OwnLedgerCopy<'_>> {
-        (!matches!(engine, Engine::Client(_))).then_some(OwnLedgerCopy(engine))
+        (!engine.is_client()).then_some(OwnLedgerCopy(engine))
     }
 }
 

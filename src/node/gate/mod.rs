@@ -29,7 +29,6 @@ use super::wake::Deadline;
 use crate::base::interrupt::is_interrupted;
 use crate::base::sync::lock;
 use crate::base::{Config, Error, Key, NodeId, Result, Status, Token};
-use crate::engine::Engine;
 use crate::gate::{
     ClockReading, DenialReason, GateEvent, GateMode, GateOptions, GateRef, GateSetup, GateStatus,
     Heartbeat, HeartbeatRefusal, HeartbeatReply, Permit, Publisher, WriteClass,
@@ -293,14 +292,14 @@ impl Gate {
         on_elected: Option<ElectedCallback>,
     ) -> Result<()> {
         self.context.check()?;
-        if let Engine::Plugged(engine) = &self.context.engine
-            && !engine.capabilities().fencing
+        let service = self.context.engine.lock_service();
+        if service.is_some_and(|capabilities| !capabilities.fencing)
             && !self.context.config.flag("service_unfenced_gates")?
         {
             let why = "gate.hold: the lock service gives no fencing tokens to be the gate's epochs (service_unfenced_gates allows it)";
             return Err(Error::new(Status::Unsupported, why));
         }
-        if matches!(self.context.engine, Engine::Plugged(_)) && !metadata.is_empty() {
+        if service.is_some() && !metadata.is_empty() {
             return Err(Error::new(
                 Status::Unsupported,
                 "gate.hold: the lock service keeps no metadata",

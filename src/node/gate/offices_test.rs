@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use super::{Gate, GateRegistry};
 use crate::base::{Config, Key, NodeId, SeededRng, Status, Token, VirtualClock};
-use crate::engine::{DurableEngine, Engine};
+use crate::engine::{Engine, RaftEngine, RaftOptions};
 use crate::gate::Verdict;
 use crate::node::{Env, LockOptions, Node, Session};
-use crate::store::crash_disk::CrashDisk;
+use crate::store::crash_disk::{CrashDisk, DiskFault};
 use crate::waiting::wait_until;
 
 const TTL: Duration = Duration::from_secs(2);
@@ -197,14 +197,27 @@ fn each_grant_after_a_loss_is_told_and_can_be_assumed_in_the_callback() {
     assert!(second > first);
 }
 
+fn standalone_node(disk: &CrashDisk, clock: &VirtualClock) -> Node {
+    let node = NodeId::new("n1").unwrap();
+    let options = RaftOptions {
+        cluster: "test".into(),
+        node: node.clone(),
+        member: None,
+        first_token: 0,
+        params: Default::default(),
+        timing: Default::default(),
+        timeout: SOON,
+        segment_bytes: 1 << 20,
+        snapshot_bytes: 8 << 20,
+    };
+    let engine = |sink| RaftEngine::open_in_memory((disk, 1), options, sink).map(Engine::boxed);
+    Node::open_over(&config(), env(clock), |sink| Ok((engine(sink)?, node))).unwrap()
+}
+
 #[test]
 fn a_thousand_offices_are_assumed_in_one_commit() {
     let (disk, clock) = (CrashDisk::new(1), VirtualClock::new(1_000_000_000_000));
-    let node = Node::open_over(&config(), env(&clock), |sink| {
-        let engine = DurableEngine::create_on(&disk, Arc::new(clock.clone()), sink)?;
-        Ok((Engine::Durable(engine), NodeId::new("n1")?))
-    })
-    .unwrap();
+    let node = standalone_node(&disk, &clock);
     let open = |n: u32| node.gate(&format!("g{n}"), &Config::new()).unwrap();
     let gates: Vec<_> = (0..1_001).map(open).collect();
     let campaigns: Vec<_> = gates.iter().map(campaign).collect();
@@ -228,11 +241,7 @@ fn a_thousand_offices_are_assumed_in_one_commit() {
 #[test]
 fn open_gate_is_refreshed_while_another_gate_waits_for_a_stalled_disk() {
     let (disk, clock) = (CrashDisk::new(1), VirtualClock::new(1_000_000_000_000));
-    let node = Node::open_over(&config(), env(&clock), |sink| {
-        let engine = DurableEngine::create_on(&disk, Arc::new(clock.clone()), sink)?;
-        Ok((Engine::Durable(engine), NodeId::new("n1")?))
-    })
-    .unwrap();
+    let node = standalone_node(&disk, &clock);
     let rig = Rig { node, clock };
     let [open, opening] = ["open", "opening"].map(|name| {
         let gate = rig.node.gate(name, &Config::new()).unwrap();
@@ -254,4 +263,18 @@ fn open_gate_is_refreshed_while_another_gate_waits_for_a_stalled_disk() {
     }
     disk.set_stalled(false);
     assert!(opener.join().unwrap()[0].is_ok());
+}
+
+#[test]
+fn io_error_while_storing_an_epoch_poisons_the_node() {
+    let (disk, clock) = (CrashDisk::new(1), VirtualClock::new(1_000_000_000_000));
+    let node = standalone_node(&disk, &clock);
+    let gate = node.gate("g", &Config::new()).unwrap();
+    let elected = campaign(&gate);
+    node.step();
+    let lease = [(gate, elected.recv_timeout(SOON).unwrap())];
+    (0..1_000).for_each(|n| disk.plan(n, DiskFault::Errno(libc::EIO)));
+    assert!(GateRegistry::assume_offices(&lease)[0].is_err());
+    node.step();
+    assert_eq!(node.status().state, "poisoned");
 }

@@ -14,7 +14,6 @@ use super::watchdog::Watchdog;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
-use crate::engine::Engine;
 use crate::gate::{
     ClockReading, DenialReason, GateEvent, GateOptions, GateRef, GateStatus, OnExpiry, Publisher,
 };
@@ -266,7 +265,7 @@ impl GateState {
     /// Tells the ledger that a lock is the office of this gate, so that operators find it. The
     /// names of the offices of groups say so themselves.
     fn announce(self: &Arc<GateState>, office: &Key) {
-        if office.is_reserved() || matches!(self.context.engine, Engine::Plugged(_)) {
+        if office.is_reserved() || self.context.engine.lock_service().is_some() {
             return;
         }
         let op = GateOp::Campaign { office: office.clone(), gate: self.name.clone() };

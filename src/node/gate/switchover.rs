@@ -61,7 +61,7 @@ impl GateRegistry {
 
     /// Returns whether a client has heard of a change of the orders.
     fn hears_of_orders(&self, context: &NodeContext) -> bool {
-        if !matches!(context.engine, Engine::Client(_)) || !self.offices.has_any() {
+        if !context.engine.is_client() || !self.offices.has_any() {
             return false;
         }
         let Ok(key) = Key::new(GATES_WATCHED) else { return false };

@@ -281,14 +281,9 @@ impl Session {
         manual: bool,
         own: Option<Node>,
     ) -> Result<Orchestrator> {
-        let works = match &self.context.engine {
-            Engine::Plugged(_) => {
-                return Err(Error::new(Status::Misuse, "a host's lock service keeps no schedules"));
-            }
-            // A client reads and writes schedules. Only members read what is due.
-            Engine::Client(_) => false,
-            _ => true,
-        };
+        self.context.engine.check_stores("schedules")?;
+        // A client reads and writes schedules. Only members read what is due.
+        let works = !self.context.engine.is_client();
         // Two orchestrators of one session would both begin the runs that are given to it.
         if works && self.state.orchestrated.swap(true, SeqCst) {
             return Err(Error::new(
@@ -385,7 +380,7 @@ impl OrchestratorCore {
     }
 
     fn is_client(&self) -> bool {
-        matches!(self.engine(), Engine::Client(_))
+        self.engine().is_client()
     }
 
     /// Reading of this node's wall clock, UTC ms. Schedules go by [`OrchestratorCore::present_ms`].

@@ -117,7 +117,7 @@ impl NodePeers {
         settings: GossipSettings,
     ) -> Result<Arc<NodePeers>> {
         let engine = &session.context.engine;
-        let runtime = engine.runtime().ok_or_else(gossip_is_off)?;
+        let runtime = engine.as_cluster().ok_or_else(gossip_is_off)?.runtime();
         let datagrams = UdpDatagrams::bind(&settings.listen, runtime)?;
         let address = match settings.advertise {
             advertised if advertised.is_empty() => datagrams.address(),
@@ -246,7 +246,7 @@ impl Node {
     /// # Errors
     /// The errors common to these calls.
     pub fn peers(&self) -> Result<Vec<NodePeer>> {
-        let silent = self.0.context.engine.silent_members();
+        let silent = self.silent_members();
         let peer = |peer: PeerRecord| NodePeer {
             breaker: if silent.contains(&peer.name) { "open" } else { "closed" },
             node: peer.name,
@@ -261,7 +261,8 @@ impl Node {
     /// Returns the names of the members to which requests of this node fail at once, because they do
     /// not answer. Works without gossip, too.
     pub fn silent_members(&self) -> Vec<String> {
-        self.0.context.engine.silent_members()
+        let cluster = self.0.context.engine.as_cluster();
+        cluster.map_or_else(Vec::new, |cluster| cluster.unreachable_members())
     }
 
     /// Watches the peers. The first changes give their present states, then each change follows, in

@@ -14,7 +14,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Result, SessionId, Status};
-use crate::engine::LedgerReader;
+use crate::engine::{ClientEngine, LedgerReader};
 use crate::ledger::gossip::{
     GOSSIP_HOSTS_MAX, GOSSIP_WATCHED, GossipKeys, GossipOp, GossipOutcome, GossipPage, GossipRow,
     ParticipantStatus,
@@ -193,12 +193,18 @@ impl DirectoryFollower {
 
     /// Returns whether this process is connected to the cluster by this member.
     pub(super) fn uses_member(&self, name: &str) -> bool {
-        self.session.context.engine.member_in_use().is_some_and(|member| member == name)
+        self.client().and_then(ClientEngine::member_in_use).is_some_and(|member| member == name)
     }
 
-    /// As [`crate::engine::Engine::leave_member`].
+    /// As [`ClientEngine::leave_member`].
     pub(super) fn leave_member(&self, name: &str) {
-        self.session.context.engine.leave_member(name);
+        if let Some(client) = self.client() {
+            client.leave_member(name);
+        }
+    }
+
+    fn client(&self) -> Option<&ClientEngine> {
+        self.session.context.engine.as_cluster()?.client()
     }
 
     /// Loses all news of the table from now on.

@@ -18,7 +18,6 @@ use crate::base::interrupt::{self, receive};
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, KeyRef, Moment, Result, SessionId, Status, Token};
-use crate::engine::Engine;
 use crate::ledger::{Op, Outcome, RenewalMode, Request};
 use crate::node::convert::{TokenSlot, granted, several, spec, tracked, unexpected};
 use crate::node::delivery::check_may_block;
@@ -45,7 +44,7 @@ pub(super) struct AcquireRequest {
     pub(super) number: u64,
     /// Number by which the ledger knows the request.
     pub(super) req: u64,
-    options: LockOptions,
+    pub(super) options: LockOptions,
     /// The request is for the lease of a gate.
     for_gate: bool,
     /// Time from which the leases of its grants count, unless their session was renewed later.
@@ -104,7 +103,7 @@ impl Session {
     pub fn try_acquire_on(&self, key: &[u8], terms: &LockTerms<'_>) -> Result<Token> {
         let session = self.ready()?;
         let key = KeyRef::of_host(key)?;
-        let Engine::Memory(engine) = &self.context.engine else {
+        let Some(engine) = self.context.engine.as_memory() else {
             return self.try_acquire_slow(session, key.to_key(), &(*terms).into());
         };
         let tracked = tracked(terms)?;
@@ -344,7 +343,7 @@ impl Session {
     /// caller's timeout limits the wait in the lock's queue; a timeout below the round-trip time
     /// must not fail a request for a free lock.
     pub fn shortest_wait(&self) -> Duration {
-        if matches!(self.context.engine, Engine::Memory(_)) {
+        if self.context.engine.as_memory().is_some() {
             return Duration::ZERO;
         }
         (self.state.latency() * 4).max(RESPONSE_WAIT_MIN).min(self.request_timeout())

@@ -36,7 +36,7 @@ impl Session {
     /// Acquires a lock that this session has inherited. Blocks for a few seconds at most.
     #[cold]
     pub(super) fn acquire_inherited(&self, key: Key, options: &LockOptions) -> Result<Token> {
-        if in_callback() && self.context.waits_for_a_majority() {
+        if in_callback() && self.context.engine.needs_quorum() {
             return Err(Error::new(
                 Status::Held,
                 "the lock came with the session that was taken over: see inherited()",

@@ -16,7 +16,7 @@ pub use self::election::{Election, Leader, Leadership};
 pub use self::grant::Grant;
 pub(super) use self::state::{SessionObserver, SessionState, Takeover};
 
-use crate::engine::{Engine, LedgerReader};
+use crate::engine::LedgerReader;
 use std::collections::HashSet;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, mpsc};
@@ -105,7 +105,7 @@ impl Session {
 
     #[cold]
     fn opened(&self) -> Result<SessionId> {
-        if self.id().0 == 0 && self.context.waits_for_a_majority() && !in_callback() {
+        if self.id().0 == 0 && self.context.engine.needs_quorum() && !in_callback() {
             self.state.wait_open(self.request_timeout())?;
         }
         self.check()
@@ -150,7 +150,7 @@ impl Session {
         if self.state.release_through_gate(token) {
             return Ok(());
         }
-        let Engine::Memory(engine) = &self.context.engine else {
+        let Some(engine) = self.context.engine.as_memory() else {
             return self.release_slow(session, key.to_key(), token);
         };
         let mut other = None;
@@ -172,7 +172,8 @@ impl Session {
     /// service.
     fn release_slow(&self, session: SessionId, key: Key, token: Token) -> Result<()> {
         if !self.context.engine.answers_may_be_lost() {
-            return self.answered_release(token, self.context.engine.release(session, &key, token));
+            let request = Request { session, seq: 0, op: Op::Release { key, token } };
+            return self.answered_release(token, self.context.engine.execute(&request));
         }
         let (tell, told) = mpsc::sync_channel(1);
         let request = self.release_once(session, key, token);

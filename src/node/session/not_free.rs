@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use super::Session;
 use crate::base::{Error, Key, Status};
-use crate::engine::Engine;
 use crate::ledger::LockView;
 use crate::node::wake::Deadline;
 
@@ -17,12 +16,8 @@ impl Session {
     /// member for the holder, for 0.1 s at most, if `may_wait` is set; it does not know it otherwise.
     #[cold]
     pub fn not_free(&self, keys: &[Key], may_wait: bool) -> Error {
-        let deadline = Deadline::after(ANSWER);
-        let look = |key: &Key| match &self.context.engine {
-            Engine::Client(client) if may_wait => client.lock_within(key, deadline.left()),
-            Engine::Client(_) | Engine::Plugged(_) => None,
-            engine => engine.lock_local(key).ok()?.value,
-        };
+        let deadline = Deadline::after(if may_wait { ANSWER } else { Duration::ZERO });
+        let look = |key: &Key| self.context.engine.lock_within(key, deadline.left());
         let is_taken = |lock: &LockView| !lock.holders.is_empty() || lock.delay_ms > 0;
         let Some(lock) = keys.iter().filter_map(look).find(is_taken) else {
             let names = match keys {

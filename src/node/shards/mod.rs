@@ -36,7 +36,6 @@ use super::wake::{Deadline, WakeSignal};
 use crate::base::interrupt::is_interrupted;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, SessionId, Status, Token, process};
-use crate::engine::Engine;
 use crate::gate::{GateRef, RouteRef};
 use crate::ledger::routes::{
     MoveEnd, RouteObjection, RouteOp, RouteOrder, RouteOutcome, RouteQuery, RouteQueryResult,
@@ -93,9 +92,7 @@ impl Node {
         let (context, session) = (&self.0.context, self.session());
         context.check()?;
         options.check()?;
-        if matches!(context.engine, Engine::Plugged(_)) {
-            return Err(Error::new(Status::Misuse, "a host's lock service keeps no shards"));
-        }
+        context.engine.check_stores("shards")?;
         let has_host = host.is_some();
         if has_host && context.keeps_shards.swap(true, SeqCst) {
             return Err(Error::new(Status::Misuse, "the node keeps shards for a host already"));

@@ -66,7 +66,6 @@ pub struct Wal {
     unmarked: bool,
     places: VecDeque<EntryLocation>,
     first: u64,
-    written: u64,
     buffer: Vec<u8>,
     dead: Option<Error>,
     sync_times: Arc<SyncTimes>,
@@ -111,7 +110,6 @@ impl Wal {
             unmarked: false,
             places: VecDeque::new(),
             first: 1,
-            written: 0,
             buffer: Vec::new(),
             dead: None,
             sync_times: Arc::default(),
@@ -180,7 +178,6 @@ impl Wal {
         match active.file.write_at(self.position, buffer) {
             Ok(()) => {
                 self.position += self.buffer.len() as u64;
-                self.written += self.buffer.len() as u64;
                 self.buffer.clear();
                 Ok(())
             }
@@ -473,18 +470,11 @@ impl LogStore for Wal {
         (self.factory.size as usize).saturating_sub(OVERHEAD) / 2
     }
 
-    fn written_bytes(&self) -> u64 {
-        self.written
-    }
-
-    fn wants_upkeep(&self) -> bool {
-        // A locked slot means that the next segment is being created.
-        self.dead.is_none() && self.factory.slot.try_lock().is_ok_and(|slot| slot.ready.is_none())
-    }
-
     fn upkeep(&mut self) -> Option<SegmentPreparation> {
         let number = self.active().ok()?.number + 1;
-        self.wants_upkeep().then(|| SegmentPreparation {
+        // A locked slot means that the next segment is being created.
+        let is_missing = self.factory.slot.try_lock().is_ok_and(|slot| slot.ready.is_none());
+        (is_missing && self.dead.is_none()).then(|| SegmentPreparation {
             factory: self.factory.clone(),
             number,
             salt: self.salts.0.next_u64(),

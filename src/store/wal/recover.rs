@@ -289,7 +289,6 @@ impl Wal {
             unmarked: !replay.proven,
             places: replay.places,
             first: replay.first,
-            written: 0,
             buffer: Vec::new(),
             dead: None,
             sync_times: Arc::default(),

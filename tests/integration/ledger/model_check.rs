@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use proptest::prelude::*;
 use tenure::base::{Key, SessionId, Token, VirtualClock};
-use tenure::engine::{EventSink, LedgerReader, MemoryEngine};
+use tenure::engine::{Backend, EventSink, LedgerReader, MemoryEngine};
 use tenure::ledger::{
     Event, GrantMode, GranterLock, HolderChange, KeyPattern, Ledger, LockView, LogEntry, LogId, Op,
     Outcome, Params, PromiseOp, RenewalMode, Request, Restore, SessionInfo, Spec, Stamp,

@@ -1,0 +1,87 @@
+//! [`ClusterEngine`]: what members and clients can do beyond [`super::Backend`].
+
+use super::{ClientEngine, RaftEngine};
+use crate::base::Result;
+use crate::net::AdminCommand;
+
+/// The engine of a node that belongs to a cluster.
+#[derive(Clone, Copy, Debug)]
+pub enum ClusterEngine<'a> {
+    /// The node is a member.
+    Member(&'a RaftEngine),
+    /// The node is a client.
+    Client(&'a ClientEngine),
+}
+
+impl<'a> ClusterEngine<'a> {
+    /// Returns the engine of a member; `None` for a client.
+    pub fn member(self) -> Option<&'a RaftEngine> {
+        match self {
+            ClusterEngine::Member(engine) => Some(engine),
+            ClusterEngine::Client(_) => None,
+        }
+    }
+
+    /// Returns the engine of a client; `None` for a member.
+    pub fn client(self) -> Option<&'a ClientEngine> {
+        match self {
+            ClusterEngine::Member(_) => None,
+            ClusterEngine::Client(engine) => Some(engine),
+        }
+    }
+
+    /// Has the leader execute an administrative command. Blocks.
+    ///
+    /// # Errors
+    /// The leader's reason for rejecting it; [`crate::base::Status::Unavailable`].
+    pub fn admin(self, command: AdminCommand) -> Result<()> {
+        match self {
+            ClusterEngine::Member(engine) => engine.consensus().admin(command),
+            ClusterEngine::Client(engine) => engine.admin(command),
+        }
+    }
+
+    /// Returns the runtime of the engine's network. Its only thread must not be blocked.
+    pub fn runtime(self) -> &'a tokio::runtime::Handle {
+        match self {
+            ClusterEngine::Member(engine) => engine.consensus().runtime(),
+            ClusterEngine::Client(engine) => engine.runtime(),
+        }
+    }
+
+    /// Returns the names of the members whose circuit breaker is open.
+    pub fn unreachable_members(self) -> Vec<String> {
+        match self {
+            ClusterEngine::Member(engine) => engine.net().map(|net| net.silent).unwrap_or_default(),
+            ClusterEngine::Client(engine) => {
+                // A client's circuit breakers are keyed by address.
+                let addresses = engine.status().map(|link| link.net.silent).unwrap_or_default();
+                let (_, mut members) = engine.known_members();
+                members.retain(|member| addresses.contains(&member.address));
+                members.into_iter().map(|member| member.name).collect()
+            }
+        }
+    }
+
+    /// Explains why a session cannot be opened, and what to do; `None` if no cause is known.
+    pub fn explain_unavailable(self) -> Option<String> {
+        let (failures, advice) = match self {
+            ClusterEngine::Member(engine) => {
+                if let Some(refusal) = engine.status().refused.into_values().next() {
+                    return Some(format!("the session is not open. {refusal}"));
+                }
+                let advice = "a majority of the members has to run, each with its address in \
+                              `peers` or `seeds`";
+                (engine.failures(), advice)
+            }
+            ClusterEngine::Client(engine) => (
+                engine.failures(),
+                "the members have to run, and `connect` has to name where they listen",
+            ),
+        };
+        let missing: Vec<String> =
+            failures.iter().map(|(who, why)| format!("{who} ({})", why.message())).collect();
+        let missing = Some(missing.join(", ")).filter(|missing| !missing.is_empty())?;
+        Some(format!("the session is not open, for no answer comes from {missing}; {advice}"))
+    }
+}
