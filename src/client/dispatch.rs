@@ -149,11 +149,6 @@ pub(super) fn name_of(connection: &Connection) -> String {
     }
 }
 
-/// Returns the error for an operation whose answer the cluster no longer has.
-pub fn forgotten() -> Error {
-    unavailable("it was asked again too late: whether it was done is not known")
-}
-
 /// Returns whether an operation may wait in the cluster after its answer.
 fn may_wait(request: &Request) -> bool {
     matches!(
@@ -441,7 +436,7 @@ impl RequestDispatcher {
                 Ok(Outcome::Refused(Refusal::Forgotten))
                     if !may_wait(request) && !matches!(request.op, Op::Release { .. }) =>
                 {
-                    Err(forgotten())
+                    Err(Refusal::Forgotten.into())
                 }
                 Err(error) if error.status() == Status::Unavailable && request.may_repeat() => {
                     retry = Some(error);

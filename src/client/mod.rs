@@ -14,7 +14,7 @@ mod survey;
 mod targets;
 mod wire;
 
-pub use dispatch::{SessionListener, forgotten};
+pub use dispatch::SessionListener;
 pub use link::{ClusterLink, ClusterLinkOptions, ClusterLinkStatus};
 pub use survey::MemberReport;
 #[cfg(test)]

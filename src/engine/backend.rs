@@ -15,6 +15,9 @@ use crate::ledger::{
 use crate::plug::Capabilities;
 use crate::store::{RedbState, SyncTimes};
 
+/// Most grants per [`Backend::query_grants`]. With the longest keys they fill half a message.
+pub const GRANTS_PER_QUERY: usize = 512;
+
 /// Receives the status of each queried grant, in the order of the query.
 pub type GrantsCompletion = Box<dyn FnOnce(Result<Vec<GrantStatus>>) + Send>;
 

@@ -34,7 +34,7 @@ use std::time::Duration;
 use crate::base::{Error, Moment, Result, SessionId, Status, Token};
 use crate::ledger::{Event, Outcome, Request};
 
-pub use backend::{Backend, Engine, EngineKind, GrantsCompletion, StorageStatus};
+pub use backend::{Backend, Engine, EngineKind, GRANTS_PER_QUERY, GrantsCompletion, StorageStatus};
 pub use calls::CallOrigin;
 pub use cluster::ClusterEngine;
 pub use memory::MemoryEngine;

@@ -6,20 +6,15 @@
 //! Any member accepts operations. The member that was asked keeps the waits for locks. Such a
 //! wait ends with an event that this member sees in its own copy of the ledger, or with the
 //! answer of the operation itself.
-#![expect(clippy::disallowed_methods, reason = "times early releases on the member's runtime")]
 
-use std::collections::VecDeque;
 use std::path::Path;
-use std::sync::{Arc, Mutex, OnceLock, Weak, mpsc};
+use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use crate::base::interrupt::{self, receive};
-use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::worker_pool::WorkerPool;
-use crate::base::{Clock, Error, Key, NodeId, Result, Rng, SessionId, Status, SystemRng, Token};
+use crate::base::{Clock, Error, Key, NodeId, Result, Rng, Status, SystemRng};
 use crate::consensus::{
     self, Consensus, ConsensusObserver, ConsensusOptions, ConsensusParts, DiskSpace,
     ElectionTiming, LocalIdentity, NodeAddresses, PeerNetwork, PeerServer, PeerTransport,
@@ -47,12 +42,6 @@ use super::{
 const SNAPSHOT_AFTER: u64 = 8 << 20;
 /// Log entries that stay in the log after a snapshot, for followers that are a little behind.
 const KEEP: u64 = 512;
-
-/// Age at which a release that was answered early is checked. By then it is applied, unless a
-/// leader has failed.
-const SETTLE: Duration = Duration::from_millis(400);
-/// Number of releases that one check covers at most.
-const SETTLE_AT_ONCE: usize = 4096;
 
 /// Name of the value in the data directory that holds the cluster's identity.
 pub(super) const LINEAGE: &str = "cluster.lineage";
@@ -127,24 +116,6 @@ struct RaftEngineCore {
     writer: Option<Arc<WorkerPool>>,
     clients: Arc<ClientService>,
     ended: Mutex<Option<Error>>,
-    /// Releases that were answered early, perhaps before a majority had them, and the times at
-    /// which to check that the grants are gone.
-    released: Mutex<UnconfirmedReleases>,
-}
-
-#[derive(Default)]
-struct UnconfirmedReleases {
-    /// Ordered by the time of the check.
-    grants: VecDeque<UnconfirmedRelease>,
-    /// A check is scheduled.
-    armed: bool,
-}
-
-struct UnconfirmedRelease {
-    look: Instant,
-    session: SessionId,
-    key: Key,
-    token: Token,
 }
 
 impl RaftEngineCore {
@@ -160,7 +131,6 @@ impl RaftEngineCore {
             state: state.clone(),
             writer,
             ended: Mutex::default(),
-            released: Mutex::default(),
         })
     }
 
@@ -286,32 +256,6 @@ pub(super) fn waits(request: &Request) -> Option<(SessionRequestId, u64)> {
     }
 }
 
-/// Remembers a release, and schedules a check of it.
-fn settle_later(
-    front: &Arc<RaftEngineCore>,
-    consensus: &Weak<Consensus>,
-    released: UnconfirmedRelease,
-) {
-    let look = released.look;
-    let armed = {
-        let mut waiting = lock(&front.released);
-        waiting.grants.push_back(released);
-        std::mem::replace(&mut waiting.armed, true)
-    };
-    if !armed {
-        look_at(front, consensus, look);
-    }
-}
-
-fn look_at(front: &Arc<RaftEngineCore>, consensus: &Weak<Consensus>, time: Instant) {
-    if let Some(running) = consensus.upgrade() {
-        let (front, consensus) = (front.clone(), consensus.clone());
-        running.after(time.saturating_duration_since(Instant::now()), move || {
-            settle(&front, &consensus)
-        });
-    }
-}
-
 impl LedgerReader for RaftEngine {
     fn query(&self, query: Query) -> Result<QueryResult> {
         match query {
@@ -327,76 +271,9 @@ impl LedgerReader for RaftEngine {
 
 #[cfg(test)]
 impl RaftEngine {
-    /// Acts as if a release of this grant had been answered early and then lost.
-    pub(super) fn forget_release(&self, session: SessionId, key: &Key, token: Token) {
-        let released =
-            UnconfirmedRelease { look: Instant::now(), session, key: key.clone(), token };
-        settle_later(&self.front, &Arc::downgrade(&self.consensus), released);
-    }
-
     /// Returns whether this member has to learn at once that entries are committed.
     pub(super) fn needs_commits(&self) -> bool {
         ConsensusObserver::needs_commits(&*self.front)
-    }
-
-    /// Returns whether all releases that were due at this time have been checked.
-    pub(super) fn has_looked(&self, at: Instant) -> bool {
-        lock(&self.front.released).grants.iter().all(|r| r.look > at)
-    }
-}
-
-/// Checks the releases that are due, and repeats those that were lost.
-fn settle(front: &Arc<RaftEngineCore>, consensus: &Weak<Consensus>) {
-    let Some(running) = consensus.upgrade() else { return };
-    let due: Vec<UnconfirmedRelease> = {
-        let mut waiting = lock(&front.released);
-        let now = Instant::now();
-        let due = waiting.grants.iter().take(SETTLE_AT_ONCE).take_while(|r| r.look <= now).count();
-        waiting.grants.drain(..due).collect()
-    };
-    // A leader may have answered the release of a grant that this member has not applied yet.
-    // That grant may still appear here, with its release lost, so it is checked again later.
-    let (known, unknown): (Vec<_>, Vec<_>) = running.read_local(|ledger| {
-        let last = ledger.last_token();
-        due.into_iter().partition(|r| r.token <= last || mutant!("unapplied-release-dropped"))
-    });
-    for released in unknown {
-        settle_later(
-            front,
-            consensus,
-            UnconfirmedRelease { look: Instant::now() + SETTLE, ..released },
-        );
-    }
-    let held = running.read_local(|ledger| {
-        known.into_iter().filter(|r| ledger.frees(&r.key, r.session, r.token)).collect::<Vec<_>>()
-    });
-    for released in held {
-        let request = Request {
-            session: released.session,
-            seq: 0,
-            op: Op::Release { key: released.key.clone(), token: released.token },
-        };
-        let (front, consensus) = (front.clone(), consensus.clone());
-        // Without a majority the release is tried again until there is one.
-        let again = Box::new(move |answer: Result<Outcome>| {
-            if answer.is_err_and(|e| e.status() == Status::Unavailable) {
-                settle_later(
-                    &front,
-                    &consensus,
-                    UnconfirmedRelease { look: Instant::now() + SETTLE, ..released },
-                );
-            }
-        });
-        running.submit(request, again);
-    }
-    let next = {
-        let mut waiting = lock(&front.released);
-        let next = waiting.grants.front().map(|r| r.look);
-        waiting.armed = next.is_some();
-        next
-    };
-    if let Some(look) = next {
-        look_at(front, consensus, look);
     }
 }
 
@@ -625,28 +502,6 @@ impl RaftEngine {
         &self.consensus
     }
 
-    /// Releases a lock of a session of this process. The answer may come before a majority has
-    /// the release on disk. If the leader fails in that moment, this member notices that the
-    /// lock is still held and releases it again. If this process ends too, its session expires
-    /// and frees the lock.
-    fn release_early(&self, request: &Request, key: Key, token: Token, done: Completion) {
-        let (front, consensus, session) =
-            (self.front.clone(), Arc::downgrade(&self.consensus), request.session);
-        self.consensus.submit_early(
-            request.clone(),
-            Box::new(move |answer| {
-                if matches!(answer, Ok(Outcome::Released { left: 0 })) {
-                    settle_later(
-                        &front,
-                        &consensus,
-                        UnconfirmedRelease { look: Instant::now() + SETTLE, session, key, token },
-                    );
-                }
-                done(answer);
-            }),
-        );
-    }
-
     /// Returns how stale this replica may be. A standalone node's is always current.
     fn age(&self) -> Duration {
         self.as_cluster().map_or(Duration::ZERO, |_| self.consensus.applied_age())
@@ -686,10 +541,10 @@ impl Backend for RaftEngine {
     fn submit(&self, request: &Request, done: Completion) {
         let Some((op, wait_ms)) = waits(request) else {
             return match &request.op {
-                // Only a release without a number is answered early. A numbered one may be
-                // repeated by another process, which can end before it checks the release.
-                Op::Release { key, token } if request.seq == 0 => {
-                    self.release_early(request, key.clone(), *token, done)
+                // May be acknowledged before it commits; the session confirms it later. A numbered
+                // release may be retried by another process, which could exit before confirming it.
+                Op::Release { .. } if request.seq == 0 => {
+                    self.consensus.submit_early(request.clone(), done);
                 }
                 _ => self.consensus.submit(request.clone(), done),
             };

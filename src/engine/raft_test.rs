@@ -191,30 +191,6 @@ fn a_wiped_directory_is_not_made_anew() {
 }
 
 #[test]
-fn a_release_that_was_answered_and_lost_is_made_again() {
-    let place = RaftTestCluster::new(1);
-    let engine = place.open(0).unwrap();
-    let session = open_session(&engine);
-    let key = Key::new(b"k").unwrap();
-    let token = acquire(&engine, session, 1, "k");
-    let kept = acquire(&engine, session, 2, "kept");
-    engine.forget_release(session, &key, token);
-    wait_until("it is free", || engine.lock(&key).unwrap().is_none());
-    assert_eq!(engine.lock(&Key::new(b"kept").unwrap()).unwrap().unwrap().holders[0].token, kept);
-    // This release is checked before the member has applied the grant. That happens when a
-    // leader has reported a grant that this member does not yet know to be committed.
-    let later = Key::new(b"later").unwrap();
-    engine.forget_release(session, &later, Token(kept.0 + 1));
-    let due = tokio::time::Instant::now();
-    wait_until("it is looked at", || engine.has_looked(due));
-    assert_eq!(acquire(&engine, session, 3, "later"), Token(kept.0 + 1));
-    wait_until("it is free as well", || engine.lock(&later).unwrap().is_none());
-    // A normal release in a cluster of one member: it is answered, and then the lock is free.
-    release(&engine, session, &Key::new(b"kept").unwrap(), kept).unwrap();
-    wait_until("that one too", || engine.counts().unwrap().locks == 0);
-}
-
-#[test]
 fn a_release_that_is_made_again_gives_back_once() {
     let place = RaftTestCluster::new(1);
     let engine = place.open(0).unwrap();

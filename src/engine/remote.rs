@@ -9,6 +9,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak, mpsc};
 use std::time::Duration;
 
+use super::backend::GRANTS_PER_QUERY;
 use super::delivery::OutcomeDelivery;
 use super::raft::{late_end, waits};
 use super::{
@@ -20,7 +21,7 @@ use crate::base::sync::lock;
 use crate::base::{Error, Key, Result, SessionId, Status, Token};
 use crate::client::{
     ClientQuery, ClientQueryResult, ClientRequest, ClusterLink, ClusterLinkOptions,
-    ClusterLinkStatus, MemberInfo, MemberReport, SessionEvent, SessionListener, forgotten,
+    ClusterLinkStatus, MemberInfo, MemberReport, SessionEvent, SessionListener,
 };
 use crate::ledger::{
     Event, GrantId, GrantStatus, HolderChange, KeyPattern, LedgerCounts, LockView, Op, Outcome,
@@ -30,14 +31,10 @@ use crate::net::AdminCommand;
 
 /// Delay after which a request is repeated that waits in the cluster, and that no member has answered.
 const AGAIN: Duration = Duration::from_secs(1);
-/// Delay after which released locks are checked to be free.
-const SETTLE: Duration = Duration::from_secs(1);
 /// Delay after which a failed registration of a watch is retried.
 const WATCH_RETRY: Duration = Duration::from_millis(100);
 /// Number of locks that one answer holds at most.
 const PAGE: usize = 1_024;
-/// Number of grants in one query of their status. With the longest keys it fills half a message.
-const GRANTS_PER_QUERY: usize = 512;
 
 /// A session of this process.
 #[derive(Default)]
@@ -58,10 +55,6 @@ struct ClientEngineState {
     repeated: HashSet<SessionRequestId>,
     /// Number of connections so far.
     connections: u64,
-    /// Releases that were answered early, perhaps before a majority had them.
-    released: Vec<GrantId>,
-    /// A check of the releases is scheduled.
-    will_look: bool,
     /// Initial states of watches, of which the last part has not arrived yet.
     begins: HashMap<KeyPattern, Vec<HolderChange>>,
     /// Patterns that are being registered or removed at the member. The flag is set if the desired
@@ -102,17 +95,10 @@ impl ClientEngineState {
             (Outcome::Granted { token, .. }, _) => self.granted(request, *token),
             (
                 Outcome::Released { left: 0 } | Outcome::NotHolder { .. },
-                Op::Release { token, key },
+                Op::Release { token, .. },
             ) => {
                 if let Some(OwnedSession { held, .. }) = self.sessions.get_mut(&request.session) {
                     held.remove(token);
-                }
-                if matches!(outcome, Outcome::Released { .. }) {
-                    self.released.push(GrantId {
-                        session: request.session,
-                        key: key.clone(),
-                        token: *token,
-                    });
                 }
             }
             (Outcome::ReleasedMany { .. }, Op::ReleaseAll) => {
@@ -167,7 +153,9 @@ impl ClientEngineCore {
             }
             Ok(Outcome::Queued { .. }) => {}
             // The session gives back a lock that it may have.
-            Ok(Outcome::Refused(Refusal::Forgotten)) => self.answer(op, Err(forgotten())),
+            Ok(Outcome::Refused(Refusal::Forgotten)) => {
+                self.answer(op, Err(Refusal::Forgotten.into()))
+            }
             answer => {
                 if let Ok(outcome) = &answer
                     && self.delivery.is_parked(op)
@@ -206,43 +194,6 @@ impl ClientEngineCore {
         );
     }
 
-    /// Schedules a check whether released locks are free. The leader that answered the release
-    /// may have failed before a majority had it. Locks that are still held are then released
-    /// again.
-    fn look_later(self: &Arc<ClientEngineCore>) {
-        let Some(link) = self.link.get().and_then(Weak::upgrade) else { return };
-        let mut kept = self.kept();
-        if kept.released.is_empty() || std::mem::replace(&mut kept.will_look, true) {
-            return;
-        }
-        drop(kept);
-        let front = self.clone();
-        link.after(SETTLE, move || front.look());
-    }
-
-    fn look(self: &Arc<ClientEngineCore>) {
-        let mut kept = self.kept();
-        let released = std::mem::take(&mut kept.released);
-        kept.will_look = false;
-        drop(kept);
-        for page in released.chunks(GRANTS_PER_QUERY) {
-            self.query_grants(page.to_vec(), |front, grant, status| {
-                if !matches!(status, GrantStatus::Held | GrantStatus::Revoked) {
-                    return;
-                }
-                let op = Op::Release { key: grant.key.clone(), token: grant.token };
-                if let Some(link) = front.link.get().and_then(Weak::upgrade) {
-                    link.submit(
-                        Request { session: grant.session, seq: 0, op },
-                        Box::new(|_, _| {}),
-                    );
-                }
-                front.kept().released.push(grant);
-                front.look_later();
-            });
-        }
-    }
-
     /// Reports a grant as lost if this process believes that it holds it, and the cluster does not.
     fn compare(self: &Arc<ClientEngineCore>, grant: GrantId, status: GrantStatus) {
         let GrantId { session, key, token } = grant;
@@ -258,12 +209,8 @@ impl ClientEngineCore {
         }
     }
 
-    /// Calls `handle` with the status of each grant. Retries until the cluster responds.
-    fn query_grants(
-        self: &Arc<ClientEngineCore>,
-        mut grants: Vec<GrantId>,
-        handle: fn(&Arc<ClientEngineCore>, GrantId, GrantStatus),
-    ) {
+    /// Compares grants with the ledger. Retries until the cluster responds.
+    fn verify_grants(self: &Arc<ClientEngineCore>, mut grants: Vec<GrantId>) {
         let Some(link) = self.link.get().and_then(Weak::upgrade) else { return };
         let kept = self.kept();
         grants.retain(|grant| kept.sessions.contains_key(&grant.session));
@@ -275,11 +222,11 @@ impl ClientEngineCore {
         link.query_later(query, move |response| {
             if let Ok(ClientQueryResult::Ledger(QueryResult::Grants(statuses))) = response {
                 let results = grants.into_iter().zip(statuses);
-                return results.for_each(|(grant, status)| handle(&front, grant, status));
+                return results.for_each(|(grant, status)| front.compare(grant, status));
             }
             tracing::debug!(?response, "cannot verify grants; retrying");
             if let Some(link) = front.link.get().and_then(Weak::upgrade) {
-                link.after(AGAIN, move || front.query_grants(grants, handle));
+                link.after(AGAIN, move || front.verify_grants(grants));
             }
         });
     }
@@ -429,7 +376,7 @@ impl SessionListener for Arc<ClientEngineCore> {
         drop(kept);
         asked.into_iter().for_each(|op| self.ask_again(op));
         for page in held.chunks(GRANTS_PER_QUERY) {
-            self.query_grants(page.to_vec(), ClientEngineCore::compare);
+            self.verify_grants(page.to_vec());
         }
     }
 }
@@ -603,7 +550,6 @@ impl Backend for ClientEngine {
         let note = move |request: Request, answer: Result<Outcome>| {
             if let Ok(outcome) = &answer {
                 front.kept().note(&request, outcome);
-                front.look_later();
             }
             done(request, answer);
         };

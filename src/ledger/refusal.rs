@@ -113,7 +113,8 @@ impl From<Refusal> for Error {
             ),
             Refusal::Cancelled => Error::from(Status::Cancelled),
             Refusal::Forgotten => {
-                Error::new(Status::Misuse, "seq: older than the session remembers")
+                let text = "outcome unknown: the retry arrived after the result was discarded";
+                Error::new(Status::Unavailable, text)
             }
         }
     }

@@ -81,10 +81,7 @@ impl Session {
                     // The outcome does not say which of the keys has this token. For the others
                     // the release has no effect.
                     for key in &keys {
-                        let op = Op::Release { key: key.clone(), token };
-                        this.context
-                            .engine
-                            .submit(&Request { session, seq: 0, op }, Box::new(|_| {}));
+                        this.state.release_lost(key.clone(), token);
                     }
                     this.send_as_heir(keys, wait_ms, asked);
                 }
@@ -107,12 +104,7 @@ impl Session {
                 this.hand_to_itself(session, key, token, number)
             }
             // Only an exclusive lock can be handed over.
-            Ok(Outcome::Refused(_)) => {
-                this.context.engine.submit(
-                    &Request { session, seq: 0, op: Op::Release { key, token } },
-                    Box::new(|_| {}),
-                );
-            }
+            Ok(Outcome::Refused(_)) => this.state.release_lost(key, token),
             _ => {}
         };
         self.context.engine.submit(&Request { session, seq: 0, op }, Box::new(done));

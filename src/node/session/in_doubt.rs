@@ -1,23 +1,37 @@
-//! Requests in doubt: it is not known whether they took effect, because the answer was lost with
-//! a leader, a majority or the connection.
+//! Retries of requests whose effect is unknown. Engines never retry a release themselves.
 //!
-//! The caller of such a request has received an error and holds nothing. If the cluster has
-//! granted the lock all the same, the session's renewals would keep it for nobody. So the
-//! request is cancelled, and cancelled again after each answered renewal until the cancellation
-//! is answered.
+//! A request is in doubt if its response was lost with a leader, a quorum or the connection. The
+//! caller has received an error and holds nothing, but the session's renewals would keep a lock that
+//! was granted all the same. So an acquisition is cancelled and a release is resent, after each
+//! successful renewal until the ledger responds. A numbered release is applied only once.
 //!
-//! A release in doubt is sent again in the same way. If it has a number, the cluster applies it
-//! only once.
+//! A leader also acknowledges a release before it commits, and loses it if it then fails. The
+//! session therefore checks later that the grant has ended, and releases it again otherwise. That is
+//! idempotent, because a release of a reentrant lock is never acknowledged early.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 use super::state::{InDoubtRequest, SessionState};
+use crate::base::clock::NS_PER_MS;
 use crate::base::mutant::mutant;
-use crate::base::{Error, Key, Result, Status, Token};
-use crate::client::forgotten;
-use crate::engine::Completion;
-use crate::ledger::{Op, Outcome, Refusal, Request};
+use crate::base::sync::lock;
+use crate::base::{Error, Key, Moment, Result, Status, Token};
+use crate::engine::{Completion, GRANTS_PER_QUERY};
+use crate::ledger::{GrantId, GrantStatus, Op, Outcome, Refusal, Request};
+
+/// Age by which every replica has applied a release, unless a leader has failed, ns.
+const CONFIRM_AFTER_NS: u64 = 400 * NS_PER_MS;
+
+/// Acknowledged releases that are not known to have committed. Two generations let one query cover
+/// many releases, each of which is at least [`CONFIRM_AFTER_NS`] old.
+#[derive(Default)]
+pub(super) struct UnconfirmedReleases {
+    young: Vec<GrantId>,
+    old: Vec<GrantId>,
+    /// Time at which `old` is checked, BOOTTIME ns.
+    due_ns: u64,
+}
 
 /// Returns whether a request that failed with this error may have taken effect.
 pub(super) fn in_doubt(error: &Error) -> bool {
@@ -65,7 +79,12 @@ impl SessionState {
                     if let Op::Release { key, token } = request.op {
                         state.retry_later(InDoubtRequest::ForgottenRelease(key, token));
                     }
-                    return told(Err(forgotten()));
+                    return told(Err(Refusal::Forgotten.into()));
+                }
+                Ok(Outcome::Released { left: 0 }) => {
+                    if let Op::Release { key, token } = request.op {
+                        state.confirm_later(GrantId { session: request.session, key, token });
+                    }
                 }
                 Ok(_) | Err(_) => {}
             }
@@ -105,10 +124,63 @@ impl SessionState {
             Err(e) if in_doubt(&e) && state.id() == session && !mutant!("release-forgotten") => {
                 state.retry_later(InDoubtRequest::LostGrant(key, token));
             }
-            Ok(Outcome::Released { left: 1.. }) => state.release_lost(key, token),
+            Ok(Outcome::Released { left: 0 }) => {
+                state.confirm_later(GrantId { session, key, token })
+            }
+            Ok(Outcome::Released { .. }) => state.release_lost(key, token),
             Ok(_) | Err(_) => {}
         });
         self.context.engine.submit(&Request { session, seq: 0, op }, done);
+    }
+
+    fn confirm_later(&self, grant: GrantId) {
+        if !self.context.engine.answers_may_be_lost() {
+            return;
+        }
+        let mut releases = lock(&self.unconfirmed);
+        let was_idle = releases.young.is_empty() && releases.old.is_empty();
+        releases.young.push(grant);
+        drop(releases);
+        if was_idle {
+            self.wake_keeper();
+        }
+    }
+
+    /// Checks the acknowledged releases that are due. Returns the time until the next check, ns.
+    pub(super) fn confirm_releases(self: &Arc<SessionState>, now: Moment) -> u64 {
+        let mut releases = lock(&self.unconfirmed);
+        if releases.young.is_empty() && releases.old.is_empty() {
+            return u64::MAX;
+        }
+        if now.boottime_ns < releases.due_ns {
+            return releases.due_ns - now.boottime_ns;
+        }
+        let young = std::mem::take(&mut releases.young);
+        let mut due = std::mem::replace(&mut releases.old, young);
+        releases.due_ns = now.boottime_ns + CONFIRM_AFTER_NS;
+        drop(releases);
+        // A session that has ended holds nothing.
+        due.retain(|grant| grant.session == self.id());
+        for page in due.chunks(GRANTS_PER_QUERY) {
+            let (state, grants) = (self.clone(), page.to_vec());
+            let done = move |statuses: Result<Vec<GrantStatus>>| {
+                let statuses =
+                    statuses.unwrap_or_else(|_| vec![GrantStatus::Unknown; grants.len()]);
+                for (grant, status) in grants.into_iter().zip(statuses) {
+                    match status {
+                        GrantStatus::Ended => {}
+                        GrantStatus::Unknown if mutant!("unapplied-release-dropped") => {}
+                        // A lagging replica may yet apply the grant, but not its release.
+                        GrantStatus::Unknown => state.confirm_later(grant),
+                        GrantStatus::Held | GrantStatus::Revoked => {
+                            state.release_lost(grant.key, grant.token);
+                        }
+                    }
+                }
+            };
+            self.context.engine.query_grants(page.to_vec(), Box::new(done));
+        }
+        CONFIRM_AFTER_NS
     }
 
     /// Gives back the locks that a request may have been granted, by cancelling the request.
@@ -133,3 +205,7 @@ impl SessionState {
         self.context.engine.submit(&Request { session, seq: 0, op }, done);
     }
 }
+
+#[cfg(test)]
+#[path = "in_doubt_test.rs"]
+mod tests;

@@ -7,6 +7,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use super::grants::{GrantAlert, Grants, LeaseStart};
+use super::in_doubt::UnconfirmedReleases;
 use crate::base::clock::NS_PER_MS;
 use crate::base::interrupt;
 use crate::base::mutant::mutant;
@@ -120,6 +121,7 @@ pub(in crate::node) struct SessionState {
     pub(super) next_seq: AtomicU64,
     pending: Mutex<HashMap<u64, PendingAcquire>>,
     doubts: Mutex<Vec<InDoubtRequest>>,
+    pub(super) unconfirmed: Mutex<UnconfirmedReleases>,
     pub(in crate::node) grants: Grants,
     /// Comparison of the local clock with the ledger's.
     cross: Mutex<LedgerClockCheck>,
@@ -199,6 +201,7 @@ impl SessionState {
             next_seq: AtomicU64::new(1),
             pending: Mutex::default(),
             doubts: Mutex::default(),
+            unconfirmed: Mutex::default(),
             grants: Grants::new(lives_ns),
             cross: Mutex::default(),
             opened_signal: Default::default(),
@@ -664,7 +667,12 @@ impl SessionState {
                 }
             }
         }
-        let period = self.period_ns();
+        self.confirm_releases(now).min(self.renew_if_due(now))
+    }
+
+    /// Returns the time until the next renewal is due, ns.
+    fn renew_if_due(self: &Arc<SessionState>, now: Moment) -> u64 {
+        let (id, period) = (self.id(), self.period_ns());
         if id.0 != 0 && self.observer.upgrade().is_some_and(|node| node.host_silent(id)) {
             // Without renewals the session's locks become free: others must not wait for a host
             // that is stuck.
