@@ -51,8 +51,9 @@ check: verify python ## format, lints, unit, virtual-time and in-process Python 
 	@echo "make check: passed"
 
 test: verify server ## `check`, plus C, C++, the simulator and real processes
-	@echo "test: linting the feature set that make install ships"
+	@echo "test: linting the feature sets that make install ships"
 	@$(CARGO) clippy --features capi -- -D warnings
+	@$(CARGO) clippy -p tenure --no-default-features --features capi -- -D warnings
 	@scripts/rust-tests.sh test
 	@$(PYTEST) --suite unit,integration
 	@echo "make test: passed"
@@ -106,8 +107,8 @@ test-tsan: ## C and C++ under ThreadSanitizer (needs rustup)
 
 test-dist: python ## the published library: symbols, link flags and instruction counts
 	@$(SETUP) native valgrind
-	@$(CARGO) clippy -p tenure --no-default-features -- -D warnings
 	@scripts/dist-library.sh
+	@scripts/dist-library.sh minimal
 	@$(PYTEST) --suite dist
 
 test-upgrade: python ## rolling upgrade and downgrade under load; OLD=REVISION (this one)
@@ -191,7 +192,7 @@ screenshots: python ## regenerate the pictures of the status page in docs/
 
 ##@ Installation (PROFILE=dist builds slowly, with link-time optimization)
 
-.PHONY: install wheel
+.PHONY: install install-minimal wheel
 install: ## install the library, headers, CMake and pkg-config files and commands; PREFIX, LIBDIR
 ifeq ($(PROFILE),dist)
 	@$(CARGO) build --profile dist -p tenure-python -p tenure-sql
@@ -201,6 +202,10 @@ else
 	@$(CARGO) build --release --features capi
 	@LIBDIR=$(LIBDIR) bindings/cpp/install.sh $(PREFIX) $(CARGO_TARGET_DIR)/release
 endif
+
+install-minimal: ## install a library with only the gate, the epoch fence and in-process locks
+	@scripts/dist-library.sh minimal
+	@LIBDIR=$(LIBDIR) COMMAND= bindings/cpp/install.sh $(PREFIX) $(CARGO_TARGET_DIR)/dist-minimal
 
 wheel: ## build the Python wheel into dist/
 	@$(SETUP) wheel

@@ -2250,22 +2250,6 @@ int32_t tenure_catalog_lease_finish(struct tenure_catalog_lease lease, struct te
 void tenure_catalog_lease_free(struct tenure_catalog_lease lease);
 
 /**
- * Waits until a node can be used. A member of a cluster can be used once a majority is
- * connected and the node's session is open. Any other node can be used as soon as it is opened.
- *
- * Parameters: node; timeout_ms - how long to wait; err - may be NULL.
- * Returns: #TENURE_OK; #TENURE_TIMEOUT; #TENURE_FORBIDDEN for a client without rights;
- * #TENURE_LIMIT for one whose share of sessions is used up; #TENURE_POISONED when the cluster
- * has refused this node, the message says why; #TENURE_CLOSED; #TENURE_WOULD_DEADLOCK in a
- * callback; #TENURE_BAD_HANDLE; #TENURE_FORKED.
- * Threads: any; waits.
- * Since: 0.1.
- */
-int32_t tenure_node_wait_ready(struct tenure_node node,
-                               uint64_t timeout_ms,
-                               struct tenure_error *err);
-
-/**
  * Lists the members of the cluster as JSON, as this node knows them: `[{"name", "address",
  * "voter", "leader", "log_end"}]`. The list is empty until the node has heard from the cluster.
  * `log_end` is the index after the last entry that the member has on disk; only the leader
@@ -3284,6 +3268,22 @@ int32_t tenure_client_open(struct tenure_bytes addresses,
                            struct tenure_config config,
                            struct tenure_node *out_node,
                            struct tenure_error *err);
+
+/**
+ * Waits until a node can be used. A member of a cluster can be used once a majority is
+ * connected and the node's session is open. Any other node can be used as soon as it is opened.
+ *
+ * Parameters: node; timeout_ms - how long to wait; err - may be NULL.
+ * Returns: #TENURE_OK; #TENURE_TIMEOUT; #TENURE_FORBIDDEN for a client without rights;
+ * #TENURE_LIMIT for one whose share of sessions is used up; #TENURE_POISONED when the cluster
+ * has refused this node, the message says why; #TENURE_CLOSED; #TENURE_WOULD_DEADLOCK in a
+ * callback; #TENURE_BAD_HANDLE; #TENURE_FORKED.
+ * Threads: any; waits.
+ * Since: 0.1.
+ */
+int32_t tenure_node_wait_ready(struct tenure_node node,
+                               uint64_t timeout_ms,
+                               struct tenure_error *err);
 
 /**
  * Closes a node. Its orchestrators are closed first, which may take half of `timeout_ms`, but

@@ -5,12 +5,17 @@
 //! dependencies between them.
 #![deny(unsafe_code)]
 #![cfg_attr(any(test, tenure_fuzz), allow(clippy::disallowed_methods, clippy::disallowed_types))]
+// The full build checks these lints. The minimal one omits the only users of many shared items.
+#![cfg_attr(not(feature = "cluster"), allow(dead_code, unused_imports))]
 
+#[cfg(feature = "cluster")]
 pub mod admin;
 pub mod base;
+#[cfg(feature = "cluster")]
 pub(crate) mod client;
 #[cfg(test)]
 mod compat_test;
+#[cfg(feature = "cluster")]
 pub(crate) mod consensus;
 pub mod engine;
 pub mod fence;
@@ -20,12 +25,17 @@ pub mod ffi;
 pub mod fuzz;
 pub mod gate;
 pub mod ledger;
+#[cfg(feature = "cluster")]
 pub mod membership;
+#[cfg(feature = "cluster")]
 pub(crate) mod net;
 pub mod node;
+#[cfg(feature = "cluster")]
 pub mod ops;
+#[cfg(feature = "cluster")]
 pub mod orchestrator;
 pub mod plug;
+#[cfg(feature = "cluster")]
 pub mod shards;
 #[cfg(test)]
 mod sim;

@@ -30,6 +30,13 @@ impl Error {
         Error::new(Status::InvalidArgument, format!("{argument}: {why}"))
     }
 
+    /// Returns the [`Status::Unsupported`] error for an `action` that needs the full library.
+    #[cfg(not(feature = "cluster"))]
+    pub fn not_in_minimal_build(action: impl std::fmt::Display) -> Error {
+        let text = format!("cannot {action}: this is the minimal build; link the full library");
+        Error::new(Status::Unsupported, text)
+    }
+
     /// [`Status::Io`] for `what` (an operation and a path), keeping the operating system's number.
     pub fn io(what: impl fmt::Display, cause: &std::io::Error) -> Error {
         Error {

@@ -13,6 +13,7 @@ pub mod ids;
 pub mod interrupt;
 pub mod key;
 pub mod level;
+pub mod log_level;
 pub(crate) mod mutant;
 pub mod process;
 pub mod rng;

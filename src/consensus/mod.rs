@@ -83,14 +83,3 @@ pub use serve::PeerServer;
 pub use state_machine::ConsensusObserver;
 #[cfg(test)]
 pub(crate) use wire::{MessageLane, is_message};
-
-/// Returns the level at which a log record is to be shown. openraft reports every election and
-/// every missed heartbeat, which is of interest only in a search for a fault: its errors become
-/// `INFO`, and its other records `TRACE`.
-pub fn record_level(metadata: &tracing::Metadata<'_>) -> tracing::Level {
-    match *metadata.level() {
-        tracing::Level::ERROR if metadata.target().starts_with("openraft") => tracing::Level::INFO,
-        _ if metadata.target().starts_with("openraft") => tracing::Level::TRACE,
-        level => level,
-    }
-}

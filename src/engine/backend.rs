@@ -155,6 +155,7 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
     }
 
     /// Returns the interface to the cluster, if this node is a member or a client.
+    #[cfg(feature = "cluster")]
     fn as_cluster(&self) -> Option<super::ClusterEngine<'_>> {
         None
     }

@@ -2,30 +2,42 @@
 //! cluster, or in a lock service that the host provides.
 
 mod backend;
+#[cfg(feature = "cluster")]
 mod calls;
+#[cfg(feature = "cluster")]
 mod client_access;
+#[cfg(feature = "cluster")]
 mod client_service;
+#[cfg(feature = "cluster")]
 mod client_sessions;
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]
 mod client_test;
+#[cfg(feature = "cluster")]
 mod client_turns;
+#[cfg(feature = "cluster")]
 mod client_watches;
+#[cfg(feature = "cluster")]
 mod cluster;
 #[cfg(any(test, tenure_fuzz))]
 pub(crate) mod conversation;
 mod delivery;
+#[cfg(not(feature = "cluster"))]
+mod epochs_only;
 mod memory;
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]
 mod memory_test;
 mod plugged;
+#[cfg(feature = "cluster")]
 mod raft;
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]
 mod raft_test;
 mod reader;
+#[cfg(feature = "cluster")]
 mod recovery;
+#[cfg(feature = "cluster")]
 mod remote;
 mod watch;
 
@@ -35,13 +47,20 @@ use crate::base::{Error, Moment, Result, SessionId, Status, Token};
 use crate::ledger::{Event, Outcome, Request};
 
 pub use backend::{Backend, Engine, EngineKind, GRANTS_PER_QUERY, GrantsCompletion, StorageStatus};
+#[cfg(feature = "cluster")]
 pub use calls::CallOrigin;
+#[cfg(feature = "cluster")]
 pub use cluster::ClusterEngine;
+#[cfg(not(feature = "cluster"))]
+pub use epochs_only::EpochsOnlyEngine;
 pub use memory::MemoryEngine;
 pub use plugged::{PluggedEngine, PluggedOptions};
+#[cfg(feature = "cluster")]
 pub use raft::{MemberOptions, RaftEngine, RaftOptions};
 pub use reader::LedgerReader;
+#[cfg(feature = "cluster")]
 pub use recovery::{SurvivorReport, inspect_survivor, recover_survivor};
+#[cfg(feature = "cluster")]
 pub use remote::ClientEngine;
 pub use watch::KeyWatch;
 
@@ -106,6 +125,7 @@ pub trait EventSink: Send + Sync {
     ///
     /// # Errors
     /// Any error is returned to the caller. A client retries [`Status::Unavailable`].
+    #[cfg(feature = "cluster")]
     fn handle_call(&self, _origin: &CallOrigin, _payload: &[u8]) -> Result<Vec<u8>> {
         Err(Status::Unavailable.into())
     }

@@ -16,28 +16,6 @@ use crate::node::RIGHTS_MAX;
 /// Characters of a join token.
 const TOKEN_TEXT: usize = 64;
 
-/// Waits until a node can be used. A member of a cluster can be used once a majority is
-/// connected and the node's session is open. Any other node can be used as soon as it is opened.
-///
-/// Parameters: node; timeout_ms - how long to wait; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_TIMEOUT; #TENURE_FORBIDDEN for a client without rights;
-/// #TENURE_LIMIT for one whose share of sessions is used up; #TENURE_POISONED when the cluster
-/// has refused this node, the message says why; #TENURE_CLOSED; #TENURE_WOULD_DEADLOCK in a
-/// callback; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Threads: any; waits.
-/// Since: 0.1.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_node_wait_ready(
-    node: tenure_node,
-    timeout_ms: u64,
-    err: *mut tenure_error,
-) -> i32 {
-    guard_clone(node.id, err, |n: NodeObject| {
-        log::check_may_wait()?;
-        n.node.wait_ready(Duration::from_millis(timeout_ms))
-    })
-}
-
 /// Lists the members of the cluster as JSON, as this node knows them: `[{"name", "address",
 /// "voter", "leader", "log_end"}]`. The list is empty until the node has heard from the cluster.
 /// `log_end` is the index after the last entry that the member has on disk; only the leader

@@ -14,7 +14,6 @@ use super::types::{TENURE_FOREVER, tenure_bytes, tenure_config, tenure_error, te
 use crate::base::ids::NODE_ID_MAX;
 use crate::base::{Error, Result, Status};
 use crate::node::Node;
-use crate::ops;
 use crate::plug::{AcquireOutcome, Capabilities, LockService, ReportedHolder};
 
 /// Every grant has a fencing token, 1 to 2^63-1. It is larger than those of all earlier grants
@@ -386,7 +385,8 @@ pub unsafe extern "C" fn tenure_node_open_with_service(
         service.host.clone().hand(|| {
             let config = settings(config)?;
             let service = Arc::new(service);
-            let node = ops::open(&config, || Node::open_with_service(&config, service))?;
+            let node =
+                super::node::open_serving(&config, || Node::open_with_service(&config, service))?;
             let handle = published(node)?;
             // SAFETY: the header asks for a writable place.
             unsafe { out.set(handle) };

@@ -25,10 +25,10 @@ use super::foreign;
 use super::guard::guard;
 use super::inject;
 use super::types::{tenure_bytes, tenure_error, tenure_log_fn, tenure_log_level};
+use crate::base::log_level::record_level;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status, process};
 use crate::node;
-use crate::node::record_level;
 
 /// Most lines that wait in the queue. Further lines are dropped, and counted.
 const WAITING_MAX: usize = 1024;

@@ -13,8 +13,11 @@
 mod args;
 mod asynchronous;
 mod callback;
+#[cfg(feature = "cluster")]
 mod catalog;
+#[cfg(feature = "cluster")]
 mod catalog_host;
+#[cfg(feature = "cluster")]
 mod cluster;
 mod config;
 mod error;
@@ -31,19 +34,30 @@ mod lock_service;
 mod log;
 mod node;
 mod once;
+#[cfg(feature = "cluster")]
 mod ops;
 mod options;
+#[cfg(feature = "cluster")]
 mod orchestrator;
+#[cfg(feature = "cluster")]
 mod orchestrator_host;
+#[cfg(feature = "cluster")]
 mod peers;
 mod session;
+#[cfg(feature = "cluster")]
 mod shard_host;
+#[cfg(feature = "cluster")]
 mod shard_reads;
+#[cfg(feature = "cluster")]
 mod shards;
+#[cfg(feature = "cluster")]
 mod statements;
 mod table;
+#[cfg(feature = "cluster")]
 mod task;
 mod types;
+#[cfg(not(feature = "cluster"))]
+mod unsupported;
 mod verbs;
 mod version;
 mod watch;

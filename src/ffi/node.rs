@@ -14,9 +14,8 @@ use super::session::SessionObject;
 use super::table::{self, HandleObject};
 use super::types::{tenure_bytes, tenure_config, tenure_error, tenure_node, tenure_session};
 use crate::base::sync::lock;
-use crate::base::{Error, Result, Status};
+use crate::base::{Config, Error, Result, Status};
 use crate::node::{Holder, LockInfo, LockMode, Node, Watch};
-use crate::ops;
 
 /// Longest list of addresses, in bytes.
 const ADDRESSES_MAX: usize = 1 << 16;
@@ -69,6 +68,17 @@ impl HandleObject for NodeObject {
     }
 }
 
+/// Opens a node together with the HTTP listener that `ops_listen` configures.
+pub(super) fn open_serving(config: &Config, open: impl FnOnce() -> Result<Node>) -> Result<Node> {
+    #[cfg(feature = "cluster")]
+    return crate::ops::open(config, open);
+    #[cfg(not(feature = "cluster"))]
+    match config.get("ops_listen")? {
+        "" => open(),
+        _ => Err(Error::not_in_minimal_build("use the setting ops_listen")),
+    }
+}
+
 /// Makes a handle for an open node.
 pub(super) fn published(node: Node) -> Result<tenure_node> {
     let session = table::insert(SessionObject::own(node.session()))?;
@@ -106,7 +116,7 @@ pub unsafe extern "C" fn tenure_node_open(
         log::check_may_wait()?;
         let out = OutParameter::required(out_node, "out_node")?;
         let config = settings(config)?;
-        let node = ops::open(&config, || Node::open(&config))?;
+        let node = open_serving(&config, || Node::open(&config))?;
         // SAFETY: the header asks for a writable place.
         unsafe { out.set(published(node)?) };
         Ok(())
@@ -144,8 +154,30 @@ pub unsafe extern "C" fn tenure_client_open(
         let mut config = settings(config)?;
         config.set("connect", addresses)?;
         // SAFETY: the header asks for a writable place.
-        unsafe { out.set(published(ops::open(&config, || Node::open(&config))?)?) };
+        unsafe { out.set(published(open_serving(&config, || Node::open(&config))?)?) };
         Ok(())
+    })
+}
+
+/// Waits until a node can be used. A member of a cluster can be used once a majority is
+/// connected and the node's session is open. Any other node can be used as soon as it is opened.
+///
+/// Parameters: node; timeout_ms - how long to wait; err - may be NULL.
+/// Returns: #TENURE_OK; #TENURE_TIMEOUT; #TENURE_FORBIDDEN for a client without rights;
+/// #TENURE_LIMIT for one whose share of sessions is used up; #TENURE_POISONED when the cluster
+/// has refused this node, the message says why; #TENURE_CLOSED; #TENURE_WOULD_DEADLOCK in a
+/// callback; #TENURE_BAD_HANDLE; #TENURE_FORKED.
+/// Threads: any; waits.
+/// Since: 0.1.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_node_wait_ready(
+    node: tenure_node,
+    timeout_ms: u64,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_clone(node.id, err, |n: NodeObject| {
+        log::check_may_wait()?;
+        n.node.wait_ready(Duration::from_millis(timeout_ms))
     })
 }
 

@@ -5,13 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Env;
-use super::member;
 use crate::base::{Config, Error, NodeId, Result, SystemRng};
-use crate::consensus::ElectionTiming;
-use crate::engine::{
-    ClientEngine, Engine, EventSink, MemoryEngine, PluggedEngine, PluggedOptions, RaftEngine,
-    RaftOptions,
-};
+use crate::engine::{Engine, EventSink, MemoryEngine, PluggedEngine, PluggedOptions};
 use crate::ledger::Params;
 use crate::plug::LockService;
 use crate::store::{DataDir, DirectoryOwner, create_files};
@@ -35,13 +30,40 @@ pub(super) fn engine(
     env: &mut Env,
     sink: Arc<dyn EventSink>,
 ) -> Result<(Engine, NodeId)> {
+    if let Some(opened) = external(config, named.as_ref(), env, sink.clone())? {
+        return Ok(opened);
+    }
+    let id = match named {
+        Some(id) => id,
+        None => NodeId::new(&format!("node-{:016x}", env.rng.next_u64()))?,
+    };
+    Ok((Engine::Memory(memory(config, env, sink)?), id))
+}
+
+fn memory(config: &Config, env: &Env, sink: Arc<dyn EventSink>) -> Result<MemoryEngine> {
+    let stripes = usize::try_from(config.number("memory_shards")?).unwrap_or(1);
+    Ok(MemoryEngine::new(params(config)?, stripes, env.clock.clone(), sink))
+}
+
+/// Opens the engine of a node whose state is on disk or in a cluster; `None` for any other node.
+#[cfg(feature = "cluster")]
+fn external(
+    config: &Config,
+    named: Option<&NodeId>,
+    env: &mut Env,
+    sink: Arc<dyn EventSink>,
+) -> Result<Option<(Engine, NodeId)>> {
+    use super::member;
+    use crate::consensus::ElectionTiming;
+    use crate::engine::{ClientEngine, RaftEngine, RaftOptions};
+
     if !config.get("connect")?.is_empty() {
         let id = match named {
-            Some(id) => id,
+            Some(id) => id.clone(),
             None => NodeId::new(&format!("client-{:016x}", env.rng.next_u64()))?,
         };
         let options = member::client(config, &id, env)?;
-        return Ok((Engine::boxed(ClientEngine::open(options, sink)?), id));
+        return Ok(Some((Engine::boxed(ClientEngine::open(options, sink)?), id)));
     }
     let is_member = member::is_member(config)?;
     for name in ["advertise", "join_token", "tls_ca", "tls_cert", "tls_key"] {
@@ -51,12 +73,12 @@ pub(super) fn engine(
     }
     if is_member || !config.get("data_dir")?.is_empty() {
         // Validated first, so that invalid settings do not create a directory.
-        let member = is_member.then(|| member::options(config, named.as_ref(), &env.clock));
+        let member = is_member.then(|| member::options(config, named, &env.clock));
         let (member, timing) = match member.transpose()? {
             Some((member, timing)) => (Some(member), timing),
             None => (None, ElectionTiming::default()),
         };
-        let (dir, id) = data_dir(config, named.as_ref(), env)?;
+        let (dir, id) = data_dir(config, named, env)?;
         let options = RaftOptions {
             cluster: config.get("cluster_id")?.to_owned(),
             node: id.clone(),
@@ -68,14 +90,31 @@ pub(super) fn engine(
             segment_bytes: config.number("wal_segment_bytes")?,
             snapshot_bytes: config.number("snapshot_bytes")?,
         };
-        return Ok((Engine::boxed(RaftEngine::open(dir, options, env.clock.clone(), sink)?), id));
+        let engine = RaftEngine::open(dir, options, env.clock.clone(), sink)?;
+        return Ok(Some((Engine::boxed(engine), id)));
     }
-    let id = match named {
-        Some(id) => id,
-        None => NodeId::new(&format!("node-{:016x}", env.rng.next_u64()))?,
-    };
-    let shards = usize::try_from(config.number("memory_shards")?).unwrap_or(1);
-    Ok((Engine::Memory(MemoryEngine::new(params(config)?, shards, env.clock.clone(), sink)), id))
+    Ok(None)
+}
+
+#[cfg(not(feature = "cluster"))]
+fn external(
+    config: &Config,
+    named: Option<&NodeId>,
+    env: &mut Env,
+    sink: Arc<dyn EventSink>,
+) -> Result<Option<(Engine, NodeId)>> {
+    // Ignoring any of these would leave the host with less safety than it configured.
+    for name in ["connect", "listen", "peers", "seeds", "gossip_listen"] {
+        if !config.get(name)?.is_empty() {
+            return Err(Error::not_in_minimal_build(format_args!("use the setting {name}")));
+        }
+    }
+    if config.get("data_dir")?.is_empty() {
+        return Ok(None);
+    }
+    let (dir, id) = data_dir(config, named, env)?;
+    let engine = crate::engine::EpochsOnlyEngine::open(dir, memory(config, env, sink)?)?;
+    Ok(Some((Engine::boxed(engine), id)))
 }
 
 /// Opens or creates the data directory, and returns it with the node id that it records.

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::Node;
 use super::calls::{self, NodeCall};
+use super::cluster_status::{self, Member, SurveyedMember};
 use super::delivery::check_may_block;
-use super::status::{self, Member, SurveyedMember};
 use crate::base::{Error, NodeId, Result, SessionId, Status};
 use crate::engine::{ClusterEngine, LedgerReader};
 use crate::ledger::gossip::{GOSSIP_KEYS_MAX, GossipKeyOp, GossipOp, GossipOutcome, GossipRefusal};
@@ -59,7 +59,7 @@ impl Node {
     pub fn members(&self) -> Result<Vec<Member>> {
         match self.way()? {
             ClusterEngine::Member(engine) => {
-                Ok(status::cluster(self.0.context.id.as_str(), engine).members)
+                Ok(cluster_status::cluster(self.0.context.id.as_str(), engine).members)
             }
             ClusterEngine::Client(engine) => {
                 Ok(engine.members()?.1.into_iter().map(Member::from).collect())

@@ -151,6 +151,7 @@ impl NodeContext {
     /// and what to do about it.
     #[cold]
     pub(super) fn explain_unopened(&self) -> String {
+        #[cfg(feature = "cluster")]
         if let Some(cluster) = self.engine.as_cluster() {
             return cluster.explain_unavailable().unwrap_or_else(|| {
                 "the session is not open: the cluster has not answered yet, or the session has \

@@ -6,21 +6,27 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
+#[cfg(feature = "cluster")]
 use super::calls::{self, NodeCall};
+#[cfg(feature = "cluster")]
 use super::catalog;
 use super::clocks::{ClockCounters, ClockMonitor};
 use super::context::NodeContext;
 use super::event::{Event, LossReason};
 use super::gate::GateRegistry;
 use super::keeper::SessionTimers;
+#[cfg(feature = "cluster")]
 use super::peers::NodePeers;
+#[cfg(feature = "cluster")]
 use super::report;
 use super::session::{Session, SessionObserver, SessionState, Takeover};
 use super::wake::WakeSignal;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
-use crate::engine::{CallOrigin, EventSink, LocalRead};
+#[cfg(feature = "cluster")]
+use crate::engine::CallOrigin;
+use crate::engine::{EventSink, LocalRead};
 use crate::gate::DenialReason;
 use crate::ledger::{self, GrantId, GrantStatus, PAGE_MAX, Query, QueryResult, entries};
 
@@ -31,6 +37,7 @@ pub(super) struct NodeCore {
     clock_monitor: Mutex<ClockMonitor>,
     pub(super) clock_counts: ClockCounters,
     /// Gossip, if it is on.
+    #[cfg(feature = "cluster")]
     pub(super) peers: OnceLock<Arc<NodePeers>>,
     /// Sessions that have a ledger session at present, by its id.
     open_sessions: RwLock<HashMap<u64, Arc<SessionState>>>,
@@ -50,6 +57,7 @@ impl NodeCore {
             gates: Arc::new(GateRegistry::new(watch.restored)),
             clock_monitor: Mutex::new(watch),
             clock_counts: ClockCounters::default(),
+            #[cfg(feature = "cluster")]
             peers: OnceLock::new(),
             open_sessions: RwLock::default(),
             all_sessions: RwLock::default(),
@@ -335,6 +343,7 @@ impl EventSink for NodeEventSink {
         })
     }
 
+    #[cfg(feature = "cluster")]
     fn disconnected(&self, process: &str) {
         if let Some(core) = self.core.get().and_then(Weak::upgrade)
             && let Some(peers) = core.peers.get()
@@ -362,6 +371,7 @@ impl EventSink for NodeEventSink {
         }
     }
 
+    #[cfg(feature = "cluster")]
     fn handle_call(&self, origin: &CallOrigin, payload: &[u8]) -> Result<Vec<u8>> {
         let starting = || Error::new(Status::Unavailable, "the node is starting");
         let core = self.core.get().and_then(Weak::upgrade).ok_or_else(starting)?;

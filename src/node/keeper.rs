@@ -118,6 +118,7 @@ fn check_clocks(core: &NodeCore) {
         for session in core.session_list() {
             session.ended(session.id(), LossReason::Restored);
         }
+        #[cfg(feature = "cluster")]
         if let Some(peers) = core.peers.get() {
             peers.renew_key();
         }

@@ -4,15 +4,22 @@
 //! [`Session`] holds locks. A [`Gate`] answers "do I still hold office?".
 
 mod assemble;
+#[cfg(feature = "cluster")]
 mod calls;
+#[cfg(feature = "cluster")]
 pub mod catalog;
 mod clocks;
+#[cfg(feature = "cluster")]
 mod cluster;
+#[cfg(feature = "cluster")]
+mod cluster_status;
 mod context;
 mod convert;
 mod core;
 mod delivery;
+#[cfg(feature = "cluster")]
 mod drain;
+#[cfg(feature = "cluster")]
 mod elected;
 mod event;
 mod eventfd;
@@ -20,20 +27,29 @@ mod gate;
 mod granter;
 mod history;
 mod keeper;
+#[cfg(feature = "cluster")]
 mod ledger_events;
+#[cfg(feature = "cluster")]
 mod member;
 mod once;
 mod options;
+#[cfg(feature = "cluster")]
 pub mod orchestrator;
+#[cfg(feature = "cluster")]
 pub mod peers;
 mod queue;
 #[cfg(test)]
 mod queue_model_test;
+#[cfg(feature = "cluster")]
 mod reader;
+#[cfg(feature = "cluster")]
 mod readiness;
+#[cfg(feature = "cluster")]
 mod report;
 mod session;
+#[cfg(feature = "cluster")]
 pub mod shards;
+#[cfg(feature = "cluster")]
 mod simulation;
 mod status;
 mod stores;
@@ -48,37 +64,49 @@ mod sync {
     pub(super) use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 }
 
-pub use crate::consensus::{SurvivorStatus, record_level};
+#[cfg(feature = "cluster")]
+pub use crate::consensus::SurvivorStatus;
+#[cfg(feature = "cluster")]
 pub use crate::engine::{SurvivorReport, inspect_survivor, recover_survivor};
 pub use crate::ledger::{ClientUsage, RIGHTS_MAX, WHY_MAX};
+#[cfg(feature = "cluster")]
 pub use crate::membership::{PeerChange, PeerState};
 pub use clocks::ClockStatus;
+#[cfg(feature = "cluster")]
 pub use cluster::{GossipKeyChange, JOIN_TOKEN_TTL_MAX, JOIN_TOKEN_TTL_MIN};
+#[cfg(feature = "cluster")]
+pub use cluster_status::{ClusterStatus, LogStatus, Member, PendingStatus, SurveyedMember};
 pub use delivery::{EventListener, in_callback, set_in_callback};
+#[cfg(feature = "cluster")]
 pub use drain::DrainReport;
 pub use event::{Event, LossReason};
 pub use gate::Gate;
 pub use granter::{Granter, OfficeLease, Promise};
 pub use history::{EventScope, RecentEvent};
+#[cfg(feature = "cluster")]
 pub use ledger_events::{LedgerEvent, LedgerEvents};
 pub use once::{JobTick, TICK_AHEAD_MAX};
 pub use options::{
     Contenders, Holder, LOCK_DELAY_MAX, LocalHolder, LockInfo, LockMode, LockOptions, LockTerms,
     METADATA_MAX, Renew, TTL_MAX, TTL_MIN, Waiter,
 };
+#[cfg(feature = "cluster")]
 pub use peers::NodePeer;
+#[cfg(feature = "cluster")]
 pub(crate) use reader::{LevelReader, RangeOverview};
+#[cfg(feature = "cluster")]
 pub use readiness::NotReady;
+#[cfg(feature = "cluster")]
 pub(crate) use report::next_ticks;
+#[cfg(feature = "cluster")]
 pub use report::{
     BusyLock, GroupOverview, LedgerOverview, MemberAnswer, MoveOverview, NodeFigures, NodeReport,
     RouteOverview, ScheduleOverview,
 };
 pub use session::{AcquireId, Election, Grant, Leader, Leadership, Session};
+#[cfg(feature = "cluster")]
 pub use simulation::Simulation;
-pub use status::{
-    ClusterStatus, LockServiceStatus, LogStatus, Member, NodeStatus, PendingStatus, SurveyedMember,
-};
+pub use status::{LockServiceStatus, NodeStatus};
 pub use switchover::{GateOffice, Switchover};
 pub use watch::{Watch, WatchEvent, WatchListener, WatchedHolder};
 
@@ -94,7 +122,9 @@ use self::clocks::ClockMonitor;
 use self::context::{ContextParts, NodeContext};
 use self::core::{NodeCore, NodeEventSink};
 use self::delivery::{DeliveryMode, HostDelivery, check_may_block};
+#[cfg(feature = "cluster")]
 use self::peers::{GossipSettings, NodePeers};
+#[cfg(feature = "cluster")]
 use self::report::OperationsState;
 use self::stores::{MachineGenerationStore, TakeOverPolicy};
 use self::wake::WakeSignal;
@@ -147,6 +177,7 @@ struct OpenNode {
     drains: Mutex<()>,
     /// Dropped once the node is closed.
     companion: Mutex<Option<Box<dyn Any + Send>>>,
+    #[cfg(feature = "cluster")]
     operations: OperationsState,
 }
 
@@ -184,6 +215,7 @@ impl OpenNode {
         core.gates.close_all();
         // With its session an office is free, and a successor may write.
         let finished = context.check().is_err() || last_writes_end(core, &deadline);
+        #[cfg(feature = "cluster")]
         if let Some(peers) = core.peers.get() {
             peers.close();
         }
@@ -307,6 +339,7 @@ impl Node {
         make: impl FnOnce(&mut Env, Arc<NodeEventSink>) -> Result<(crate::engine::Engine, NodeId)>,
     ) -> Result<Node> {
         process::watch_forks();
+        #[cfg(feature = "cluster")]
         let gossip = GossipSettings::read(config)?;
         let mode =
             if config.get("delivery")? == "fd" { DeliveryMode::Fd } else { DeliveryMode::Thread };
@@ -355,8 +388,10 @@ impl Node {
             unanswered_claims: once::UnansweredClaims::default(),
             drains: Mutex::default(),
             companion: Mutex::default(),
+            #[cfg(feature = "cluster")]
             operations: OperationsState::default(),
         };
+        #[cfg(feature = "cluster")]
         if let Some(settings) = gossip {
             let _ = node.core.peers.set(NodePeers::open(&node.session, settings)?);
         }
@@ -483,6 +518,7 @@ impl Node {
     ///
     /// # Errors
     /// As [`Session::orchestrator`].
+    #[cfg(feature = "cluster")]
     pub fn orchestrator(
         &self,
         options: orchestrator::OrchestratorOptions,

@@ -1,17 +1,13 @@
 //! Status of a node.
 
-use std::collections::BTreeMap;
-
 use serde::Serialize;
 
 use super::clocks::ClockStatus;
 use super::context::NodeContext;
 use super::core::NodeCore;
 use crate::base::{FeatureLevel, Status};
-use crate::client::{MemberInfo, MemberReport};
-use crate::engine::{ClientEngine, ClusterEngine, EngineKind, RaftEngine};
+use crate::engine::EngineKind;
 use crate::gate::{GateMode, GateStatus, is_wiped_by_kernel};
-use crate::net::NetStatus;
 use crate::plug::Capabilities;
 
 /// Status of a node, for people and monitoring. C and Python return it as JSON.
@@ -62,198 +58,12 @@ pub struct NodeStatus {
     /// Status of each gate that has not been closed.
     pub gates: Vec<GateStatus>,
     /// The cluster, as this member or client sees it.
-    pub cluster: Option<ClusterStatus>,
+    #[cfg(feature = "cluster")]
+    pub cluster: Option<super::ClusterStatus>,
     /// Gossip, if it is on: revision of the list of peers, ids of the keys, local health, and
     /// datagrams sent, received, and dropped by reason.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gossip: Option<serde_json::Value>,
-}
-
-/// Member of a cluster, as one node sees it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Member {
-    /// The member's node id.
-    pub name: String,
-    /// Address at which the member can be reached.
-    pub address: String,
-    /// Set for a voter. A member without a vote is still catching up.
-    pub voter: bool,
-    /// Set for the leader.
-    pub leader: bool,
-    /// Index after the last log entry that this member has on disk. Only known to the leader.
-    pub log_end: Option<u64>,
-}
-
-/// Answer of one member to [`super::Node::survey`].
-#[derive(Clone, Debug, Serialize)]
-pub struct SurveyedMember {
-    /// Address at which the member was asked.
-    pub address: String,
-    /// The member's node id; `None` if the member did not answer.
-    pub name: Option<String>,
-    /// Present term, according to the member.
-    pub term: u64,
-    /// Members of the cluster, according to the member.
-    pub members: Vec<Member>,
-    /// Set if a majority works: the member needed one to answer the second question of the
-    /// survey.
-    pub majority: bool,
-    /// Reason for the lack of an answer or of a majority; empty otherwise.
-    pub error: String,
-}
-
-impl SurveyedMember {
-    pub(super) fn new(address: String, seen: crate::base::Result<MemberReport>) -> SurveyedMember {
-        match seen {
-            Ok(sight) => SurveyedMember {
-                address,
-                name: Some(sight.name),
-                term: sight.term,
-                members: sight.members.into_iter().map(Member::from).collect(),
-                majority: sight.counts.is_ok(),
-                error: sight.counts.err().map_or_else(String::new, |e| e.message().to_owned()),
-            },
-            Err(e) => SurveyedMember {
-                address,
-                name: None,
-                term: 0,
-                members: Vec::new(),
-                majority: false,
-                error: e.message().to_owned(),
-            },
-        }
-    }
-}
-
-/// Positions in a member's log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct LogStatus {
-    /// Index after the last entry of the log.
-    pub end: u64,
-    /// Index after the last entry applied.
-    pub applied_end: u64,
-    /// Index after the last entry that is only in the snapshot.
-    pub purged_end: u64,
-}
-
-/// Numbers of operations on their way into the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct PendingStatus {
-    /// Operations that wait to be proposed.
-    pub waiting: usize,
-    /// Operations whose proposal is under way.
-    pub under_way: usize,
-}
-
-/// Cluster, as one member or client sees it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct ClusterStatus {
-    /// The cluster's name.
-    pub cluster_id: String,
-    /// `leader`, `follower`, `learner` (its vote does not count yet), `none` (it belongs to no
-    /// cluster yet), or `client`.
-    pub role: &'static str,
-    /// The leader's node id, if this member knows one.
-    pub leader: Option<String>,
-    /// The present term.
-    pub term: u64,
-    /// Number of leaders that this member has seen since it was opened; 0 on a client.
-    pub leader_changes: u64,
-    /// The members.
-    pub members: Vec<Member>,
-    /// Positions in this member's log.
-    pub log: LogStatus,
-    /// Operations on their way into the log.
-    pub pending: PendingStatus,
-    /// Reasons for which other members refuse this one, by their node ids. Should be empty.
-    pub refused: BTreeMap<String, String>,
-    /// For each node, index after the last log entry that the cluster remembers it to have on
-    /// disk. A node that comes back with less is refused, because it has lost data.
-    pub marked: BTreeMap<String, u64>,
-    /// Member that a client is connected to.
-    pub connected_to: Option<String>,
-    /// State of the network connections: `security` is `tls`, `loopback`, or the weaker mode
-    /// `insecure`; `refused` counts refused connections and messages by reason.
-    pub net: Option<NetStatus>,
-}
-
-pub(super) fn cluster(id: &str, engine: &RaftEngine) -> ClusterStatus {
-    let status = engine.status();
-    let leads = |name: &str| status.leader.as_deref() == Some(name);
-    let members: Vec<Member> = status
-        .members
-        .iter()
-        .map(|m| Member {
-            name: m.name.clone(),
-            address: m.address.clone(),
-            voter: m.voter,
-            leader: leads(&m.name),
-            log_end: m.log_end,
-        })
-        .collect();
-    let role = match members.iter().find(|m| m.name == id) {
-        _ if status.leads => "leader",
-        Some(me) if me.voter => "follower",
-        Some(_) => "learner",
-        None => "none",
-    };
-    let mut net = engine.net();
-    if let Some(net) = &mut net {
-        net.refused
-            .extend(status.turned_away.into_iter().map(|(why, count)| (why.to_owned(), count)));
-    }
-    ClusterStatus {
-        cluster_id: engine.cluster().to_owned(),
-        role,
-        leader: status.leader,
-        term: status.term,
-        leader_changes: status.leader_changes,
-        members,
-        log: LogStatus {
-            end: status.log_end,
-            applied_end: status.applied_end,
-            purged_end: status.purged_end,
-        },
-        pending: PendingStatus { waiting: status.pending.0, under_way: status.pending.1 },
-        refused: status.refused,
-        marked: status.marked,
-        connected_to: None,
-        net,
-    }
-}
-
-impl From<MemberInfo> for Member {
-    fn from(m: MemberInfo) -> Member {
-        Member {
-            name: m.name,
-            address: m.address,
-            voter: m.voter,
-            leader: m.leader,
-            log_end: m.log_end,
-        }
-    }
-}
-
-fn client(engine: &ClientEngine) -> ClusterStatus {
-    let (term, members) = engine.known_members();
-    let link = engine.status();
-    let members: Vec<Member> = members.into_iter().map(Member::from).collect();
-    ClusterStatus {
-        cluster_id: engine.cluster().to_owned(),
-        role: "client",
-        leader: members.iter().find(|m| m.leader).map(|m| m.name.clone()),
-        term,
-        leader_changes: 0,
-        members,
-        log: LogStatus { end: 0, applied_end: 0, purged_end: 0 },
-        pending: link.as_ref().map_or(PendingStatus { waiting: 0, under_way: 0 }, |l| {
-            PendingStatus { waiting: l.waiting, under_way: l.under_way }
-        }),
-        refused: BTreeMap::new(),
-        marked: BTreeMap::new(),
-        connected_to: link.as_ref().and_then(|l| l.member.clone()).map(|(name, _)| name),
-        net: link.map(|l| l.net),
-    }
 }
 
 pub(super) fn of(core: &NodeCore) -> NodeStatus {
@@ -266,20 +76,8 @@ pub(super) fn of(core: &NodeCore) -> NodeStatus {
     let unmarked = storage.as_ref().is_some_and(|storage| !storage.is_marked);
     let unmarked = unmarked
         .then(|| "data_dir: unmarked, a wiped directory would be taken for a new one".to_owned());
-    let cluster_engine = engine.and_then(|engine| engine.as_cluster());
-    let cluster = cluster_engine.map(|engine| match engine {
-        ClusterEngine::Member(engine) => cluster(context.id.as_str(), engine),
-        ClusterEngine::Client(engine) => client(engine),
-    });
-    let gossip = core.peers.get().filter(|_| !context.forked()).map(|peers| peers.status());
-    let rights = cluster_engine
-        .and_then(ClusterEngine::member)
-        .map(|engine| if engine.client_rights().allows_all() { "all" } else { "by name" });
     let unwiped = !gates.is_empty() && !is_wiped_by_kernel();
     let unwiped = unwiped.then(|| "fork: gates stay open for a while in children that the host makes by a clone(2) of its own".to_owned());
-    let insecure =
-        cluster.as_ref().and_then(|c| c.net.as_ref()).is_some_and(|n| n.security == "insecure");
-    let insecure = insecure.then(|| "insecure=true: members talk in plain text".to_owned());
     let receipt = context.config.flag("granter_trust_receipt").unwrap_or(false);
     let receipt = receipt.then(|| {
         "granter_trust_receipt=true: leases without a nonce can outlive what was promised"
@@ -292,7 +90,6 @@ pub(super) fn of(core: &NodeCore) -> NodeStatus {
     let weaker_modes = unmarked
         .into_iter()
         .chain(unwiped)
-        .chain(insecure)
         .chain(receipt)
         .chain(of_service)
         .chain(of_gates)
@@ -303,7 +100,8 @@ pub(super) fn of(core: &NodeCore) -> NodeStatus {
         Err(e) if e.status() == Status::Closed => "closed",
         Err(_) => "poisoned",
     };
-    NodeStatus {
+    #[cfg_attr(not(feature = "cluster"), expect(unused_mut))]
+    let mut status = NodeStatus {
         version: env!("CARGO_PKG_VERSION"),
         level: FeatureLevel::OWN.0,
         ledger_level: storage.as_ref().map(|s| (s.ledger_level.0, s.ledger_level.release())),
@@ -324,13 +122,17 @@ pub(super) fn of(core: &NodeCore) -> NodeStatus {
         last_token: counts.last_token,
         clock_clamped: counts.clamped,
         skipped_entries: storage.map_or(0, |storage| storage.skipped_entries),
-        rights,
+        rights: None,
         lock_service: caps.map(|c| LockServiceStatus::of(&c)),
         clock: core.clock_counts.status(),
         gates,
-        cluster,
-        gossip,
-    }
+        #[cfg(feature = "cluster")]
+        cluster: None,
+        gossip: None,
+    };
+    #[cfg(feature = "cluster")]
+    super::cluster_status::add_to(&mut status, core);
+    status
 }
 
 /// Capabilities of a host's lock service, with times in milliseconds.

@@ -125,7 +125,7 @@ fn arrows_point_down_only() {
 const RESTRICTED: &[(&str, &[&str])] = &[
     ("bincode::", &["src/base/codec.rs", "src/base/key.rs"]),
     ("redb::", &["src/store/"]),
-    ("openraft", &["src/consensus/"]),
+    ("openraft::", &["src/consensus/"]),
     ("hyper::", &["src/ops/"]),
     // I-29. Gossip is a hint, and decides nothing: only look-ups of leaders and people see it.
     ("membership::", &["src/membership/", "src/node/mod.rs", "src/node/peers/", "src/fuzz.rs"]),

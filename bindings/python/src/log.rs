@@ -41,7 +41,7 @@ struct PythonLogSubscriber;
 
 impl Subscriber for PythonLogSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        number(tenure::node::record_level(metadata)) >= LEVEL.load(Relaxed)
+        number(tenure::base::log_level::record_level(metadata)) >= LEVEL.load(Relaxed)
     }
 
     fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
@@ -56,7 +56,7 @@ impl Subscriber for PythonLogSubscriber {
         let mut text = LogRecordText::default();
         event.record(&mut text);
         let target = event.metadata().target().replace("::", ".");
-        let level = number(tenure::node::record_level(event.metadata()));
+        let level = number(tenure::base::log_level::record_level(event.metadata()));
         inbox::log(LogRecord { level, target, text: text.message + &text.fields });
     }
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from native import built, compile_program, install, run
-from paths import DEV_BUILD, DIST_BUILD, ROOT
+from paths import DEV_BUILD, DIST_BUILD, MINIMAL_BUILD, ROOT
 
 DEV = pytest.mark.suite("integration")
 DIST = pytest.mark.suite("dist")
@@ -29,7 +29,7 @@ int main(void) {
 
 
 def library(build: Path) -> Path:
-    return built(build / "libtenure.so", "test-dist" if build == DIST_BUILD else "python")
+    return built(build / "libtenure.so", "python" if build == DEV_BUILD else "test-dist")
 
 
 @pytest.mark.parametrize(
@@ -37,6 +37,7 @@ def library(build: Path) -> Path:
     [
         pytest.param(DEV_BUILD, ["tenure_test_inject"], id="dev", marks=DEV),
         pytest.param(DIST_BUILD, [], id="dist", marks=DIST),
+        pytest.param(MINIMAL_BUILD, [], id="minimal", marks=DIST),
     ],
 )
 def test_exports_match_the_recorded_abi(build: Path, test_hooks: list[str]) -> None:

@@ -1,0 +1,36 @@
+//! Stubs for the functions that the minimal build omits, so that both builds export the same
+//! symbols and share one header.
+
+use std::ffi::c_void;
+
+use super::guard::guard;
+use super::types::{tenure_bytes, tenure_error};
+use crate::base::Error;
+
+// Only the position of `err` matters, so each parameter needs just the ABI of the real one.
+type Address = *const c_void;
+type Bytes = tenure_bytes;
+#[repr(C)]
+pub struct Handle(u64);
+#[repr(C)]
+pub struct Read(u64, u64);
+
+/// Defines a function that takes these parameters and `err`, and returns `TENURE_UNSUPPORTED`.
+macro_rules! unsupported {
+    ($name:ident($($parameter:ty),*)) => {
+        #[unsafe(no_mangle)]
+        pub unsafe extern "C" fn $name($(_: $parameter,)* err: *mut tenure_error) -> i32 {
+            guard(err, || Err(Error::not_in_minimal_build(concat!("call ", stringify!($name)))))
+        }
+    };
+}
+
+/// Defines the free function of a handle type that this build never issues.
+macro_rules! free_nothing {
+    ($name:ident) => {
+        #[unsafe(no_mangle)]
+        pub extern "C" fn $name(_: Handle) {}
+    };
+}
+
+include!("functions.rs");

@@ -1,0 +1,215 @@
+//! The part of a node's status that describes its cluster.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use super::core::NodeCore;
+use super::status::NodeStatus;
+use crate::client::{MemberInfo, MemberReport};
+use crate::engine::{ClientEngine, ClusterEngine, RaftEngine};
+use crate::net::NetStatus;
+
+/// Member of a cluster, as one node sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Member {
+    /// The member's node id.
+    pub name: String,
+    /// Address at which the member can be reached.
+    pub address: String,
+    /// Set for a voter. A member without a vote is still catching up.
+    pub voter: bool,
+    /// Set for the leader.
+    pub leader: bool,
+    /// Index after the last log entry that this member has on disk. Only known to the leader.
+    pub log_end: Option<u64>,
+}
+
+/// Answer of one member to [`super::Node::survey`].
+#[derive(Clone, Debug, Serialize)]
+pub struct SurveyedMember {
+    /// Address at which the member was asked.
+    pub address: String,
+    /// The member's node id; `None` if the member did not answer.
+    pub name: Option<String>,
+    /// Present term, according to the member.
+    pub term: u64,
+    /// Members of the cluster, according to the member.
+    pub members: Vec<Member>,
+    /// Set if a majority works: the member needed one to answer the second question of the
+    /// survey.
+    pub majority: bool,
+    /// Reason for the lack of an answer or of a majority; empty otherwise.
+    pub error: String,
+}
+
+impl SurveyedMember {
+    pub(super) fn new(address: String, seen: crate::base::Result<MemberReport>) -> SurveyedMember {
+        match seen {
+            Ok(sight) => SurveyedMember {
+                address,
+                name: Some(sight.name),
+                term: sight.term,
+                members: sight.members.into_iter().map(Member::from).collect(),
+                majority: sight.counts.is_ok(),
+                error: sight.counts.err().map_or_else(String::new, |e| e.message().to_owned()),
+            },
+            Err(e) => SurveyedMember {
+                address,
+                name: None,
+                term: 0,
+                members: Vec::new(),
+                majority: false,
+                error: e.message().to_owned(),
+            },
+        }
+    }
+}
+
+/// Positions in a member's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct LogStatus {
+    /// Index after the last entry of the log.
+    pub end: u64,
+    /// Index after the last entry applied.
+    pub applied_end: u64,
+    /// Index after the last entry that is only in the snapshot.
+    pub purged_end: u64,
+}
+
+/// Numbers of operations on their way into the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct PendingStatus {
+    /// Operations that wait to be proposed.
+    pub waiting: usize,
+    /// Operations whose proposal is under way.
+    pub under_way: usize,
+}
+
+/// Cluster, as one member or client sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ClusterStatus {
+    /// The cluster's name.
+    pub cluster_id: String,
+    /// `leader`, `follower`, `learner` (its vote does not count yet), `none` (it belongs to no
+    /// cluster yet), or `client`.
+    pub role: &'static str,
+    /// The leader's node id, if this member knows one.
+    pub leader: Option<String>,
+    /// The present term.
+    pub term: u64,
+    /// Number of leaders that this member has seen since it was opened; 0 on a client.
+    pub leader_changes: u64,
+    /// The members.
+    pub members: Vec<Member>,
+    /// Positions in this member's log.
+    pub log: LogStatus,
+    /// Operations on their way into the log.
+    pub pending: PendingStatus,
+    /// Reasons for which other members refuse this one, by their node ids. Should be empty.
+    pub refused: BTreeMap<String, String>,
+    /// For each node, index after the last log entry that the cluster remembers it to have on
+    /// disk. A node that comes back with less is refused, because it has lost data.
+    pub marked: BTreeMap<String, u64>,
+    /// Member that a client is connected to.
+    pub connected_to: Option<String>,
+    /// State of the network connections: `security` is `tls`, `loopback`, or the weaker mode
+    /// `insecure`; `refused` counts refused connections and messages by reason.
+    pub net: Option<NetStatus>,
+}
+
+pub(super) fn cluster(id: &str, engine: &RaftEngine) -> ClusterStatus {
+    let status = engine.status();
+    let leads = |name: &str| status.leader.as_deref() == Some(name);
+    let members: Vec<Member> = status
+        .members
+        .iter()
+        .map(|m| Member {
+            name: m.name.clone(),
+            address: m.address.clone(),
+            voter: m.voter,
+            leader: leads(&m.name),
+            log_end: m.log_end,
+        })
+        .collect();
+    let role = match members.iter().find(|m| m.name == id) {
+        _ if status.leads => "leader",
+        Some(me) if me.voter => "follower",
+        Some(_) => "learner",
+        None => "none",
+    };
+    let mut net = engine.net();
+    if let Some(net) = &mut net {
+        net.refused
+            .extend(status.turned_away.into_iter().map(|(why, count)| (why.to_owned(), count)));
+    }
+    ClusterStatus {
+        cluster_id: engine.cluster().to_owned(),
+        role,
+        leader: status.leader,
+        term: status.term,
+        leader_changes: status.leader_changes,
+        members,
+        log: LogStatus {
+            end: status.log_end,
+            applied_end: status.applied_end,
+            purged_end: status.purged_end,
+        },
+        pending: PendingStatus { waiting: status.pending.0, under_way: status.pending.1 },
+        refused: status.refused,
+        marked: status.marked,
+        connected_to: None,
+        net,
+    }
+}
+
+impl From<MemberInfo> for Member {
+    fn from(m: MemberInfo) -> Member {
+        Member {
+            name: m.name,
+            address: m.address,
+            voter: m.voter,
+            leader: m.leader,
+            log_end: m.log_end,
+        }
+    }
+}
+
+fn client(engine: &ClientEngine) -> ClusterStatus {
+    let (term, members) = engine.known_members();
+    let link = engine.status();
+    let members: Vec<Member> = members.into_iter().map(Member::from).collect();
+    ClusterStatus {
+        cluster_id: engine.cluster().to_owned(),
+        role: "client",
+        leader: members.iter().find(|m| m.leader).map(|m| m.name.clone()),
+        term,
+        leader_changes: 0,
+        members,
+        log: LogStatus { end: 0, applied_end: 0, purged_end: 0 },
+        pending: link.as_ref().map_or(PendingStatus { waiting: 0, under_way: 0 }, |l| {
+            PendingStatus { waiting: l.waiting, under_way: l.under_way }
+        }),
+        refused: BTreeMap::new(),
+        marked: BTreeMap::new(),
+        connected_to: link.as_ref().and_then(|l| l.member.clone()).map(|(name, _)| name),
+        net: link.map(|l| l.net),
+    }
+}
+
+/// Adds the cluster, gossip and permissions to the status of a member or client.
+pub(super) fn add_to(status: &mut NodeStatus, core: &NodeCore) {
+    let context = &core.context;
+    let Some(engine) = context.engine.as_cluster().filter(|_| !context.forked()) else { return };
+    let cluster = match engine {
+        ClusterEngine::Member(engine) => cluster(context.id.as_str(), engine),
+        ClusterEngine::Client(engine) => client(engine),
+    };
+    if cluster.net.as_ref().is_some_and(|net| net.security == "insecure") {
+        status.weaker_modes.push("insecure=true: members talk in plain text".to_owned());
+    }
+    status.cluster = Some(cluster);
+    status.gossip = core.peers.get().map(|peers| peers.status());
+    let allows_all = engine.member().map(|member| member.client_rights().allows_all());
+    status.rights = allows_all.map(|all| if all { "all" } else { "by name" });
+}

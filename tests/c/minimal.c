@@ -1,0 +1,70 @@
+/* A host that gates its writes by a controller's heartbeats, and a check of what the minimal build
+ * omits.
+ * Usage: minimal write DIRECTORY EPOCH   prints the outcome of one write, and exits without closing
+ *        minimal omitted DIRECTORY */
+#include <unistd.h>
+
+#include "common.h"
+#include "tenure_gate.h"
+
+static const tenure_config none = {0};
+
+static void write_under(const char *directory, uint64_t epoch) {
+  tenure_node node = open_node("data_dir", directory, NULL);
+  tenure_heartbeat heartbeat = TENURE_HEARTBEAT_INIT;
+  tenure_heartbeat_reply reply = TENURE_HEARTBEAT_REPLY_INIT;
+  const tenure_gate_cell *cell;
+  tenure_gate_permit permit;
+  tenure_error error;
+  tenure_gate gate;
+  OK(tenure_gate_open(node, text("writes"), none, &gate, err));
+  OK(tenure_gate_cell_of(gate, &cell, err));
+  CHECK(tenure_gate_enter(cell, &permit) != TENURE_GATE_GRANTED);
+  OK(tenure_gate_next_nonce(gate, &heartbeat.nonce, err));
+  heartbeat.flags = TENURE_HEARTBEAT_NONCE;
+  heartbeat.epoch = epoch;
+  heartbeat.ttl_ms = 60000;
+  if (tenure_gate_heartbeat(gate, &heartbeat, &reply, &error) == TENURE_FENCED) {
+    CHECK(tenure_gate_enter(cell, &permit) != TENURE_GATE_GRANTED);
+    printf("fenced by %" PRIu64 "\n", error.token);
+  } else {
+    CHECK(tenure_gate_enter(cell, &permit) == TENURE_GATE_GRANTED);
+    printf("wrote under %" PRIu64 "\n", permit.epoch);
+    CHECK(tenure_gate_finish(&permit) == TENURE_GATE_HELD);
+  }
+  fflush(stdout);
+  _exit(0);
+}
+
+static void check_omitted(const char *directory) {
+  static const char *const settings[] = {"connect", "listen", "seeds", "ops_listen"};
+  tenure_node memory = open_node(NULL), durable = open_node("data_dir", directory, NULL), node;
+  const tenure_shards no_shards = {0};
+  tenure_error error;
+  uint64_t token;
+  size_t needed;
+  OK(tenure_session_try_acquire(session_of(memory), text("k"), NULL, &token, err));
+  OK(tenure_session_release(session_of(memory), text("k"), token, err));
+  CHECK_STATUS(TENURE_UNSUPPORTED,
+               tenure_session_try_acquire(session_of(durable), text("k"), NULL, &token, err));
+  CHECK(tenure_node_members(memory, NULL, 0, &needed, &error) == TENURE_UNSUPPORTED);
+  CHECK(strstr(error.message, "tenure_node_members") != NULL);
+  CHECK_STATUS(TENURE_UNSUPPORTED, tenure_node_remove_member(memory, text("a"), err));
+  tenure_shards_free(no_shards);
+  for (size_t i = 0; i < sizeof settings / sizeof *settings; i++) {
+    tenure_config config;
+    OK(tenure_config_new(&config, err));
+    OK(tenure_config_set(config, text(settings[i]), text("127.0.0.1:7001"), err));
+    CHECK_STATUS(TENURE_UNSUPPORTED, tenure_node_open(config, &node, err));
+    tenure_config_free(config);
+  }
+  OK(tenure_node_close(durable, 60000, err));
+  OK(tenure_node_close(memory, 60000, err));
+}
+
+int main(int argc, char **argv) {
+  CHECK(argc >= 3);
+  if (strcmp(argv[1], "write") == 0) write_under(argv[2], strtoull(argv[3], NULL, 10));
+  check_omitted(argv[2]);
+  return 0;
+}
