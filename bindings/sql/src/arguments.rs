@@ -4,8 +4,7 @@ use std::path::PathBuf;
 
 use tenure::admin::UserClass;
 use tenure::base::Config;
-
-use crate::wire::ServerOptions;
+use tenure_sql::ServerOptions;
 
 /// Text of `--help`.
 pub const HELP: &str = "\

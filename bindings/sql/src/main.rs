@@ -1,18 +1,7 @@
 //! `tenure-sql`: a cluster as tables, over the protocol of PostgreSQL.
-//!
-//! It is a client of the cluster, and keeps nothing. `docs/sql.md` explains it to users.
-//!
-//! | folder or file | purpose |
-//! |---|---|
-//! | `arguments` | the command line |
-//! | `wire` | connections, users and messages |
-//! | `engine` | queries, from text to rows |
 
 mod arguments;
-mod engine;
-mod wire;
 
-use std::fmt;
 use std::io::{self, BufRead, Write};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -21,19 +10,14 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use tenure::base::{Rng, SystemRng};
 use tenure::node::Node;
+use tenure_sql::{Listener, Verifier, report};
 
 use arguments::{Command, HELP, NewUser, ServeArguments};
-use wire::{Listener, Verifier};
 
 /// Exit status for wrong usage, as of the `tenure` command.
 const EX_USAGE: u8 = 64;
 /// Longest end in good order, of the connections and of the client of the cluster each.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Writes a line for the operator of this program. Nobody may read it.
-fn report(text: fmt::Arguments<'_>) {
-    let _ = writeln!(io::stderr(), "tenure-sql: {text}");
-}
 
 fn main() -> ExitCode {
     let done = match arguments::parse(std::env::args().skip(1)) {

@@ -74,6 +74,9 @@ async def test_asyncpg(server):
         assert row["key"] == "orders"
         async with link.transaction():
             assert await link.fetchval("SHOW server_encoding") == "UTF8"
+        # asyncpg waits for the result of Parse before it sends Sync.
+        with pytest.raises(asyncpg.FeatureNotSupportedError):
+            await link.fetch("SELECT max(token) FROM tenure.locks", timeout=LIMIT)
         await link.reset()
     finally:
         await link.close()

@@ -8,6 +8,7 @@ import socket
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timezone
 
 import psycopg
 import pytest
@@ -21,7 +22,7 @@ from waiting import LIMIT, scaled, wait_until
 
 pytestmark = pytest.mark.suite("integration")
 
-ENDLESS = "SELECT count(*) FROM generate_series(1, 90000) a, generate_series(1, 90000) b"
+ENDLESS = "SELECT count(*) FROM generate_series(1, 9000000000000000000)"
 
 
 @pytest.fixture(scope="module")
@@ -71,19 +72,29 @@ def test_show_is_select(connection):
     wait_until(lambda: connection.execute(query).fetchall() == answered, "the member answers")
 
 
-def test_a_function_of_the_tables_in_postgresql_is_refused_with_the_statement(connection):
-    for query in ("SELECT tenure.execute('SHOW LOCKS')", "SELECT * FROM tenure.locks('orders/%')"):
-        with pytest.raises(psycopg.Error) as raised:
-            connection.execute(query)
-        assert raised.value.sqlstate == "42883"
-        assert "SHOW LOCKS LIKE 'orders/%'" in raised.value.diag.message_hint
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT tenure.execute('SHOW LOCKS')",
+        "SELECT * FROM tenure.locks('orders/%')",
+        "SELECT holder, count(*) FROM tenure.locks GROUP BY holder",
+        "SELECT * FROM tenure.locks JOIN tenure.waiters USING (key)",
+        "WITH l AS (SELECT 1) SELECT * FROM l",
+        "CREATE TABLE t (a int)",
+        "COPY tenure.locks TO STDOUT",
+    ],
+)
+def test_other_sql_points_to_the_views(connection, query):
+    with pytest.raises(psycopg.errors.FeatureNotSupported) as raised:
+        connection.execute(query)
+    assert "`tenure sql`" in raised.value.diag.message_hint
 
 
 def test_describe_equals_execute_in_binary(connection):
     """Each type has one description, and one value in both forms."""
     queries = [
         "SELECT token, key, metadata, held_ms >= 0 FROM tenure.locks",
-        "SELECT now() > '2020-01-01'::timestamptz, 1.5::float8, 12.50::numeric, 7::int2",
+        "SELECT '2020-01-01 10:00:00.25+02'::timestamptz, 1.5::float8, 7::oid, 7::int2",
         "SELECT 'a'::text, 'b'::name, 3::int4, 4::int8, 'x'::varchar, NULL::bool",
         "SHOW tenure.read_age_ms",
     ]
@@ -100,8 +111,7 @@ def test_describe_equals_execute_in_binary(connection):
         texts, binary = (
             connection.cursor(binary=form).execute(query).fetchall() for form in (False, True)
         )
-        assert [len(row) for row in texts] == [len(row) for row in binary]
-        assert texts[0][-1] == binary[0][-1], query
+        assert texts == binary, query
         connection.execute("DEALLOCATE one")
 
 
@@ -111,6 +121,10 @@ def test_parameters_are_bound(connection):
         cursor = connection.cursor(binary=binary)
         assert cursor.execute(query, ["orders/%", 0]).fetchall() == [("orders/it's",)]
         assert cursor.execute(query, ["orders/%", 1]).fetchall() == []
+    values = (True, -7, 70_000, 2**40, 0.1, "é", datetime(2026, 1, 2, 3, 4, 5, 6, timezone.utc))
+    for placeholder in ("%t", "%b"):
+        echo = f"SELECT {', '.join([placeholder] * len(values))}"
+        assert connection.execute(echo, values).fetchone() == values
 
 
 def test_errors_have_a_code(connection):
@@ -170,6 +184,20 @@ def test_garbage_leaves_others_served(server, connection):
             while link.recv(65536):
                 pass
         assert connection.execute("SELECT 1").fetchone() == (1,)
+
+
+def test_oversized_message_closes_the_connection(server):
+    with server.connect() as connection:
+        assert code(connection.execute, "SELECT 1" + " " * (2 << 20)) == "54000"
+        assert code(connection.execute, "SELECT " + "(" * 100_000) == "54001"
+        with pytest.raises(psycopg.OperationalError):
+            connection.execute("SELECT 1" + " " * (5 << 20))
+        assert connection.closed
+
+
+def test_statement_timeout_ends_a_query(connection):
+    connection.execute("SET statement_timeout = '50ms'")
+    assert code(connection.execute, ENDLESS) == "57014"
 
 
 def test_too_many_connections_are_refused(server):
@@ -250,6 +278,19 @@ def test_scram_and_tls(cluster, tmp_path):
             SqlServer(cluster, *arguments)
 
 
+@pytest.mark.skipif(shutil.which("openssl") is None, reason="cannot find openssl")
+def test_ed25519_certificate_works_without_channel_binding(cluster, tmp_path):
+    users, certificate, key = (tmp_path / name for name in ("users", "cert.pem", "key.pem"))
+    users.write_text(user("viewer", "viewer"))
+    users.chmod(0o600)
+    request = ["openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=server"]
+    subprocess.run([*request, "-out", certificate, "-keyout", key], check=True, timeout=LIMIT)
+    with SqlServer(
+        cluster, "--users", users, "--tls-cert", certificate, "--tls-key", key
+    ) as server:
+        server.connect(sslmode="require").close()
+
+
 def test_other_machines_need_passwords_and_are_told_of_plain_text(cluster, tmp_path):
     words = [str(PROGRAM), f"--connect={cluster.addresses[0]}", "--listen=0.0.0.0:0"]
     refused = subprocess.run(words, capture_output=True, text=True, timeout=LIMIT, check=False)
@@ -315,7 +356,8 @@ def test_a_signal_ends_it_in_good_order(cluster):
 def test_psql_commands(server):
     commands = [
         *(r"\l", r"\d", r"\dt", r"\dv", r"\di", r"\dn", r"\du", r"\dp", r"\df", r"\dT", r"\ds"),
-        *(r"\dx", r"\d+ tenure.locks", r"\d tenure.locks", r"\conninfo", "SHOW LOCKS"),
+        *(r"\dx", r"\dt+", r"\d+ tenure.locks", r"\d tenure.locks", r"\conninfo"),
+        "SHOW LOCKS",
         *(f"SELECT * FROM tenure.{name}" for name, *_ in _core.tables()),
     ]
     words = [word for command in commands for word in ("-c", command)]

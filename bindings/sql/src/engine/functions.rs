@@ -1,144 +1,92 @@
-//! Functions that can be carried out: their names and arguments in PostgreSQL, and the text for
-//! SQLite, with `{0}`, `{1}` and so on for the arguments.
+//! The supported functions, as SQLite expressions over their arguments `$1`, `$2` and `$3`.
+//!
+//! They are those that psql and the drivers call. `unsupported()` rejects arguments for which
+//! PostgreSQL's result is not known.
 
-/// Functions of single values. Without arguments in the text, it is the name of what SQLite calls.
-const SCALARS: &[(&str, &str)] = &[
-    // Texts. Collation and letters are those of the locale `C`: only `a` to `z` have capitals.
-    ("lower(text)", "lower"),
-    ("upper(text)", "upper"),
-    ("length(text)", "text_length"),
-    ("char_length(text)", "text_length"),
-    ("character_length(text)", "text_length"),
-    ("octet_length(text)", "text_bytes"),
-    ("btrim(text)", "trim({0}, ' ')"),
-    ("ltrim(text)", "ltrim({0}, ' ')"),
-    ("rtrim(text)", "rtrim({0}, ' ')"),
-    ("btrim(text,text)", "trim"),
-    ("ltrim(text,text)", "ltrim"),
-    ("rtrim(text,text)", "rtrim"),
-    ("replace(text,text,text)", "replace_text"),
-    ("strpos(text,text)", "text_position"),
-    ("position(text,text)", "text_position"),
-    ("substr(text,int4)", "part_from"),
-    ("substring(text,int4)", "part_from"),
-    ("substr(text,int4,int4)", "part"),
-    ("substring(text,int4,int4)", "part"),
-    ("left(text,int4)", "left_part"),
-    ("right(text,int4)", "right_part"),
-    ("starts_with(text,text)", "starts_with"),
-    ("split_part(text,text,int4)", "split_part"),
-    ("like_escape(text,text)", "like_escape"),
-    ("quote_ident(text)", "quote_name"),
-    // Numbers.
-    ("abs(int2)", "whole_absolute({0}, 16)"),
-    ("abs(int4)", "whole_absolute({0}, 32)"),
-    ("abs(int8)", "whole_absolute({0}, 64)"),
-    ("abs(numeric)", "numeric_absolute"),
-    ("abs(float8)", "real_absolute"),
-    ("mod(int2,int2)", "whole_remainder({0}, {1}, 16)"),
-    ("mod(int4,int4)", "whole_remainder({0}, {1}, 32)"),
-    ("mod(int8,int8)", "whole_remainder({0}, {1}, 64)"),
-    ("mod(numeric,numeric)", "numeric_remainder"),
-    ("round(numeric)", "numeric_round({0}, 0)"),
-    ("round(numeric,int4)", "numeric_round"),
-    ("trunc(numeric)", "numeric_truncate({0}, 0)"),
-    ("trunc(numeric,int4)", "numeric_truncate"),
-    ("floor(numeric)", "numeric_floor"),
-    ("ceil(numeric)", "numeric_negate(numeric_floor(numeric_negate({0})))"),
-    ("ceiling(numeric)", "numeric_negate(numeric_floor(numeric_negate({0})))"),
-    ("sign(numeric)", "numeric_sign"),
-    ("sign(float8)", "real_sign"),
-    ("round(float8)", "real_round"),
-    ("trunc(float8)", "real_truncate"),
-    ("floor(float8)", "real_floor"),
-    ("ceil(float8)", "real_ceiling"),
-    ("ceiling(float8)", "real_ceiling"),
-    ("sqrt(float8)", "real_root"),
-    // Time.
-    ("now()", "now"),
-    ("transaction_timestamp()", "now"),
-    ("statement_timestamp()", "now"),
-    ("date_trunc(text,timestamptz)", "instant_truncate"),
-    ("date_trunc(text,timestamp)", "instant_truncate"),
-    ("extract(text,timestamptz)", "instant_field"),
-    ("extract(text,timestamp)", "instant_field"),
-    ("extract(text,interval)", "interval_field"),
-    ("date_part(text,timestamptz)", "numeric_real(instant_field({0}, {1}))"),
-    ("date_part(text,timestamp)", "numeric_real(instant_field({0}, {1}))"),
-    ("date_part(text,interval)", "numeric_real(interval_field({0}, {1}))"),
-    ("to_char(timestamptz,text)", "write_instant"),
-    ("to_char(timestamp,text)", "write_instant"),
-    ("to_timestamp(float8)", "real_instant"),
-    ("timezone(text,timestamptz)", "in_zone"),
-    ("timezone(text,timestamp)", "in_zone"),
-    // Arrays.
-    ("array_length(anyarray,int4)", "array_length"),
-    ("array_upper(anyarray,int4)", "array_length"),
-    ("array_lower(anyarray,int4)", "array_lower"),
-    ("cardinality(anyarray)", "json_array_length"),
-    ("string_to_array(text,text)", "split"),
-    // The session.
-    ("version()", "version"),
-    ("current_database()", "current_database"),
-    ("current_schema()", "current_schema"),
-    ("current_schemas(bool)", "current_schemas"),
-    ("current_setting(text)", "current_setting({0}, 0)"),
-    ("current_setting(text,bool)", "current_setting"),
-    ("set_config(text,text,bool)", "set_config({0}, {1})"),
-    ("pg_advisory_unlock_all()", "''"),
-    ("pg_is_in_recovery()", "0"),
-    ("pg_backend_pid()", "1"),
-    // System catalogs.
-    ("format_type(oid,int4)", "format_type"),
-    ("pg_get_userbyid(oid)", "user_of"),
-    ("pg_encoding_to_char(int4)", "encoding_of"),
-    ("pg_table_is_visible(oid)", "is_visible({0}, 1259)"),
-    ("pg_type_is_visible(oid)", "is_visible({0}, 1247)"),
-    ("obj_description(oid,name)", "description({0}, {1}, 0)"),
-    ("col_description(oid,int4)", "description({0}, 'pg_class', {1})"),
-    ("has_table_privilege(oid,text)", "may_read({0}, {1})"),
-    ("has_table_privilege(text,text)", "may_read({0}, {1})"),
-    ("has_any_column_privilege(oid,text)", "may_read({0}, {1})"),
-    ("has_schema_privilege(oid,text)", "may_read({0}, {1})"),
-    ("has_schema_privilege(text,text)", "may_read({0}, {1})"),
-    ("has_database_privilege(text,text)", "may_read({0}, {1})"),
-    ("to_regclass(text)", "find_name({0}, 2205)"),
-    ("to_regtype(text)", "find_name({0}, 2206)"),
-    ("pg_relation_is_publishable(regclass)", "0"),
-    // Nothing is stored here.
-    ("pg_table_size(regclass)", "({0} * 0)"),
-    ("pg_relation_size(regclass)", "({0} * 0)"),
-    ("pg_total_relation_size(regclass)", "({0} * 0)"),
-    ("pg_size_pretty(int8)", "write_size"),
-    ("pg_tablespace_location(oid)", "substr({0}, 1, 0)"),
-    ("pg_get_expr(pg_node_tree,oid)", "no_expression"),
-    ("pg_get_expr(pg_node_tree,oid,bool)", "no_expression"),
-];
+use pgwire::api::Type;
 
-/// Functions of windows that SQLite has with the same meaning.
-const WINDOWS: &[&str] = &[
-    "row_number()",
-    "rank()",
-    "dense_rank()",
-    "percent_rank()",
-    "cume_dist()",
-    "ntile(int4)",
-    "lag(anyelement)",
-    "lag(anyelement,int4)",
-    "lag(anycompatible,int4,anycompatible)",
-    "lead(anyelement)",
-    "lead(anyelement,int4)",
-    "lead(anycompatible,int4,anycompatible)",
-    "first_value(anyelement)",
-    "last_value(anyelement)",
-    "nth_value(anyelement,int4)",
-];
-
-/// Returns the text for a function, whose signature is written as `round(numeric,int4)`.
-pub(super) fn sql(signature: &str) -> Option<&'static str> {
-    SCALARS.iter().find(|(name, _)| *name == signature).map(|(_, text)| *text)
-}
-
-pub(super) fn is_window_function(signature: &str) -> bool {
-    WINDOWS.contains(&signature)
+/// Returns the argument types, result type and template of a function.
+pub(super) fn find(name: &str, arity: usize) -> Option<(Vec<Type>, Type, &'static str)> {
+    Some(match (name, arity) {
+        ("version", 0) => {
+            (vec![], Type::TEXT, "'PostgreSQL ' || current_setting('server_version')")
+        }
+        ("current_database" | "current_catalog", 0) => (vec![], Type::NAME, "current_database()"),
+        ("current_user" | "session_user" | "user", 0) => (vec![], Type::NAME, "current_user()"),
+        ("current_schema", 0) => (vec![], Type::NAME, "current_schemas(0) ->> 0"),
+        ("current_schemas", 1) => (vec![Type::BOOL], Type::NAME_ARRAY, "current_schemas($1)"),
+        ("current_setting", 1) => (vec![Type::TEXT], Type::TEXT, "current_setting($1)"),
+        // Connection pools call this to reset a session, which never holds advisory locks.
+        ("pg_advisory_unlock_all", 0) => (vec![], Type::VOID, "''"),
+        ("replace", 3) => (
+            vec![Type::TEXT, Type::TEXT, Type::TEXT],
+            Type::TEXT,
+            "iif($3 IS NULL, NULL, replace($1, $2, $3))",
+        ),
+        ("array_length" | "array_upper", 2) => (
+            vec![Type::ANYARRAY, Type::INT4],
+            Type::INT4,
+            "iif($2 = 1, nullif(json_array_length($1), 0), NULL)",
+        ),
+        ("cardinality", 1) => (vec![Type::ANYARRAY], Type::INT4, "json_array_length($1)"),
+        ("array_to_string", 2) => (
+            vec![Type::ANYARRAY, Type::TEXT],
+            Type::TEXT,
+            "iif($1 || $2 IS NULL, NULL, iif($1 = '[]', '', unsupported('this array')))",
+        ),
+        ("format_type", 2) => (
+            vec![Type::OID, Type::INT4],
+            Type::TEXT,
+            // The names of `character` and `bit` and their arrays depend on the modifier.
+            "iif($1 IS NULL, NULL, coalesce((SELECT sql_name FROM pg_type WHERE oid = $1 AND \
+             ($2 IS NULL OR $2 = -1 AND oid NOT IN (1042, 1014, 1560, 1561))), \
+             unsupported('this type or modifier')))",
+        ),
+        ("to_regtype", 1) => (
+            vec![Type::TEXT],
+            Type::REGTYPE,
+            // SQLAlchemy probes for hstore. In SQL, `char` is not the type with that typname.
+            "iif($1 <> 'hstore', coalesce((SELECT oid FROM pg_type WHERE sql_name = $1 OR \
+             typname = $1 AND typname NOT IN ('char', 'any')), \
+             unsupported('this type name')), NULL)",
+        ),
+        ("obj_description", 2) => (
+            vec![Type::OID, Type::NAME],
+            Type::TEXT,
+            "SELECT description FROM pg_description \
+             WHERE objoid = $1 AND objsubid = 0 AND $2 = 'pg_class'",
+        ),
+        ("col_description", 2) => (
+            vec![Type::OID, Type::INT4],
+            Type::TEXT,
+            "SELECT description FROM pg_description WHERE objoid = $1 AND objsubid = $2",
+        ),
+        ("pg_get_userbyid", 1) => (
+            vec![Type::OID],
+            Type::NAME,
+            "coalesce((SELECT rolname FROM pg_roles WHERE oid = $1), 'unknown (OID=' || $1 || ')')",
+        ),
+        ("pg_encoding_to_char", 1) => {
+            (vec![Type::INT4], Type::NAME, "iif($1 = 6, 'UTF8', unsupported('this encoding'))")
+        }
+        ("pg_table_is_visible", 1) => (
+            vec![Type::OID],
+            Type::BOOL,
+            "SELECT instr(current_schemas(0), 'tenure') > 0 FROM pg_class WHERE oid = $1",
+        ),
+        ("pg_type_is_visible", 1) => {
+            (vec![Type::OID], Type::BOOL, "SELECT 1 FROM pg_type WHERE oid = $1")
+        }
+        ("pg_table_size", 1) => {
+            (vec![Type::REGCLASS], Type::INT8, "SELECT 0 FROM pg_class WHERE oid = $1")
+        }
+        ("pg_size_pretty", 1) => {
+            (vec![Type::INT8], Type::TEXT, "in_range($1, 0, 10239) || ' bytes'")
+        }
+        // This server has no defaults, constraints or comments on shared objects.
+        ("pg_get_expr", 2) => (vec![Type::PG_NODE_TREE, Type::OID], Type::TEXT, "NULL"),
+        ("pg_get_constraintdef", 2) => (vec![Type::OID, Type::BOOL], Type::TEXT, "NULL"),
+        ("shobj_description", 2) => (vec![Type::OID, Type::NAME], Type::TEXT, "NULL"),
+        _ => return None,
+    })
 }

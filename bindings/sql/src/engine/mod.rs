@@ -1,206 +1,110 @@
-//! Text of a query to rows: [`Engine`] prepares and runs `SELECT`, `VALUES` and `WITH`.
+//! Executes `SELECT`.
 //!
-//! PostgreSQL decides what a query means, and SQLite carries it out. The grammar, the choice among
-//! functions of one name, and the types are those of PostgreSQL 15. What comes out is a text for
-//! SQLite in which nothing is left to its own rules. **Only functions, operators and casts that are
-//! on a list are carried out**; everything else is refused with `0A000`, since an answer that
-//! silently differs from PostgreSQL's is worse than none.
+//! sqlparser parses the query, a translator derives its PostgreSQL types and emits SQLite SQL, and
+//! SQLite executes that over an in-memory copy of the rows. The two databases disagree on much:
+//! NULL ordering, `LIKE`, type coercion, arithmetic. The translator therefore **denies by
+//! default**. It accepts only constructs that it can map to PostgreSQL's semantics, and rejects
+//! everything else with `0A000`.
+//!
+//! No client text reaches SQLite as SQL: literals are bound, and all identifiers are generated or
+//! come from the catalog.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `lexer`, `syntax`, `parser` | text to a tree |
-//! | `facts`, `resolution` | what PostgreSQL has, and which function or operator it would take |
-//! | `analysis` | tree to a [`plan`](plan::Plan): names, types, and the text for SQLite |
-//! | `operators`, `casts`, `functions`, `aggregates` | the list of what can be carried out |
-//! | `routines`, `number`, `time`, `text`, `values` | what SQLite calls, or stores |
-//! | `system` | contents of `pg_catalog` and `information_schema` |
-//! | `sqlite` | carries a plan out |
-//!
-//! Everything else that clients say is for `tenure::admin::Statements`.
+//! | `syntax` | statement splitting and parsing, with limits |
+//! | `select`, `expression`, `functions` | the translator |
+//! | `types` | text input and output of values |
+//! | `catalog` | the relations, and the contents of `pg_catalog` |
+//! | `execute` | runs a [`Plan`] in SQLite |
 
-mod aggregates;
-mod analysis;
-mod casts;
-mod facts;
+mod catalog;
+mod execute;
+mod expression;
 mod functions;
-mod lexer;
-mod number;
-mod operators;
-mod parser;
-mod plan;
-mod resolution;
-mod routines;
-mod sqlite;
-mod syntax;
-mod system;
-mod text;
-mod time;
-mod types;
-mod values;
-
+mod select;
+pub mod syntax;
 #[cfg(test)]
-#[allow(clippy::unwrap_used, clippy::print_stdout, clippy::panic)]
+#[allow(clippy::unwrap_used, clippy::panic)]
 mod tests;
+pub mod types;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use tenure::admin::{RowFilter, SqlValue, Table};
+use pgwire::api::Type;
+use rusqlite::types::Value;
+use tenure::admin::Table;
 
-pub use self::types::{PgType, PgValue};
-pub use self::values::output;
+use crate::error::{Result, SqlError};
 
-/// Column of a result, fixed when the query is prepared.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ColumnDescription {
-    /// Name of the column.
+pub type Row = Vec<Value>;
+
+/// A result column.
+#[derive(Clone, Debug)]
+pub struct Column {
     pub name: String,
-    /// Type of its values.
-    pub kind: PgType,
+    pub ty: Type,
 }
 
-/// Error of a query, with the code that PostgreSQL has for it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SqlError {
-    /// SQLSTATE, five characters.
-    pub state: &'static str,
-    /// What is wrong.
-    pub message: String,
-    /// What to do.
-    pub hint: Option<String>,
-    /// Place in the text, characters from 1.
-    pub position: Option<usize>,
+/// A translated query.
+#[derive(Debug)]
+pub struct Plan {
+    pub columns: Vec<Column>,
+    pub parameters: Vec<Type>,
+    sql: String,
+    /// Values of the literals, which are bound after the parameters.
+    constants: Vec<Value>,
+    scan: Option<Scan>,
 }
 
-impl SqlError {
-    /// Makes an error without hint and place.
-    pub fn new(state: &'static str, message: impl Into<String>) -> SqlError {
-        SqlError { state, message: message.into(), hint: None, position: None }
-    }
-
-    /// Makes the refusal of what PostgreSQL has and this engine has not.
-    fn unsupported(what: impl std::fmt::Display) -> SqlError {
-        let hint = "`tenure sql` brings these tables into a PostgreSQL server (docs/sql.md)";
-        let error = SqlError::new("0A000", format!("{what} is not supported"));
-        SqlError { hint: Some(hint.to_owned()), ..error }
-    }
-
-    /// Adds the place, unless one is known: a byte of the text, until the text's end is reached.
-    fn at(self, place: usize) -> SqlError {
-        SqlError { position: self.position.or(Some(place)), ..self }
-    }
+/// The cluster table that a query reads, with SQLite expressions that narrow the read.
+#[derive(Debug)]
+struct Scan {
+    table: Table,
+    /// A name or `LIKE` pattern that all matching rows satisfy.
+    pattern: Option<String>,
+    limit: Option<String>,
 }
 
-/// Columns of a table that a query reads, as bits in the order of [`Table::columns`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ColumnSet(pub u64);
+/// Looks up a session parameter by its lowercase name.
+pub type Settings = dyn Fn(&str) -> Option<String> + Send + Sync;
 
-/// Rows of the cluster.
-pub trait TableSource: Send + Sync {
-    /// Returns the rows of a table, each with a value for every column of it. Columns that are not
-    /// in `columns` may be null. The filter is a hint: more rows than it wants may come.
-    ///
-    /// # Errors
-    /// Those of the cluster, such as `57P03` without a majority.
-    fn rows(
-        &self,
-        table: Table,
-        columns: ColumnSet,
-        filter: &RowFilter,
-    ) -> Result<Vec<Vec<SqlValue>>, SqlError>;
-}
-
-/// Returns the value of a parameter, if there is one of that name.
-pub type SettingLookup = dyn Fn(&str) -> Option<String> + Send + Sync;
-
-/// What a query may ask about the session that runs it.
+/// The session state that queries can observe.
 #[derive(Clone)]
-pub struct SessionView {
-    /// Name of the user.
+pub struct Context {
     pub user: String,
-    /// Name of the database.
     pub database: String,
-    /// Values of parameters for `current_setting`, by their names in small letters.
-    pub settings: Arc<SettingLookup>,
+    pub settings: Arc<Settings>,
 }
 
-/// Request to end a query, made by any thread.
+/// Lets any thread cancel a statement.
 #[derive(Clone, Debug, Default)]
 pub struct CancelToken(Arc<AtomicBool>);
 
 impl CancelToken {
-    /// Ends the query soon, with `57014`.
     pub fn cancel(&self) {
         self.0.store(true, Ordering::Release);
     }
-
-    /// Returns whether the query has to end.
-    pub fn is_cancelled(&self) -> bool {
-        self.0.load(Ordering::Acquire)
-    }
 }
 
-/// Limits of one query.
-#[derive(Clone, Copy, Debug)]
-pub struct Limits {
-    /// The query ends with `57014` at this instant.
-    pub deadline: Instant,
-    /// Memory for tables and results, bytes; beyond it `53200`.
-    pub memory_bytes: u64,
-    /// Rows of one table; beyond them `54000`.
-    pub table_rows: usize,
-}
-
-/// Query whose columns and parameters are known.
+/// The conditions that abort a statement.
 #[derive(Clone, Debug)]
-pub struct Prepared(Arc<plan::Plan>);
-
-impl Prepared {
-    /// Returns the columns of the rows.
-    pub fn columns(&self) -> &[ColumnDescription] {
-        &self.0.columns
-    }
-
-    /// Returns the types of `$1`, `$2` and so on.
-    pub fn parameters(&self) -> &[PgType] {
-        &self.0.parameters
-    }
+pub struct Interrupt {
+    pub cancel: CancelToken,
+    pub deadline: Instant,
 }
 
-/// Runs queries over the tables of a cluster and the system catalogs of PostgreSQL.
-#[derive(Debug, Default)]
-pub struct Engine;
-
-impl Engine {
-    /// Reads one query. Types of parameters that the client has not named are 0 or missing.
-    ///
-    /// # Errors
-    /// `42601`, `42P01`, `42703` and others with the place; `0A000` for what is not supported.
-    pub fn prepare(&self, text: &str, parameter_oids: &[u32]) -> Result<Prepared, SqlError> {
-        let plan = parser::parse(text).and_then(|query| analysis::analyse(&query, parameter_oids));
-        let plan = plan.map_err(|error| SqlError {
-            position: error
-                .position
-                .map(|byte| text.char_indices().take_while(|(index, _)| *index < byte).count() + 1),
-            ..error
-        })?;
-        Ok(Prepared(Arc::new(plan)))
-    }
-
-    /// Runs a query on the calling thread, which may take until the deadline.
-    ///
-    /// # Errors
-    /// `57014` if it is cancelled or late, those of the source, and others.
-    pub fn run(
-        &self,
-        prepared: &Prepared,
-        parameters: &[PgValue],
-        source: &dyn TableSource,
-        session: &SessionView,
-        cancel: &CancelToken,
-        limits: &Limits,
-    ) -> Result<Vec<Vec<PgValue>>, SqlError> {
-        sqlite::Run { plan: &prepared.0, source, session, cancel, limits }.rows(parameters)
+impl Interrupt {
+    /// Fails with `57014` after a cancellation or the deadline.
+    pub fn check(&self) -> Result<()> {
+        let cause = if self.cancel.0.load(Ordering::Acquire) {
+            "user request"
+        } else if Instant::now() >= self.deadline {
+            "statement timeout"
+        } else {
+            return Ok(());
+        };
+        Err(SqlError::new("57014", format!("canceling statement due to {cause}")))
     }
 }

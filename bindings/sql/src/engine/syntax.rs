@@ -1,257 +1,177 @@
-//! Tree of a query, as it is written.
+//! Splits and parses SQL with sqlparser, within limits that hold against hostile input.
 
-/// Expression, and the byte of the text at which PostgreSQL would report an error in it.
-#[derive(Clone, Debug)]
-pub(super) struct Node {
-    pub syntax: Syntax,
-    pub place: usize,
-}
+use std::any::TypeId;
 
-/// Kinds of expressions.
-#[derive(Clone, Debug)]
-pub(super) enum Syntax {
-    /// `column`, `table.column`, `schema.table.column`.
-    Column(Vec<String>),
-    Null,
-    Truth(bool),
-    Text(String),
-    Number(String),
-    /// `$1`.
-    Parameter(usize),
-    Cast(Box<Node>, TypeName),
-    /// Without a left side, a prefix operator.
-    Operation(String, Option<Box<Node>>, Box<Node>),
-    And(Box<Node>, Box<Node>),
-    Or(Box<Node>, Box<Node>),
-    Not(Box<Node>),
-    /// `IS NULL`.
-    IsNull(Box<Node>),
-    /// `IS TRUE`, `IS FALSE`; without a value, `IS UNKNOWN`.
-    IsTruth(Box<Node>, Option<bool>),
-    /// `IS DISTINCT FROM`.
-    Distinct(Box<Node>, Box<Node>),
-    Between(Box<Node>, Box<Node>, Box<Node>),
-    In(Box<Node>, Choices),
-    /// `= ANY`, `<> ALL`; true for `ALL`.
-    Quantified(Box<Node>, String, bool, Choices),
-    Case(Box<Case>),
-    Call(Box<Call>),
-    /// `COALESCE`, `GREATEST`, `LEAST`, `NULLIF`.
-    Special(Special, Vec<Node>),
-    /// `CURRENT_USER` and other functions without brackets.
-    Current(&'static str),
-    Array(Vec<Node>),
-    /// `ARRAY(SELECT ...)`.
-    ArrayOf(Box<Query>),
-    Subquery(Box<Query>),
-    Exists(Box<Query>),
-    /// `(a, b)`, which nothing here takes.
-    Row,
-    /// `(value).field`.
-    Field(Box<Node>, String),
-    /// `array[1]`.
-    Element(Box<Node>, Box<Node>),
-    Collate(Box<Node>, String),
-}
+use sqlparser::ast::{Expr, Ident, ObjectName, Query};
+use sqlparser::dialect::{Dialect, PostgreSqlDialect, Precedence};
+use sqlparser::parser::{Parser, ParserError};
+use sqlparser::tokenizer::{Location, Token, TokenWithSpan, Tokenizer};
 
-/// Right side of `IN` and of `= ANY`.
-#[derive(Clone, Debug)]
-pub(super) enum Choices {
-    List(Vec<Node>),
-    Query(Box<Query>),
-}
+use super::Interrupt;
+use crate::error::{Result, SqlError, UNSUPPORTED, unsupported};
 
-/// Functions with a grammar of their own, whose arguments get one type.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Special {
-    Coalesce,
-    Greatest,
-    Least,
-    NullIf,
-}
+/// Stack size in bytes that suffices to parse, print and drop any tree within the token limits.
+pub const STACK_SIZE: usize = 32 << 20;
+/// The tokenizer needs about 100 bytes of memory for each byte of input.
+const MAX_TEXT_BYTES: usize = 1 << 20;
+/// Also keeps the number of bound values below SQLite's limit.
+const MAX_TOKENS: usize = 20_000;
+/// Limit on tokens other than commas and literals. It bounds the depth of the tree, which
+/// sqlparser's recursion limit does not: `1 + 1 + ...` is parsed in a loop.
+const MAX_STRUCTURAL_TOKENS: usize = 2_000;
+/// PostgreSQL truncates longer names.
+pub(super) const MAX_NAME_BYTES: usize = 63;
 
-#[derive(Clone, Debug)]
-pub(super) struct Case {
-    pub operand: Option<Node>,
-    pub branches: Vec<(Node, Node)>,
-    pub otherwise: Option<Node>,
-}
+const POSTGRESQL: PostgreSqlDialect = PostgreSqlDialect {};
 
-/// Call of a function, with everything that may follow it.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Call {
-    /// Name, after its schema if one is given.
-    pub name: Vec<String>,
-    pub arguments: Vec<Node>,
-    /// `count(*)`.
-    pub star: bool,
-    pub distinct: bool,
-    pub order: Vec<SortKey>,
-    /// `WITHIN GROUP (ORDER BY ...)`.
-    pub within: Vec<SortKey>,
-    pub filter: Option<Node>,
-    pub over: Option<Window>,
-}
+/// PostgreSQL's expression grammar with an interrupt check, because sqlparser backtracks and does
+/// not bound its running time.
+#[derive(Debug)]
+struct Interruptible(Interrupt);
 
-/// Definition of a window, or the name of one.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Window {
-    /// Window that this one is, or goes on from.
-    pub base: Option<String>,
-    /// `OVER name`, without brackets.
-    pub named: bool,
-    pub partition: Vec<Node>,
-    pub order: Vec<SortKey>,
-    pub frame: Option<Frame>,
-}
-
-/// `ROWS BETWEEN start AND end`.
-#[derive(Clone, Debug)]
-pub(super) struct Frame {
-    /// `ROWS`, `RANGE` or `GROUPS`.
-    pub unit: &'static str,
-    pub start: Bound,
-    pub end: Bound,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Bound {
-    First,
-    Preceding(u32),
-    Current,
-    Following(u32),
-    Last,
-}
-
-/// Name of a type, as PostgreSQL has it in `pg_type`: `int4`, not `integer`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct TypeName {
-    pub name: String,
-    /// `10, 2` of `numeric(10, 2)`.
-    pub modifiers: Vec<i32>,
-    pub array: bool,
-}
-
-#[derive(Clone, Debug)]
-pub(super) struct SortKey {
-    pub value: Node,
-    pub descending: bool,
-    /// Place of null; PostgreSQL takes it for larger than everything.
-    pub nulls_first: bool,
-}
-
-#[derive(Clone, Debug)]
-pub(super) struct Query {
-    pub with: Vec<CommonTable>,
-    pub body: Body,
-    pub order: Vec<SortKey>,
-    pub limit: Option<Node>,
-    pub offset: Option<Node>,
-}
-
-impl Query {
-    /// Makes a query of a body alone.
-    pub(super) fn new(body: Body) -> Query {
-        Query { with: Vec::new(), body, order: Vec::new(), limit: None, offset: None }
+impl Dialect for Interruptible {
+    fn dialect(&self) -> TypeId {
+        POSTGRESQL.dialect()
     }
 
-    /// Returns whether there is nothing but the body, so that more may be added.
-    pub(super) fn is_bare(&self) -> bool {
-        self.with.is_empty()
-            && self.order.is_empty()
-            && self.limit.is_none()
-            && self.offset.is_none()
+    fn is_identifier_start(&self, c: char) -> bool {
+        POSTGRESQL.is_identifier_start(c)
+    }
+
+    fn is_identifier_part(&self, c: char) -> bool {
+        POSTGRESQL.is_identifier_part(c)
+    }
+
+    fn get_next_precedence(&self, parser: &Parser) -> Option<std::result::Result<u8, ParserError>> {
+        POSTGRESQL.get_next_precedence(parser)
+    }
+
+    fn prec_value(&self, precedence: Precedence) -> u8 {
+        POSTGRESQL.prec_value(precedence)
+    }
+
+    fn supports_array_typedef_with_brackets(&self) -> bool {
+        true
+    }
+
+    fn parse_prefix(&self, _: &mut Parser) -> Option<std::result::Result<Expr, ParserError>> {
+        // The parser backtracks after any other error.
+        self.0.check().is_err().then_some(Err(ParserError::RecursionLimitExceeded))
     }
 }
 
-/// `name (columns) AS (query)` of `WITH`.
-#[derive(Clone, Debug)]
-pub(super) struct CommonTable {
-    pub alias: Alias,
-    pub query: Query,
+/// Splits a text at semicolons, and drops empty statements and leading comments.
+pub fn split(text: &str) -> Result<Vec<&str>> {
+    if text.len() > MAX_TEXT_BYTES {
+        let message = format!("cannot parse statement: it exceeds {MAX_TEXT_BYTES} bytes");
+        return Err(SqlError::new("54000", message));
+    }
+    // pgwire substitutes this character for invalid UTF-8.
+    if text.contains(char::REPLACEMENT_CHARACTER) {
+        return Err(SqlError::new("22021", "cannot parse statement: invalid UTF-8"));
+    }
+    let (mut location, mut offset) = (Location::new(1, 1), 0);
+    let mut seek = |target: Location| {
+        while let Some(c) = text[offset..].chars().next().filter(|_| location < target) {
+            offset += c.len_utf8();
+            location = match c {
+                '\n' => Location::new(location.line + 1, 1),
+                _ => Location::new(location.line, location.column + 1),
+            };
+        }
+        offset
+    };
+    let mut tokens = Vec::new();
+    let tokenized = Tokenizer::new(&POSTGRESQL, text).tokenize_with_location_into_buf(&mut tokens);
+    let (mut statements, mut start) = (Vec::new(), None);
+    for TokenWithSpan { token, span } in &tokens {
+        match token {
+            Token::Whitespace(_) => {}
+            Token::SemiColon => statements.extend(start.take().map(|i| &text[i..seek(span.start)])),
+            _ => start = start.or_else(|| Some(seek(span.start))),
+        }
+    }
+    // What cannot be tokenized belongs to the last statement, whose parser reports the error.
+    if tokenized.is_err() && start.is_none() {
+        start = Some(tokens.last().map_or(0, |token| seek(token.span.end)));
+    }
+    statements.extend(start.map(|start| &text[start..]));
+    Ok(statements)
 }
 
-#[derive(Clone, Debug)]
-pub(super) enum Body {
-    Select(Box<Select>),
-    Values(Vec<Vec<Node>>),
-    Set { operator: SetOperator, all: bool, left: Box<Query>, right: Box<Query>, place: usize },
+/// Parses one query. Also returns its highest parameter number.
+pub(super) fn parse(text: &str, interrupt: &Interrupt) -> Result<(Box<Query>, usize)> {
+    // sqlparser rejects some valid SQL, so its errors do not prove a syntax error.
+    let invalid =
+        |cause: String| SqlError::new(UNSUPPORTED, format!("cannot parse query: {cause}"));
+    let too_complex = || SqlError::new("54001", "cannot parse query: it is too long or too deep");
+    let tokens = Tokenizer::new(&POSTGRESQL, text).tokenize_with_location();
+    let mut tokens = tokens.map_err(|error| invalid(error.to_string()))?;
+    let (mut structural, mut parameters, mut follows_number) = (0, 0, false);
+    for TokenWithSpan { token, .. } in &tokens {
+        match token {
+            // sqlparser would misread these as an alias or as `=`.
+            Token::Word(word) if follows_number || is_null_test(&word.value) => {
+                return unsupported(format!("{token} in this position"));
+            }
+            Token::DoubleEq => return unsupported(token),
+            Token::Placeholder(name) => parameters = parameters.max(parameter_number(name)?),
+            Token::Whitespace(_) | Token::Comma | Token::Number(..) => {}
+            Token::SingleQuotedString(_) => {}
+            _ => structural += 1,
+        }
+        follows_number = matches!(token, Token::Number(..));
+    }
+    tokens.retain(|token| !matches!(token.token, Token::Whitespace(_)));
+    if structural > MAX_STRUCTURAL_TOKENS || tokens.len().max(parameters) > MAX_TOKENS {
+        return Err(too_complex());
+    }
+    let dialect = Interruptible(interrupt.clone());
+    let mut parser = Parser::new(&dialect).with_tokens_with_locations(tokens);
+    let query = parser.parse_query().and_then(|query| {
+        parser.expect_token(&Token::EOF)?;
+        Ok(query)
+    });
+    interrupt.check()?;
+    match query {
+        Ok(query) => Ok((query, parameters)),
+        Err(ParserError::RecursionLimitExceeded) => Err(too_complex()),
+        Err(ParserError::ParserError(cause) | ParserError::TokenizerError(cause)) => {
+            Err(invalid(cause))
+        }
+    }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum SetOperator {
-    Union,
-    Intersect,
-    Except,
+fn is_null_test(word: &str) -> bool {
+    word.eq_ignore_ascii_case("isnull") || word.eq_ignore_ascii_case("notnull")
 }
 
-#[derive(Clone, Debug, Default)]
-pub(super) struct Select {
-    pub distinct: bool,
-    /// `DISTINCT ON (...)`.
-    pub distinct_on: Vec<Node>,
-    pub items: Vec<Item>,
-    pub from: Vec<Source>,
-    pub filter: Option<Node>,
-    pub groups: Vec<Node>,
-    pub having: Option<Node>,
-    pub windows: Vec<(String, Window)>,
+pub(super) fn parameter_number(placeholder: &str) -> Result<usize> {
+    match placeholder.strip_prefix('$').and_then(|digits| digits.parse().ok()) {
+        Some(number @ 1..) => Ok(number),
+        _ => unsupported(format!("the parameter {placeholder}")),
+    }
 }
 
-/// Item of a select list.
-#[derive(Clone, Debug)]
-pub(super) enum Item {
-    /// `*`, or `table.*` with the table's name.
-    All(Vec<String>, usize),
-    Value(Node, Option<String>),
+/// Applies PostgreSQL's case folding.
+pub(super) fn identifier(ident: &Ident) -> Result<String> {
+    match (ident.quote_style, ident.value.len()) {
+        (None, 1..=MAX_NAME_BYTES) => Ok(ident.value.to_ascii_lowercase()),
+        (Some('"'), 1..=MAX_NAME_BYTES) => Ok(ident.value.clone()),
+        _ => unsupported(format!("the name {ident}")),
+    }
 }
 
-/// `AS name (columns)`.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Alias {
-    pub name: String,
-    pub columns: Vec<String>,
+pub(super) fn path(name: &ObjectName) -> Result<Vec<String>> {
+    let parts = name.0.iter().map(|part| part.as_ident());
+    parts.map(|part| part.map_or_else(|| unsupported(name), identifier)).collect()
 }
 
-/// Item of `FROM`.
-#[derive(Clone, Debug)]
-pub(super) enum Source {
-    Table {
-        name: Vec<String>,
-        alias: Option<Alias>,
-        place: usize,
-    },
-    Function {
-        call: Box<Call>,
-        alias: Option<Alias>,
-        place: usize,
-    },
-    Query {
-        query: Box<Query>,
-        alias: Alias,
-    },
-    Join {
-        kind: JoinKind,
-        left: Box<Source>,
-        right: Box<Source>,
-        condition: JoinCondition,
-        place: usize,
-    },
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum JoinKind {
-    Inner,
-    Left,
-    Right,
-    Full,
-}
-
-#[derive(Clone, Debug)]
-pub(super) enum JoinCondition {
-    /// `CROSS JOIN`.
-    None,
-    On(Node),
-    Using(Vec<String>),
-    Natural,
+/// Returns the name of a built-in object, which may be qualified with `pg_catalog`.
+pub(super) fn builtin(name: &ObjectName) -> Result<String> {
+    match &path(name)?[..] {
+        [name] => Ok(name.clone()),
+        [schema, name] if schema == "pg_catalog" => Ok(name.clone()),
+        _ => unsupported(name),
+    }
 }

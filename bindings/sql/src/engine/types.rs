@@ -1,142 +1,132 @@
-//! [`PgType`] and [`PgValue`]: types of PostgreSQL, and their values.
+//! Conversions between PostgreSQL's text format and SQLite values.
+//!
+//! A boolean is stored as 0 or 1, a `timestamptz` as microseconds since 1970, an object identifier
+//! of any kind as its OID, and an array as JSON.
 
-/// Defines [`PgType`] from one list.
-macro_rules! types {
-    ($($(#[$text:meta])* $name:ident = $oid:literal,)*) => {
-        /// Type of a column or of a parameter, as PostgreSQL names and numbers them.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-        pub enum PgType {
-            $($(#[$text])* $name,)*
-            /// Any further type, by its number in `pg_type`: a [`PgValue::Text`].
-            Other(u32),
+use std::ops::RangeInclusive;
+use std::sync::LazyLock;
+
+use jiff::Timestamp;
+use pgwire::api::Type;
+use regex_lite::Regex;
+use rusqlite::types::Value;
+use tenure::admin::{ColumnType, SqlValue};
+
+use super::catalog;
+use super::syntax::MAX_NAME_BYTES;
+use crate::error::{Result, SqlError, unsupported};
+
+/// OID of the function `array_in`, by which JDBC recognizes array types.
+const ARRAY_IN: i64 = 750;
+
+/// The timestamps that jiff and PostgreSQL read identically: date, time and zone.
+static TIMESTAMP: LazyLock<Option<Regex>> = LazyLock::new(|| {
+    let time = r"\d\d:\d\d(?::[0-5]\d(?:\.\d{1,6})?)?";
+    let zone = r"Z|[+-](?:0\d|1[0-5])(?::\d\d)?";
+    Regex::new(&format!(r"^([1-9]\d{{3}}-\d\d-\d\d)(?:[ T]({time})({zone})?)?$")).ok()
+});
+
+pub fn column_type(column_type: ColumnType) -> Type {
+    match column_type {
+        ColumnType::Boolean => Type::BOOL,
+        ColumnType::Integer => Type::INT8,
+        ColumnType::Real => Type::FLOAT8,
+        ColumnType::Text => Type::TEXT,
+        ColumnType::Instant => Type::TIMESTAMPTZ,
+    }
+}
+
+pub fn stored(value: SqlValue) -> Value {
+    match value {
+        SqlValue::Null => Value::Null,
+        SqlValue::Boolean(value) => value.into(),
+        SqlValue::Integer(value) => value.into(),
+        SqlValue::Real(value) => value.into(),
+        SqlValue::Text(value) => value.into(),
+        SqlValue::Instant(ms) => ms.saturating_mul(1_000).into(),
+    }
+}
+
+pub(super) fn integer_range(ty: &Type) -> Option<RangeInclusive<i64>> {
+    match *ty {
+        Type::INT2 => Some(i16::MIN.into()..=i16::MAX.into()),
+        Type::INT4 => Some(i32::MIN.into()..=i32::MAX.into()),
+        Type::INT8 => Some(i64::MIN..=i64::MAX),
+        _ => None,
+    }
+}
+
+pub(super) fn is_oid(ty: &Type) -> bool {
+    matches!(*ty, Type::OID | Type::REGCLASS | Type::REGPROC | Type::REGTYPE)
+}
+
+pub fn is_string(ty: &Type) -> bool {
+    matches!(*ty, Type::TEXT | Type::VARCHAR | Type::NAME | Type::CHAR)
+}
+
+/// Parses a literal or a text parameter. Accepts a subset of what PostgreSQL accepts.
+pub fn input(text: &str, ty: &Type) -> Result<Value> {
+    if let Some(range) = integer_range(ty) {
+        let invalid = |code| SqlError::new(code, format!("cannot convert {text:?} to {ty}"));
+        let number: i128 = text.trim_ascii().parse().map_err(|_| invalid("22P02"))?;
+        let number = i64::try_from(number).ok().filter(|number| range.contains(number));
+        return number.map(Value::from).ok_or_else(|| invalid("22003"));
+    }
+    let value = match *ty {
+        _ if text.contains('\0') => None,
+        Type::NAME if text.len() > MAX_NAME_BYTES => None,
+        Type::CHAR if text.len() > 1 => None,
+        _ if is_string(ty) => Some(text.to_owned().into()),
+        Type::BOOL => match text.to_ascii_lowercase().as_str() {
+            "t" | "true" | "on" | "yes" | "1" => Some(true.into()),
+            "f" | "false" | "off" | "no" | "0" => Some(false.into()),
+            _ => None,
+        },
+        Type::FLOAT8 => {
+            // Excludes NaN, which SQLite lacks, and overflow and underflow, which are errors.
+            let is_zero = text.chars().all(|c| matches!(c, '0' | '.'));
+            text.parse().ok().filter(|real: &f64| real.is_normal() || is_zero).map(Value::Real)
         }
-
-        impl PgType {
-            /// Returns the number of the type in `pg_type`.
-            pub fn oid(self) -> u32 {
-                match self {
-                    $(PgType::$name => $oid,)*
-                    PgType::Other(oid) => oid,
-                }
-            }
-
-            /// Returns the type that has a number in `pg_type`.
-            pub fn from_oid(oid: u32) -> PgType {
-                match oid {
-                    $($oid => PgType::$name,)*
-                    _ => PgType::Other(oid),
-                }
-            }
+        Type::TIMESTAMPTZ => timestamp(text).map(|time| time.as_microsecond().into()),
+        Type::OID => text.parse::<u32>().ok().map(Value::from),
+        Type::REGCLASS => {
+            let (schema, name) = text.split_once('.').map_or((None, text), |(s, n)| (Some(s), n));
+            catalog::find(schema, name).map(|relation| relation.oid.into())
         }
+        Type::REGPROC if matches!(text, "array_in" | "pg_catalog.array_in") => {
+            Some(ARRAY_IN.into())
+        }
+        _ => None,
     };
+    value.map_or_else(|| unsupported(format!("the {ty} value {text:?}")), Ok)
 }
 
-types! {
-    /// `boolean`.
-    Bool = 16,
-    /// `bytea`.
-    Bytea = 17,
-    /// `"char"`, a single byte.
-    Char = 18,
-    /// `name`.
-    Name = 19,
-    /// `bigint`.
-    Int8 = 20,
-    /// `smallint`.
-    Int2 = 21,
-    /// `int2vector`.
-    Int2Vector = 22,
-    /// `integer`.
-    Int4 = 23,
-    /// `text`.
-    Text = 25,
-    /// `oid`.
-    Oid = 26,
-    /// `json`.
-    Json = 114,
-    /// `real`.
-    Float4 = 700,
-    /// `double precision`.
-    Float8 = 701,
-    /// `boolean[]`.
-    BoolArray = 1000,
-    /// `"char"[]`.
-    CharArray = 1002,
-    /// `name[]`.
-    NameArray = 1003,
-    /// `smallint[]`.
-    Int2Array = 1005,
-    /// `integer[]`.
-    Int4Array = 1007,
-    /// `text[]`.
-    TextArray = 1009,
-    /// `character varying[]`.
-    VarcharArray = 1015,
-    /// `bigint[]`.
-    Int8Array = 1016,
-    /// `double precision[]`.
-    Float8Array = 1022,
-    /// `oid[]`.
-    OidArray = 1028,
-    /// `character varying`.
-    Varchar = 1043,
-    /// `date`.
-    Date = 1082,
-    /// `timestamp without time zone`.
-    Timestamp = 1114,
-    /// `timestamp with time zone`.
-    Timestamptz = 1184,
-    /// `timestamp with time zone[]`.
-    TimestamptzArray = 1185,
-    /// `interval`.
-    Interval = 1186,
-    /// `numeric[]`.
-    NumericArray = 1231,
-    /// `numeric`: a [`PgValue::Text`] of digits.
-    Numeric = 1700,
+fn timestamp(text: &str) -> Option<Timestamp> {
+    let parts = TIMESTAMP.as_ref()?.captures(text)?;
+    let part = |index, default| parts.get(index).map_or(default, |part| part.as_str());
+    format!("{}T{}{}", part(1, ""), part(2, "00:00"), part(3, "Z")).parse().ok()
 }
 
-/// Types without a variant of their own that the engine has to know.
-impl PgType {
-    pub(super) const REGPROC: PgType = PgType::Other(24);
-    pub(super) const XID: PgType = PgType::Other(28);
-    pub(super) const OIDVECTOR: PgType = PgType::Other(30);
-    /// Type of `'text'` and `NULL` until something else tells it.
-    pub(super) const UNKNOWN: PgType = PgType::Other(705);
-    pub(super) const REGCLASS: PgType = PgType::Other(2205);
-    pub(super) const REGTYPE: PgType = PgType::Other(2206);
-    pub(super) const RECORD: PgType = PgType::Other(2249);
-    pub(super) const REGNAMESPACE: PgType = PgType::Other(4089);
-}
-
-/// Value of a parameter or of a result.
-#[derive(Clone, Debug, PartialEq)]
-pub enum PgValue {
-    /// No value.
-    Null,
-    /// Of [`PgType::Bool`].
-    Bool(bool),
-    /// Of the types of integers and [`PgType::Oid`].
-    Int(i64),
-    /// Of [`PgType::Float4`] and [`PgType::Float8`].
-    Float(f64),
-    /// Of the types of texts, [`PgType::Numeric`], [`PgType::Json`] and [`PgType::Other`].
-    Text(String),
-    /// Of [`PgType::Bytea`].
-    Bytes(Vec<u8>),
-    /// Of [`PgType::Timestamptz`] and [`PgType::Timestamp`]: microseconds since 1970.
-    Instant(i64),
-    /// Of [`PgType::Date`]: days since 1970.
-    Date(i32),
-    /// Of [`PgType::Interval`].
-    Interval {
-        /// Months.
-        months: i32,
-        /// Days.
-        days: i32,
-        /// Microseconds.
-        us: i64,
-    },
-    /// Of the types of arrays.
-    Array(Vec<PgValue>),
+/// Formats a value as PostgreSQL does. Returns `None` for NULL.
+pub fn output(value: Value, ty: &Type) -> Result<Option<String>> {
+    Ok(Some(match (value, ty) {
+        (Value::Null, _) => return Ok(None),
+        (Value::Text(text), _) if is_string(ty) || *ty == Type::VOID => text,
+        (Value::Text(array), _) if array == "[]" => "{}".to_owned(),
+        (Value::Integer(value), &Type::BOOL) => if value == 0 { "f" } else { "t" }.to_owned(),
+        (Value::Integer(value), &(Type::INT2 | Type::INT4 | Type::INT8)) => value.to_string(),
+        (Value::Integer(value), &(Type::OID | Type::XID)) => value.to_string(),
+        (Value::Integer(us), &Type::TIMESTAMPTZ) => match Timestamp::from_microsecond(us) {
+            Ok(time) => time.strftime("%Y-%m-%d %H:%M:%S%.f+00").to_string(),
+            Err(_) => return unsupported("a timestamp after the year 9999"),
+        },
+        (Value::Real(real), _) if real == 0.0 || (1e-4..1e15).contains(&real.abs()) => {
+            real.to_string()
+        }
+        (Value::Real(real), _) => match format!("{real:e}").split_once('e') {
+            Some((digits, power)) => format!("{digits}e{:+03}", power.parse().unwrap_or(0)),
+            None => real.to_string().replace("inf", "Infinity"),
+        },
+        _ => return unsupported(format!("a result of type {ty}")),
+    }))
 }

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use tenure::base::sync::lock;
 
-use crate::engine::CancelToken;
+use crate::engine::{CancelToken, Interrupt};
+use crate::error::SqlError;
 
 /// Most users at the same time.
 pub const USERS_MAX: usize = 32;
@@ -99,7 +100,7 @@ impl Clients {
 }
 
 /// Compares secrets in a time that does not tell where they differ.
-pub fn is_same(a: &[u8], b: &[u8]) -> bool {
+fn is_same(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |found, (a, b)| found | (a ^ b)) == 0
 }
 
@@ -137,19 +138,16 @@ impl ClientEntry {
         token
     }
 
-    /// Waits until fewer than [`QUERIES_MAX`] queries run; `None` if the deadline comes first, or a
-    /// request to cancel.
-    pub fn turn(&self, cancel: &CancelToken, deadline: Instant) -> Option<QueryTurn<'_>> {
+    /// Waits until fewer than [`QUERIES_MAX`] queries run, unless it is interrupted first.
+    pub fn turn(&self, interrupt: &Interrupt) -> Result<QueryTurn<'_>, SqlError> {
         let mut state = lock(&self.clients.state);
         while state.queries >= QUERIES_MAX {
-            if cancel.is_cancelled() || Instant::now() >= deadline {
-                return None;
-            }
+            interrupt.check()?;
             let waited = self.clients.ended.wait_timeout(state, LOOK);
             state = waited.unwrap_or_else(std::sync::PoisonError::into_inner).0;
         }
         state.queries += 1;
-        Some(QueryTurn(&self.clients))
+        Ok(QueryTurn(&self.clients))
     }
 }
 

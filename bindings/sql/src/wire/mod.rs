@@ -1,30 +1,29 @@
-//! The protocol of PostgreSQL: connections, users, messages.
+//! The PostgreSQL wire protocol.
+//!
+//! pgwire provides the message codec, TLS negotiation and SCRAM. Its own connection loop is not
+//! used: that accepts messages of a gigabyte before authentication, has no idle or write timeouts,
+//! and is asynchronous, whereas statements block. Here each connection has a thread.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `server` | the listener, and what all connections share |
-//! | `clients` | who is connected; requests to cancel |
-//! | `channel` | messages of one connection, in plain or encrypted |
-//! | `message` | their bytes |
-//! | `tls` | the server's certificate |
-//! | `startup` | from the first byte of a connection to a user |
-//! | `users`, `scram` | users and their passwords |
-//! | `session` | messages of a user, one after the other |
-//! | `statement`, `split` | what a text asks for |
-//! | `values` | values as bytes |
+//! | `server` | the listener and the shared state |
+//! | `clients` | connection and query limits, and cancellation |
+//! | `channel` | blocking message I/O with size limits and timeouts |
+//! | `tls`, `users` | the certificate and the user file |
+//! | `startup` | TLS negotiation and authentication |
+//! | `session` | the simple and extended query protocols |
+//! | `statement` | routes a statement to its executor |
+//! | `values` | parameters and rows in text and binary format |
 
 mod channel;
 mod clients;
-mod message;
-mod scram;
 mod server;
 mod session;
-mod split;
 mod startup;
-mod statement;
+pub(crate) mod statement;
 mod tls;
 mod users;
 mod values;
 
-pub use scram::Verifier;
 pub use server::{Listener, ServerOptions};
+pub use users::Verifier;

@@ -8,17 +8,14 @@ use std::time::{Duration, Instant};
 
 use tenure::node::Node;
 
-use super::channel::Channel;
 use super::clients::{ClientEntry, Clients};
 use super::session::Session;
 use super::startup;
 use super::tls::CertificateFiles;
 use super::users::Users;
-use crate::engine::Engine;
+use crate::engine::syntax::STACK_SIZE;
 use crate::report;
 
-/// Stack of a connection's thread, bytes. A query may be nested deeply.
-const STACK: usize = 8 << 20;
 /// Pause after a connection could not be accepted, for lack of file descriptors perhaps.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -32,17 +29,14 @@ pub struct ServerOptions {
 }
 
 /// State that all connections share.
-#[derive(Debug)]
 pub struct Server {
     pub node: Node,
-    pub engine: Engine,
     pub clients: Arc<Clients>,
     pub users: Option<Users>,
     pub certificate: Option<CertificateFiles>,
 }
 
 /// A server that accepts connections until it is stopped.
-#[derive(Debug)]
 pub struct Listener {
     server: Arc<Server>,
     address: SocketAddr,
@@ -70,8 +64,8 @@ impl Listener {
                 "other machines are answered in plain text: give --tls-cert and --tls-key"
             ));
         }
-        let (engine, clients) = (Engine, Arc::default());
-        let server = Arc::new(Server { node, engine, clients, users, certificate });
+        let clients = Arc::default();
+        let server = Arc::new(Server { node, clients, users, certificate });
         let accepting = Arc::clone(&server);
         let thread = std::thread::Builder::new().name("sql-accept".to_owned());
         thread
@@ -98,7 +92,7 @@ fn accept(listener: &TcpListener, server: &Arc<Server>) {
             let server = Arc::clone(server);
             let thread = std::thread::Builder::new().name("sql-client".to_owned());
             let serve = move || serve(&server, &entry, socket, peer);
-            thread.stack_size(STACK).spawn(serve).map(drop)
+            thread.stack_size(STACK_SIZE).spawn(serve).map(drop)
         });
         if let Err(error) = accepted {
             report(format_args!("a connection was not accepted: {error}"));
@@ -108,12 +102,8 @@ fn accept(listener: &TcpListener, server: &Arc<Server>) {
 }
 
 fn serve(server: &Server, entry: &ClientEntry, socket: TcpStream, peer: SocketAddr) {
-    let begun = Channel::new(socket).and_then(|channel| startup::begin(server, entry, channel));
-    match begun {
-        Ok(Some((channel, mut login))) => {
-            let parameters = std::mem::take(&mut login.parameters);
-            Session::new(server, entry, channel, login).run(parameters);
-        }
+    match startup::begin(server, entry, socket) {
+        Ok(Some((channel, login))) => Session::run(server, entry, channel, login),
         // The client was told, or only wanted something to be cancelled.
         Ok(None) => {}
         // After other errors the client is only gone.

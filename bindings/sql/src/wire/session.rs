@@ -1,37 +1,44 @@
-//! [`Session`]: the messages of one user, one after the other.
+//! The simple and extended query protocols.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::BytesMut;
-use tenure::admin::{BlockStage, Statements};
+use pgwire::api::results::{DataRowEncoder, FieldInfo};
+use pgwire::messages::data::{NoData, ParameterDescription, RowDescription};
+use pgwire::messages::extendedquery::{
+    Bind, BindComplete, CloseComplete, Parse, ParseComplete, PortalSuspended,
+    TARGET_TYPE_BYTE_PORTAL, TARGET_TYPE_BYTE_STATEMENT,
+};
+use pgwire::messages::response::{
+    CommandComplete, EmptyQueryResponse, ReadyForQuery, TransactionStatus,
+};
+use pgwire::messages::startup::ParameterStatus;
+use pgwire::messages::{PgWireBackendMessage as Backend, PgWireFrontendMessage as Frontend};
+use rusqlite::types::Value;
+use tenure::admin::{BlockStage, RowFilter, Statements};
 
-use super::channel::{Channel, MESSAGE_MAX};
+use super::channel::{Channel, protocol_violation};
 use super::clients::ClientEntry;
-use super::message::{Binding, ClientMessage, Field, ServerMessage, Target};
 use super::server::Server;
-use super::split;
 use super::startup::Login;
-use super::statement::{Action, Answer, ClusterRows, ParsedStatement};
-use super::values::{Format, check_format, decode, encode, size};
-use crate::engine::{ColumnDescription, Limits, PgValue, SessionView, SqlError};
+use super::statement::{Statement, verb};
+use super::values;
+use crate::engine::{Context, Interrupt, Row, syntax, types};
+use crate::error::{Result, SqlError};
 
-/// Longest time of a query.
+/// Default and upper bound of `statement_timeout`.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest time in which a client in a block says nothing.
-const BLOCK_TIMEOUT: Duration = Duration::from_secs(60);
-/// Memory of a query, bytes.
-const QUERY_MEMORY: u64 = 256 << 20;
-/// Most rows of a table that a query reads.
-const TABLE_ROWS: usize = 100_000;
-/// Most prepared statements of a session.
-const STATEMENTS_MAX: usize = 1_000;
-/// Most portals of a session: each may keep the rows of a query.
-const PORTALS_MAX: usize = 16;
+const IDLE_IN_TRANSACTION_TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_MESSAGE_BYTES: usize = 4 << 20;
+const MAX_RESULT_BYTES: usize = 256 << 20;
+const MAX_STATEMENTS: usize = 1_000;
+const MAX_PORTALS: usize = 16;
+/// Tokenizing a longer text takes enough memory to count against the limit on concurrent queries.
+const SHORT_TEXT_BYTES: usize = 16 << 10;
 
-/// Parameters whose values clients are told, at the beginning and after each change.
+/// Parameters that are reported to the client at startup and whenever they change.
 const REPORTED: &[&str] = &[
     "application_name",
     "client_encoding",
@@ -49,11 +56,10 @@ const REPORTED: &[&str] = &[
     "TimeZone",
 ];
 
-/// Reason for which a message was not answered.
 enum Failure {
-    /// The connection has ended.
+    /// Ends the session.
     Connection(io::Error),
-    /// The client is told, and goes on.
+    /// Is reported to the client, which may continue.
     Statement(SqlError),
 }
 
@@ -69,426 +75,351 @@ impl From<SqlError> for Failure {
     }
 }
 
-/// A statement with its parameters, and the rows that were not yet asked for.
+type Outcome<T = ()> = std::result::Result<T, Failure>;
+
+/// A statement with bound parameters.
 struct Portal {
-    statement: Arc<ParsedStatement>,
-    parameters: Vec<PgValue>,
-    formats: Vec<Format>,
-    /// Answer that is under way.
-    answer: Option<(&'static str, std::vec::IntoIter<Vec<PgValue>>)>,
+    statement: Arc<Statement>,
+    parameters: Vec<Value>,
+    fields: Arc<Vec<FieldInfo>>,
+    /// After execution, the command tag and the rows that have not been sent.
+    result: Option<(&'static str, std::vec::IntoIter<Row>)>,
 }
 
-impl Portal {
-    fn keeps_rows(&self) -> bool {
-        self.answer.as_ref().is_some_and(|(_, rows)| rows.len() > 0)
-    }
-}
-
-/// Conversation with one user.
+/// The state of an authenticated connection.
 pub struct Session<'s> {
-    server: &'s Server,
     entry: &'s ClientEntry,
     channel: Channel,
     statements: Arc<Statements>,
-    view: SessionView,
-    prepared: BTreeMap<String, Arc<ParsedStatement>>,
+    context: Context,
+    prepared: BTreeMap<String, Arc<Statement>>,
     portals: BTreeMap<String, Portal>,
-    /// Values that the client was told, in the order of [`REPORTED`].
+    /// The values last sent for [`REPORTED`].
     reported: Vec<Option<String>>,
-    /// A message has failed: those up to the next `Sync` are left out.
-    is_skipping: bool,
 }
 
 impl<'s> Session<'s> {
-    /// Begins a session.
-    pub fn new(
-        server: &'s Server,
-        entry: &'s ClientEntry,
-        channel: Channel,
-        login: Login,
-    ) -> Session<'s> {
-        let statements = Arc::new(Statements::of_class(&server.node, login.class));
-        let (asked, user) = (Arc::clone(&statements), login.user.clone());
-        let settings = move |name: &str| match name.to_ascii_lowercase().as_str() {
+    /// Serves a connection until it closes.
+    pub fn run(server: &Server, entry: &'s ClientEntry, channel: Channel, login: Login) {
+        let Login { user, class, database, parameters } = login;
+        let statements = Arc::new(Statements::of_class(&server.node, class));
+        if let Err(error) = set_at_start(&statements, parameters) {
+            return channel.close(&error);
+        }
+        let (shared, authorization) = (Arc::clone(&statements), user.clone());
+        let settings = Arc::new(move |name: &str| match name {
             "in_hot_standby" | "is_superuser" => Some("off".to_owned()),
-            "session_authorization" => Some(user.clone()),
-            name => asked.parameter(name),
-        };
-        let view = SessionView {
-            user: login.user,
-            database: login.database,
-            settings: Arc::new(settings),
-        };
-        Session {
-            server,
+            "default_table_access_method" => Some("heap".to_owned()),
+            "server_version_num" => Some("150000".to_owned()),
+            "session_authorization" => Some(authorization.clone()),
+            name => shared.parameter(name),
+        });
+        let mut session = Session {
             entry,
             channel,
             statements,
-            view,
+            context: Context { user, database, settings },
             prepared: BTreeMap::new(),
             portals: BTreeMap::new(),
             reported: vec![None; REPORTED.len()],
-            is_skipping: false,
-        }
-    }
-
-    /// Sets the parameters that the client wants, and answers until the connection ends.
-    pub fn run(mut self, parameters: Vec<(String, String)>) {
-        if let Err(error) = set_at_start(&self.statements, parameters) {
-            return self.channel.end(&error);
-        }
-        let error = match self.converse() {
-            _ if self.server.clients.is_stopping() => SqlError::new("57P01", "the server stops"),
+        };
+        let (code, cause) = match session.serve() {
+            _ if server.clients.is_stopping() => ("57P01", "the server is shutting down".into()),
             Err(error) if error.kind() == ErrorKind::TimedOut => {
-                let text = format!("the block was idle for {} s", BLOCK_TIMEOUT.as_secs());
-                SqlError::new("25P03", text)
+                ("25P03", "idle-in-transaction timeout".into())
             }
-            Err(error) if error.kind() == ErrorKind::InvalidData => {
-                SqlError::new("08P01", error.to_string())
-            }
+            Err(error) if error.kind() == ErrorKind::InvalidData => ("08P01", error.to_string()),
             Ok(()) | Err(_) => return,
         };
-        self.channel.end(&error);
+        session.channel.close(&SqlError::new(code, format!("terminating connection: {cause}")));
     }
 
-    fn converse(&mut self) -> io::Result<()> {
-        self.report_parameters()?;
+    fn serve(&mut self) -> io::Result<()> {
         self.ready()?;
+        // After an error in the extended protocol, messages are discarded until `Sync`.
+        let mut awaits_sync = false;
         loop {
-            let in_block = self.statements.block().is_some();
-            self.channel.set_deadline(in_block.then(|| Instant::now() + BLOCK_TIMEOUT));
-            match self.channel.read(MESSAGE_MAX)? {
-                None | Some(ClientMessage::Terminate) => return Ok(()),
-                Some(message) => self.answer(message)?,
+            let deadline =
+                self.statements.block().map(|_| Instant::now() + IDLE_IN_TRANSACTION_TIMEOUT);
+            let message = self.channel.read(MAX_MESSAGE_BYTES, deadline)?;
+            match message {
+                Frontend::Terminate(_) => return Ok(()),
+                Frontend::Sync(_) => awaits_sync = false,
+                _ if awaits_sync => continue,
+                _ => {}
+            }
+            let ends_cycle = matches!(message, Frontend::Query(_) | Frontend::Sync(_));
+            match self.handle(message) {
+                Ok(()) => {}
+                Err(Failure::Connection(error)) => return Err(error),
+                Err(Failure::Statement(error)) => {
+                    self.statements.fail_block();
+                    self.channel.send_error("ERROR", &error)?;
+                    awaits_sync = !ends_cycle;
+                }
+            }
+            if ends_cycle {
+                self.ready()?;
             }
         }
     }
 
-    fn answer(&mut self, message: ClientMessage) -> io::Result<()> {
-        if message == ClientMessage::Sync {
-            self.is_skipping = false;
-            return self.ready();
-        }
-        if self.is_skipping {
-            return Ok(());
-        }
-        let is_query = matches!(message, ClientMessage::Query(_));
-        let done = match message {
-            ClientMessage::Query(text) => self.simple(&text),
-            ClientMessage::Parse { name, text, types } => self.parse(name, &text, &types),
-            ClientMessage::Bind(binding) => self.bind(binding),
-            ClientMessage::Describe { target, name } => self.describe(target, &name),
-            ClientMessage::Execute { portal, rows } => self.execute(portal, rows as usize),
-            ClientMessage::Close { target, name } => self.close(target, &name),
-            ClientMessage::Flush => self.channel.flush().map_err(Failure::from),
-            // Rest of a COPY that was refused.
-            ClientMessage::Copy => Ok(()),
-            ClientMessage::Password(_) | ClientMessage::Sync | ClientMessage::Terminate => {
-                return Err(io::Error::new(ErrorKind::InvalidData, "no message for a session"));
+    fn handle(&mut self, message: Frontend) -> Outcome {
+        match message {
+            Frontend::Query(query) => self.simple_query(&query.query),
+            Frontend::Parse(parse) => self.parse(parse),
+            Frontend::Bind(bind) => self.bind(bind),
+            Frontend::Describe(target) => {
+                self.describe(target.target_type, &target.name.unwrap_or_default())
             }
-        };
-        match done {
-            Ok(()) => {}
-            Err(Failure::Connection(error)) => return Err(error),
-            Err(Failure::Statement(error)) => {
-                self.statements.fail_block();
-                self.channel.put_error("ERROR", &error)?;
-                self.is_skipping = !is_query;
+            Frontend::Execute(execute) => {
+                let name = execute.name.unwrap_or_default();
+                let mut portal = self.portals.remove(&name).ok_or_else(|| no_portal(&name))?;
+                let max_rows = usize::try_from(execute.max_rows).ok().filter(|rows| *rows > 0);
+                self.fetch(&mut portal, max_rows.unwrap_or(usize::MAX))?;
+                self.portals.insert(name, portal);
+                Ok(())
             }
+            Frontend::Close(target) => {
+                let name = target.name.unwrap_or_default();
+                match target.target_type {
+                    TARGET_TYPE_BYTE_STATEMENT => drop(self.prepared.remove(&name)),
+                    _ => drop(self.portals.remove(&name)),
+                }
+                self.send(Backend::CloseComplete(CloseComplete::new()))
+            }
+            Frontend::Flush(_) => Ok(self.channel.flush()?),
+            // A client may send copy messages before it sees that COPY was rejected.
+            Frontend::CopyData(_) | Frontend::CopyDone(_) | Frontend::CopyFail(_) => Ok(()),
+            Frontend::Sync(_) => Ok(()),
+            _ => Err(protocol_violation("unexpected message").into()),
         }
-        if is_query { self.ready() } else { Ok(()) }
     }
 
-    /// Tells the client that it may go on.
+    fn send(&mut self, message: Backend) -> Outcome {
+        Ok(self.channel.send(message)?)
+    }
+
     fn ready(&mut self) -> io::Result<()> {
+        for (name, reported) in REPORTED.iter().zip(&mut self.reported) {
+            let value = (self.context.settings)(name).unwrap_or_default();
+            if reported.replace(value.clone()).is_none_or(|old| old != value) {
+                let status = ParameterStatus::new((*name).to_owned(), value);
+                self.channel.send(Backend::ParameterStatus(status))?;
+            }
+        }
         let status = match self.statements.block() {
             None => {
                 self.portals.clear();
-                b'I'
+                TransactionStatus::Idle
             }
-            Some(BlockStage::Open) => b'T',
-            Some(BlockStage::Failed | BlockStage::InDoubt) => b'E',
+            Some(BlockStage::Open) => TransactionStatus::Transaction,
+            Some(BlockStage::Failed | BlockStage::InDoubt) => TransactionStatus::Error,
         };
-        self.channel.put(&ServerMessage::Ready(status))?;
+        self.channel.send(Backend::ReadyForQuery(ReadyForQuery::new(status)))?;
         self.channel.flush()
     }
 
-    fn report_parameters(&mut self) -> io::Result<()> {
-        for (name, told) in REPORTED.iter().zip(&mut self.reported) {
-            let value = (self.view.settings)(name).unwrap_or_default();
-            if told.as_ref() != Some(&value) {
-                self.channel.put(&ServerMessage::Parameter(name, &value))?;
-                *told = Some(value);
-            }
-        }
-        Ok(())
+    /// Starts a step that can be cancelled or time out.
+    fn interrupt(&self) -> Interrupt {
+        let timeout = self.statements.parameter("statement_timeout");
+        let timeout = timeout.and_then(|ms| ms.parse().ok()).filter(|ms| *ms > 0);
+        let timeout = timeout.map_or(QUERY_TIMEOUT, Duration::from_millis).min(QUERY_TIMEOUT);
+        Interrupt { cancel: self.entry.begin(), deadline: Instant::now() + timeout }
     }
 
-    /// Carries out the statements of one text. Definitions among them happen together.
-    fn simple(&mut self, text: &str) -> Result<(), Failure> {
-        let texts = split::statements(text);
+    fn split<'t>(&self, text: &'t str) -> Result<Vec<&'t str>> {
+        let is_long = text.len() > SHORT_TEXT_BYTES;
+        let _turn = is_long.then(|| self.entry.turn(&self.interrupt())).transpose()?;
+        syntax::split(text)
+    }
+
+    fn prepare(&self, text: &str, parameter_oids: &[u32]) -> Result<Arc<Statement>> {
+        let interrupt = self.interrupt();
+        let _turn = (verb(text) == "SELECT").then(|| self.entry.turn(&interrupt)).transpose()?;
+        Statement::parse(text, parameter_oids, &self.statements, &self.context, &interrupt)
+            .map(Arc::new)
+    }
+
+    /// Executes the statements of a `Query` message. DDL among them commits atomically.
+    fn simple_query(&mut self, text: &str) -> Outcome {
+        let texts = self.split(text)?;
         if texts.is_empty() {
-            self.channel.put(&ServerMessage::NoStatement)?;
+            return self.send(Backend::EmptyQueryResponse(EmptyQueryResponse::new()));
         }
-        let is_whole = self.statements.block().is_none() && are_definitions(&texts);
-        if is_whole {
-            self.statements.execute("BEGIN").map_err(SqlError::from)?;
+        let is_implicit = self.statements.block().is_none() && are_definitions(&texts);
+        if is_implicit {
+            self.command("BEGIN")?;
         }
-        let done = texts.into_iter().try_for_each(|(begin, statement)| {
-            self.simple_statement(statement).map_err(|failure| match failure {
-                Failure::Statement(error) => Failure::Statement(error.moved(&text[..begin])),
-                Failure::Connection(error) => Failure::Connection(error),
-            })
+        let outcome = texts.into_iter().try_for_each(|text| {
+            let statement = self.prepare(text, &[])?;
+            if !statement.parameters().is_empty() {
+                let message = "cannot execute statement: a simple query has no parameters";
+                return Err(SqlError::new("42P02", message).into());
+            }
+            let fields = values::fields(statement.columns(), &[])?;
+            if !fields.is_empty() {
+                self.send(description(&fields))?;
+            }
+            let mut portal = Portal { statement, parameters: Vec::new(), fields, result: None };
+            self.fetch(&mut portal, usize::MAX)
         });
-        if is_whole {
-            let end = if done.is_ok() { "COMMIT" } else { "ROLLBACK" };
-            let ended = self.statements.execute(end).map_err(SqlError::from)?;
-            if let Some(notice) = ended.notice {
-                self.channel.put_warning(&notice)?;
-            }
+        if is_implicit {
+            self.command(if outcome.is_ok() { "COMMIT" } else { "ROLLBACK" })?;
         }
-        done
+        outcome
     }
 
-    fn simple_statement(&mut self, text: &str) -> Result<(), Failure> {
-        let (engine, statements) = (&self.server.engine, &self.statements);
-        let statement = ParsedStatement::parse(text, &[], engine, statements)?;
-        if !statement.parameters.is_empty() {
-            return Err(SqlError::new("42P02", "there is no parameter $1").into());
-        }
-        let answer = self.carry_out(&statement, &[])?;
-        let formats = vec![Format::Text; statement.columns.len()];
-        if !statement.columns.is_empty() || matches!(statement.action, Action::Query(_)) {
-            self.put_columns(&statement.columns, &formats)?;
-        }
-        let count = answer.rows.len();
-        for row in answer.rows {
-            self.put_row(&row, &statement.columns, &formats)?;
-        }
-        self.complete(answer.tag, count)
-    }
-
-    fn put_row(
-        &mut self,
-        row: &[PgValue],
-        columns: &[ColumnDescription],
-        formats: &[Format],
-    ) -> Result<(), Failure> {
-        let mut bytes = BytesMut::new();
-        for ((value, column), format) in row.iter().zip(columns).zip(formats) {
-            encode(value, column.kind, *format, &mut bytes)?;
-        }
-        Ok(self.channel.put(&ServerMessage::Row(columns.len(), &bytes))?)
-    }
-
-    fn complete(&mut self, tag: &str, rows: usize) -> Result<(), Failure> {
-        let tag = if tag == "SELECT" { format!("SELECT {rows}") } else { tag.to_owned() };
-        Ok(self.channel.put(&ServerMessage::Complete(&tag))?)
-    }
-
-    /// Carries out a statement. Its warning is sent at once, its rows are not.
-    fn carry_out(
-        &mut self,
-        statement: &ParsedStatement,
-        parameters: &[PgValue],
-    ) -> Result<Answer, Failure> {
-        let cancel = self.entry.begin();
-        let deadline = Instant::now() + self.query_timeout();
-        let turn = || {
-            self.entry.turn(&cancel, deadline).ok_or_else(|| {
-                let reason = if cancel.is_cancelled() { "user request" } else { "its timeout" };
-                SqlError::new("57014", format!("canceling statement due to {reason}"))
-            })
-        };
-        let answer = match &statement.action {
-            Action::Nothing => Answer::default(),
-            Action::Done(tag) => Answer { tag, ..Answer::default() },
-            Action::Deallocate(name) => {
-                match name {
-                    Some(name) => drop(self.prepared.remove(name)),
-                    None => self.prepared.clear(),
-                }
-                Answer { tag: "DEALLOCATE", ..Answer::default() }
-            }
-            Action::Query(prepared) => {
-                self.statements.begin_query().map_err(SqlError::from)?;
-                let _turn = turn()?;
-                // Portals that are read in parts keep their rows.
-                let kept = self.portals.values().filter(|portal| portal.keeps_rows()).count();
-                let memory_bytes = QUERY_MEMORY / (1 + kept as u64);
-                let limits = Limits { deadline, memory_bytes, table_rows: TABLE_ROWS };
-                let source = ClusterRows(&self.statements);
-                let engine = &self.server.engine;
-                let rows =
-                    engine.run(prepared, parameters, &source, &self.view, &cancel, &limits)?;
-                Answer { tag: "SELECT", rows, notice: None }
-            }
-            Action::Command(text) => {
-                let _turn = if statement.columns.is_empty() { None } else { Some(turn()?) };
-                self.statements.execute(text).map_err(SqlError::from)?.into()
-            }
-        };
-        if answer.tag == "DISCARD ALL" {
-            self.prepared.clear();
-        }
-        if let Some(notice) = &answer.notice {
-            self.channel.put_warning(notice)?;
-        }
-        if let Action::Command(_) = statement.action {
-            self.report_parameters()?;
-        }
-        Ok(answer)
-    }
-
-    fn query_timeout(&self) -> Duration {
-        let wanted = self.statements.parameter("statement_timeout");
-        let wanted = wanted.and_then(|ms| ms.parse().ok()).filter(|ms| *ms > 0);
-        wanted.map_or(QUERY_TIMEOUT, |ms| Duration::from_millis(ms).min(QUERY_TIMEOUT))
-    }
-
-    fn parse(&mut self, name: String, text: &str, types: &[u32]) -> Result<(), Failure> {
+    fn parse(&mut self, parse: Parse) -> Outcome {
+        let name = parse.name.unwrap_or_default();
+        let rejected =
+            |code, cause| SqlError::new(code, format!("cannot prepare {name:?}: {cause}"));
         if !name.is_empty() && self.prepared.contains_key(&name) {
-            let text = format!("there is a prepared statement {name:?} already");
-            return Err(SqlError::new("42P05", text).into());
+            return Err(rejected("42P05", "the statement already exists").into());
         }
-        if self.prepared.len() >= STATEMENTS_MAX {
-            let text = format!("there are {STATEMENTS_MAX} prepared statements: DEALLOCATE some");
-            return Err(SqlError::new("54000", text).into());
+        if self.prepared.len() >= MAX_STATEMENTS {
+            return Err(rejected("54000", "too many prepared statements; DEALLOCATE some").into());
         }
-        let (engine, statements) = (&self.server.engine, &self.statements);
-        let statement = ParsedStatement::parse(text, types, engine, statements)?;
-        self.prepared.insert(name, Arc::new(statement));
-        Ok(self.channel.put(&ServerMessage::ParseComplete)?)
+        let statement = match self.split(&parse.query)?[..] {
+            [] => Arc::new(Statement::Empty),
+            [text] => self.prepare(text, &parse.type_oids)?,
+            _ => return Err(rejected("42601", "the text has several statements").into()),
+        };
+        self.prepared.insert(name, statement);
+        self.send(Backend::ParseComplete(ParseComplete::new()))
     }
 
-    fn statement(&self, name: &str) -> Result<Arc<ParsedStatement>, SqlError> {
-        let found = self.prepared.get(name).map(Arc::clone);
-        found.ok_or_else(|| {
-            SqlError::new("26000", format!("there is no prepared statement {name:?}"))
-        })
+    fn statement(&self, name: &str) -> Result<Arc<Statement>> {
+        let missing = || SqlError::new("26000", format!("cannot find prepared statement {name:?}"));
+        self.prepared.get(name).cloned().ok_or_else(missing)
     }
 
-    fn bind(&mut self, bind: Binding) -> Result<(), Failure> {
-        let name = bind.portal;
-        let statement = self.statement(&bind.statement)?;
-        let (wanted, given) = (statement.parameters.len(), bind.parameters.len());
-        if wanted != given {
-            let text = format!("the statement has {wanted} parameters, and {given} are given");
-            return Err(SqlError::new("08P01", text).into());
+    fn bind(&mut self, bind: Bind) -> Outcome {
+        let name = bind.portal_name.unwrap_or_default();
+        let statement = self.statement(&bind.statement_name.unwrap_or_default())?;
+        let rejected = |code, cause| SqlError::new(code, format!("cannot bind {name:?}: {cause}"));
+        if bind.parameters.len() != statement.parameters().len() {
+            return Err(rejected("08P01", "wrong number of parameters").into());
         }
         if !name.is_empty() && self.portals.contains_key(&name) {
-            return Err(
-                SqlError::new("42P03", format!("there is a cursor {name:?} already")).into()
-            );
+            return Err(rejected("42P03", "the portal already exists").into());
         }
-        if self.portals.len() >= PORTALS_MAX {
-            return Err(SqlError::new("54000", format!("{PORTALS_MAX} cursors are open")).into());
+        if self.portals.len() >= MAX_PORTALS {
+            return Err(rejected("54000", "too many open portals; close some").into());
         }
-        let given = bind.parameters.iter().zip(&statement.parameters).enumerate();
-        let parameters = given.map(|(at, (bytes, kind))| {
-            let format = Format::of(&bind.parameter_formats, at)?;
-            decode(bytes.as_deref(), *kind, format)
+        let formats = values::formats(&bind.parameter_format_codes, bind.parameters.len())?;
+        let parameters = bind.parameters.iter().zip(statement.parameters()).zip(formats);
+        let parameters = parameters.map(|((bytes, ty), format)| {
+            bytes.as_ref().map_or(Ok(Value::Null), |bytes| values::decode(bytes, ty, format))
         });
-        let parameters = parameters.collect::<Result<_, _>>()?;
-        let formats = statement.columns.iter().enumerate().map(|(at, column)| {
-            let format = Format::of(&bind.result_formats, at)?;
-            check_format(column.kind, format).map(|()| format)
-        });
-        let formats = formats.collect::<Result<_, SqlError>>()?;
-        self.portals.insert(name, Portal { statement, parameters, formats, answer: None });
-        Ok(self.channel.put(&ServerMessage::BindComplete)?)
+        let parameters = parameters.collect::<Result<_>>()?;
+        let fields = values::fields(statement.columns(), &bind.result_column_format_codes)?;
+        self.portals.insert(name, Portal { statement, parameters, fields, result: None });
+        self.send(Backend::BindComplete(BindComplete::new()))
     }
 
-    fn describe(&mut self, target: Target, name: &str) -> Result<(), Failure> {
-        let (statement, formats) = match target {
-            Target::Statement => {
-                let statement = self.statement(name)?;
-                let types: Vec<u32> = statement.parameters.iter().map(|kind| kind.oid()).collect();
-                self.channel.put(&ServerMessage::ParameterTypes(&types))?;
-                let formats = vec![Format::Text; statement.columns.len()];
-                (statement, formats)
-            }
-            Target::Portal => {
-                let portal = self.portals.get(name).ok_or_else(|| no_portal(name))?;
-                (Arc::clone(&portal.statement), portal.formats.clone())
+    fn describe(&mut self, target: u8, name: &str) -> Outcome {
+        let fields = if target == TARGET_TYPE_BYTE_PORTAL {
+            Arc::clone(&self.portals.get(name).ok_or_else(|| no_portal(name))?.fields)
+        } else {
+            let statement = self.statement(name)?;
+            let oids = statement.parameters().iter().map(|ty| ty.oid()).collect();
+            self.send(Backend::ParameterDescription(ParameterDescription::new(oids)))?;
+            values::fields(statement.columns(), &[])?
+        };
+        self.send(description(&fields))
+    }
+
+    /// Sends up to `max_rows` rows of a portal, executing it first if necessary.
+    fn fetch(&mut self, portal: &mut Portal, max_rows: usize) -> Outcome {
+        if let Statement::Empty = *portal.statement {
+            return self.send(Backend::EmptyQueryResponse(EmptyQueryResponse::new()));
+        }
+        let (tag, rows) = match &mut portal.result {
+            Some(result) => result,
+            result => {
+                let (tag, rows) = self.execute(&portal.statement, &portal.parameters)?;
+                result.insert((tag, rows.into_iter()))
             }
         };
-        if statement.columns.is_empty() && !matches!(statement.action, Action::Query(_)) {
-            return Ok(self.channel.put(&ServerMessage::NoColumns)?);
-        }
-        Ok(self.put_columns(&statement.columns, &formats)?)
-    }
-
-    fn put_columns(&mut self, columns: &[ColumnDescription], formats: &[Format]) -> io::Result<()> {
-        let fields = columns.iter().zip(formats).map(|(column, format)| Field {
-            name: &column.name,
-            oid: column.kind.oid(),
-            size: size(column.kind),
-            format: *format as i16,
-        });
-        let fields: Vec<Field<'_>> = fields.collect();
-        self.channel.put(&ServerMessage::Columns(&fields))
-    }
-
-    /// Sends at most `most` rows of a portal; 0 for all.
-    fn execute(&mut self, name: String, most: usize) -> Result<(), Failure> {
-        let mut portal = self.portals.remove(&name).ok_or_else(|| no_portal(&name))?;
-        if let Action::Nothing = portal.statement.action {
-            return Ok(self.channel.put(&ServerMessage::NoStatement)?);
-        }
-        let (tag, mut rows) = match portal.answer.take() {
-            Some(answer) => answer,
-            None => {
-                let answer = self.carry_out(&portal.statement, &portal.parameters)?;
-                (answer.tag, answer.rows.into_iter())
-            }
-        };
-        let mut count = 0;
-        for row in rows.by_ref().take(if most == 0 { usize::MAX } else { most }) {
-            self.put_row(&row, &portal.statement.columns, &portal.formats)?;
-            count += 1;
+        let count = rows.len().min(max_rows);
+        let mut encoder = DataRowEncoder::new(Arc::clone(&portal.fields));
+        for row in rows.by_ref().take(count) {
+            values::encode(&mut encoder, row, &portal.fields)?;
+            self.send(Backend::DataRow(encoder.take_row()))?;
         }
         if rows.len() > 0 {
-            self.channel.put(&ServerMessage::Suspended)?;
-        } else {
-            self.complete(tag, count)?;
+            return self.send(Backend::PortalSuspended(PortalSuspended::new()));
         }
-        portal.answer = Some((tag, rows));
-        self.portals.insert(name, portal);
-        Ok(())
+        let tag = if *tag == "SELECT" { format!("SELECT {count}") } else { (*tag).to_owned() };
+        self.send(Backend::CommandComplete(CommandComplete::new(tag)))
     }
 
-    fn close(&mut self, target: Target, name: &str) -> Result<(), Failure> {
-        match target {
-            Target::Statement => drop(self.prepared.remove(name)),
-            Target::Portal => drop(self.portals.remove(name)),
+    /// Returns the command tag and the rows.
+    fn execute(
+        &mut self,
+        statement: &Statement,
+        parameters: &[Value],
+    ) -> Outcome<(&'static str, Vec<Row>)> {
+        let (entry, interrupt) = (self.entry, self.interrupt());
+        let _turn =
+            (!statement.columns().is_empty()).then(|| entry.turn(&interrupt)).transpose()?;
+        let tag = match statement {
+            Statement::Query(plan) => {
+                self.statements.begin_query().map_err(SqlError::from)?;
+                // Suspended portals keep their rows, so each further one gets a smaller budget.
+                let results = self.portals.values().filter_map(|portal| portal.result.as_ref());
+                let budget =
+                    MAX_RESULT_BYTES / (1 + results.filter(|(_, rows)| rows.len() > 0).count());
+                let read = |table, filter: &RowFilter| Ok(self.statements.rows(table, filter)?);
+                let rows = plan.execute(parameters, &self.context, &read, &interrupt, budget)?;
+                return Ok(("SELECT", rows));
+            }
+            Statement::Command(text, _) => return self.command(text),
+            Statement::Deallocate(name) => {
+                self.prepared.retain(|known, _| name.as_ref().is_some_and(|name| name != known));
+                "DEALLOCATE"
+            }
+            Statement::NoOp(tag) => tag,
+            Statement::Empty => "",
+        };
+        Ok((tag, Vec::new()))
+    }
+
+    fn command(&mut self, text: &str) -> Outcome<(&'static str, Vec<Row>)> {
+        let result = self.statements.execute(text).map_err(SqlError::from)?;
+        if result.tag == "DISCARD ALL" {
+            self.prepared.clear();
         }
-        Ok(self.channel.put(&ServerMessage::CloseComplete)?)
+        if let Some(notice) = &result.notice {
+            self.channel.send_warning(notice)?;
+        }
+        let rows = result.rows.into_iter().map(|row| row.into_iter().map(types::stored).collect());
+        Ok((result.tag, rows.collect()))
+    }
+}
+
+fn description(fields: &[FieldInfo]) -> Backend {
+    match fields {
+        [] => Backend::NoData(NoData::new()),
+        _ => Backend::RowDescription(RowDescription::new(fields.iter().map(Into::into).collect())),
     }
 }
 
 fn no_portal(name: &str) -> SqlError {
-    SqlError::new("34000", format!("there is no cursor {name:?}"))
+    SqlError::new("34000", format!("cannot find portal {name:?}"))
 }
 
 /// Returns whether a text has several statements, with definitions among them and no block.
-fn are_definitions(texts: &[(usize, &str)]) -> bool {
-    let begins = |verbs: &[&str]| {
-        texts.iter().any(|(_, text)| {
-            let verb = text.split(|c: char| !c.is_ascii_alphabetic()).next().unwrap_or_default();
-            verbs.iter().any(|known| known.eq_ignore_ascii_case(verb))
-        })
-    };
+fn are_definitions(texts: &[&str]) -> bool {
+    let begins = |verbs: &[&str]| texts.iter().any(|text| verbs.contains(&verb(text).as_str()));
     let blocks = ["BEGIN", "START", "COMMIT", "END", "ROLLBACK", "SAVEPOINT", "DISCARD"];
     texts.len() > 1 && begins(&["CREATE", "ALTER", "DROP"]) && !begins(&blocks)
 }
 
 /// Sets what a client wants from the beginning. Values of PostgreSQL's own parameters are wishes:
 /// the client is told which ones it has.
-fn set_at_start(
-    statements: &Statements,
-    parameters: Vec<(String, String)>,
-) -> Result<(), SqlError> {
+fn set_at_start(statements: &Statements, parameters: BTreeMap<String, String>) -> Result<()> {
     let set = |name: &str, value: &str| {
         let (name, value) = (name.replace('"', "\"\""), value.replace('\'', "''"));
         statements.execute(&format!("SET \"{name}\" = '{value}'"))
@@ -532,7 +463,6 @@ fn options(text: &str) -> Vec<(String, String)> {
 #[cfg(test)]
 mod tests {
     use super::{are_definitions, options};
-    use crate::wire::split::statements;
 
     #[test]
     fn options_of_the_command_line_are_parameters() {
@@ -551,9 +481,9 @@ mod tests {
 
     #[test]
     fn definitions_of_one_text_are_one_block() {
-        assert!(are_definitions(&statements("create collection a as 'b'; SELECT 1")));
-        assert!(!are_definitions(&statements("CREATE COLLECTION a AS 'b'")));
-        assert!(!are_definitions(&statements("BEGIN; DROP COLLECTION a; COMMIT")));
-        assert!(!are_definitions(&statements("SHOW LOCKS; SHOW MEMBERS")));
+        assert!(are_definitions(&["create collection a as 'b'", "SELECT 1"]));
+        assert!(!are_definitions(&["CREATE COLLECTION a AS 'b'"]));
+        assert!(!are_definitions(&["BEGIN", "DROP COLLECTION a", "COMMIT"]));
+        assert!(!are_definitions(&["SHOW LOCKS", "SHOW MEMBERS"]));
     }
 }

@@ -1,180 +1,161 @@
-//! From the first byte of a connection to a user.
+//! TLS negotiation and authentication.
 
+use std::collections::BTreeMap;
 use std::io;
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
+use futures_util::StreamExt;
+use pgwire::api::ClientInfo;
+use pgwire::api::auth::protocol_negotiation;
+use pgwire::api::auth::sasl::scram::ScramServerAuth;
+use pgwire::api::auth::sasl::{SCRAM_SHA_256_METHOD, SCRAM_SHA_256_PLUS_METHOD};
+use pgwire::error::{PgWireError, PgWireResult};
+use pgwire::messages::startup::{Authentication, BackendKeyData, SecretKey};
+use pgwire::messages::{PgWireBackendMessage, PgWireFrontendMessage, ProtocolVersion};
+use pgwire::tokio::server::negotiate_tls;
+use socket2::{SockRef, TcpKeepalive};
 use tenure::admin::UserClass;
 use tenure::base::{Rng, SystemRng};
 
-use super::channel::{Channel, FIRST_MESSAGE_MAX};
+use super::channel::{Channel, block_on, protocol_violation};
 use super::clients::{ClientEntry, USERS_MAX};
-use super::message::{ClientMessage, FirstMessage, ServerMessage, text, value};
-use super::scram::{Exchange, SCRAM, SCRAM_PLUS, Verifier};
 use super::server::Server;
-use super::tls::PROTOCOL;
-use crate::engine::SqlError;
+use super::users::{Users, Verifier};
+use crate::error::{Result, SqlError, unsupported};
 use crate::report;
 
-/// Longest time from the first byte to a user.
+/// Time limit from connecting to being authenticated.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// Newest minor version of the protocol. There is no 3.1.
-const NEWEST: u16 = 2;
-/// Steps of a login, by their numbers in the protocol.
-const LOGGED_IN: u32 = 0;
-const SASL: u32 = 10;
-const SASL_CONTINUE: u32 = 11;
-const SASL_FINAL: u32 = 12;
+/// Message size limit before authentication, as in PostgreSQL.
+const MAX_MESSAGE_BYTES: usize = 10_000;
+/// Idle time before TCP keepalive probes start.
+const KEEPALIVE: Duration = Duration::from_secs(60);
 
-/// A user who may go on.
+/// An authenticated user.
 #[derive(Debug)]
 pub struct Login {
     pub user: String,
     pub class: UserClass,
     pub database: String,
-    /// Parameters that the client sets for the session.
-    pub parameters: Vec<(String, String)>,
+    /// Session parameters from the startup message.
+    pub parameters: BTreeMap<String, String>,
 }
 
-/// Finds out who the client is. Returns `None` if the connection has ended, as after a request to
-/// cancel.
-///
-/// # Errors
-/// Those of the connection.
+/// Authenticates a connection. Returns `None` after a rejection or a cancel request.
 pub fn begin(
     server: &Server,
     entry: &ClientEntry,
-    mut channel: Channel,
+    socket: TcpStream,
 ) -> io::Result<Option<(Channel, Login)>> {
-    channel.set_deadline(Some(Instant::now() + LOGIN_TIMEOUT));
+    let deadline = Instant::now() + LOGIN_TIMEOUT;
+    SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))?;
+    socket.set_nonblocking(true)?;
     let certificate = server.certificate.as_ref().map(|files| files.current());
-    if channel.begins_encrypted()? {
-        let Some(certificate) = &certificate else { return Ok(None) };
-        let (encrypted, protocol) = channel.encrypt(certificate.config.clone())?;
-        channel = encrypted;
-        // Without a name for the protocol, other programs could be talked into speaking it.
-        if protocol.as_deref() != Some(PROTOCOL) {
+    let (acceptor, scram) = certificate.map(|c| (c.acceptor, c.scram)).unzip();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let started = block_on(&runtime, Some(deadline), async {
+        let socket = tokio::net::TcpStream::from_std(socket)?;
+        let Some(mut framed) = negotiate_tls::<()>(socket, acceptor).await? else {
             return Ok(None);
+        };
+        match framed.next().await.transpose().map_err(protocol_violation)? {
+            Some(PgWireFrontendMessage::Startup(startup)) => {
+                protocol_negotiation(&mut framed, &startup).await.map_err(protocol_violation)?;
+                Ok(Some((framed, startup.parameters)))
+            }
+            Some(PgWireFrontendMessage::CancelRequest(request)) => {
+                server.clients.cancel(request.pid, &request.secret_key.to_bytes());
+                Ok(None)
+            }
+            _ => Ok(None),
         }
+    })?;
+    let Some((framed, parameters)) = started else { return Ok(None) };
+    let (is_secure, version) = (framed.is_secure(), framed.protocol_version());
+    let parts = framed.into_parts();
+    let mut channel = Channel::new(runtime, parts.io, parts.read_buf);
+
+    let mut random = SystemRng::new().map_err(|error| io::Error::other(error.to_string()))?;
+    let mut secret = random.next_u128().to_be_bytes().to_vec();
+    if version == ProtocolVersion::PROTOCOL3_0 {
+        secret.truncate(4);
     }
-    let (minor, parameters) = loop {
-        match channel.read_first()? {
-            Some(FirstMessage::Encrypt) => {
-                match certificate.as_ref().filter(|_| !channel.is_encrypted()) {
-                    Some(certificate) => {
-                        channel.send_byte(b'S')?;
-                        channel = channel.encrypt(certificate.config.clone())?.0;
-                    }
-                    None => channel.send_byte(b'N')?,
-                }
-            }
-            Some(FirstMessage::EncryptByGss) => channel.send_byte(b'N')?,
-            Some(FirstMessage::Cancel { number, secret }) => {
-                server.clients.cancel(number, &secret);
-                return Ok(None);
-            }
-            Some(FirstMessage::Startup { minor, parameters }) => break (minor, parameters),
-            None => {
-                let text = "unsupported version of the protocol: 3.0 and 3.2 are supported";
-                channel.end(&SqlError::new("0A000", text));
-                return Ok(None);
-            }
+    let login = if scram.is_some() && !is_secure {
+        Err(SqlError::new("28000", "cannot log in: the server requires TLS; use sslmode=require"))
+    } else {
+        let scram = scram.unwrap_or_default();
+        log_in(server.users.as_ref(), parameters, |verifier| {
+            authenticate(&mut channel, &scram, verifier, deadline).is_ok()
+        })
+    };
+    let error = match login {
+        Ok(login) if entry.log_in(secret.clone()) => {
+            let key = BackendKeyData::new(entry.number(), SecretKey::Bytes(secret.into()));
+            channel.send(PgWireBackendMessage::Authentication(Authentication::Ok))?;
+            channel.send(PgWireBackendMessage::BackendKeyData(key))?;
+            return Ok(Some((channel, login)));
         }
+        Ok(_) => SqlError::new(
+            "53300",
+            format!("cannot log in: there are {USERS_MAX} connections already"),
+        ),
+        Err(error) => error,
     };
-    let refused = |mut channel: Channel, state, text: String| {
-        channel.end(&SqlError::new(state, text));
-        Ok(None)
-    };
-    if certificate.is_some() && !channel.is_encrypted() {
-        let text = "this server wants encrypted connections: sslmode=require";
-        return refused(channel, "28000", text.to_owned());
-    }
-    let (extensions, mut parameters): (Vec<_>, Vec<_>) =
-        parameters.into_iter().partition(|(name, _)| name.starts_with("_pq_."));
-    let spoken = if minor < NEWEST { 0 } else { NEWEST };
-    if spoken != minor || !extensions.is_empty() {
-        let unknown: Vec<String> = extensions.into_iter().map(|(name, _)| name).collect();
-        channel.put(&ServerMessage::Negotiate(spoken, &unknown))?;
-    }
-    let mut take = |name: &str| {
-        let at = parameters.iter().position(|(known, _)| known == name)?;
-        Some(parameters.swap_remove(at).1)
-    };
-    if take("replication").is_some_and(|value| !matches!(value.as_str(), "" | "false" | "off")) {
-        return refused(channel, "0A000", "there is no replication here".to_owned());
-    }
-    let Some(user) = take("user").filter(|user| !user.is_empty()) else {
-        return refused(channel, "28000", "the connection names no user".to_owned());
-    };
-    let database = take("database").unwrap_or_else(|| user.clone());
-    let class = match &server.users {
-        None => Some(UserClass::Viewer),
-        Some(users) => match users.find(&user) {
-            Ok((class, verifier)) => {
-                let binding = certificate.filter(|_| channel.is_encrypted());
-                let binding = binding.and_then(|certificate| certificate.binding);
-                let knows = knows_password(&mut channel, &verifier, binding.as_deref())?;
-                class.filter(|_| knows)
-            }
-            Err(error) => {
-                report(format_args!("no user can log in: {error}"));
-                let text = "the server cannot read its file of users: its log says why";
-                return refused(channel, "28000", text.to_owned());
-            }
-        },
-    };
-    let Some(class) = class else {
-        report(format_args!("a login as {user:?} was refused"));
-        let text = format!("password authentication failed for user {user:?}");
-        return refused(channel, "28P01", text);
-    };
-    let mut secret = nonce()?.to_vec();
-    // Clients of version 3.0 have a secret of four bytes.
-    secret.truncate(if spoken == 0 { 4 } else { secret.len() });
-    if !entry.log_in(secret.clone()) {
-        return refused(channel, "53300", format!("there are {USERS_MAX} connections already"));
-    }
-    channel.put(&ServerMessage::Authentication(LOGGED_IN, &[]))?;
-    channel.put(&ServerMessage::CancelKey(entry.number(), &secret))?;
-    Ok(Some((channel, Login { user, class, database, parameters })))
+    channel.close(&error);
+    Ok(None)
 }
 
-fn nonce() -> io::Result<[u8; 16]> {
-    let mut system = SystemRng::new().map_err(|e| io::Error::other(e.to_string()))?;
-    Ok(system.next_u128().to_be_bytes())
+fn log_in(
+    users: Option<&Users>,
+    mut parameters: BTreeMap<String, String>,
+    knows_password: impl FnOnce(Verifier) -> bool,
+) -> Result<Login> {
+    if parameters.remove("replication").is_some_and(|on| !matches!(&*on, "" | "false" | "off")) {
+        return unsupported("replication");
+    }
+    let Some(user) = parameters.remove("user").filter(|user| !user.is_empty()) else {
+        return Err(SqlError::new("28000", "cannot log in: the startup message has no user name"));
+    };
+    let database = parameters.remove("database").unwrap_or_else(|| user.clone());
+    let Some(users) = users else {
+        return Ok(Login { user, class: UserClass::Viewer, database, parameters });
+    };
+    let (class, verifier) = users.find(&user).map_err(|error| {
+        report(format_args!("cannot read the user file: {error}"));
+        SqlError::new("28000", "cannot log in: the user file is unreadable; see the server log")
+    })?;
+    // The exchange also runs for an unknown user, so that it does not reveal who exists.
+    let (true, Some(class)) = (knows_password(verifier), class) else {
+        let message = format!("password authentication failed for user {user:?}");
+        report(format_args!("{message}"));
+        return Err(SqlError::new("28P01", message));
+    };
+    Ok(Login { user, class, database, parameters })
 }
 
-/// Carries out the exchange about the password. Returns false for a wrong one.
-fn knows_password(
+/// Relays the messages of pgwire's SCRAM exchange.
+fn authenticate(
     channel: &mut Channel,
-    verifier: &Verifier,
-    binding: Option<&[u8]>,
-) -> io::Result<bool> {
-    let offered = match binding {
-        Some(_) => format!("{SCRAM_PLUS}\0{SCRAM}\0\0"),
-        None => format!("{SCRAM}\0\0"),
+    scram: &ScramServerAuth,
+    verifier: Verifier,
+    deadline: Instant,
+) -> PgWireResult<()> {
+    let mut request = |step| {
+        channel.send(PgWireBackendMessage::Authentication(step))?;
+        channel.flush()?;
+        match channel.read(MAX_MESSAGE_BYTES, Some(deadline))? {
+            PgWireFrontendMessage::PasswordMessageFamily(response) => Ok(response),
+            _ => Err(PgWireError::InvalidSASLState),
+        }
     };
-    let Some(first) = ask(channel, SASL, offered.as_bytes())? else { return Ok(false) };
-    let mut first = &first[..];
-    let Some((mechanism, Some(message))) = text(&mut first).zip(value(&mut first)) else {
-        return Ok(false);
-    };
-    let own = BASE64.encode(nonce()?);
-    let exchange = Exchange::begin(verifier, &mechanism, &message, binding, &own);
-    let Some(exchange) = exchange else { return Ok(false) };
-    let last = ask(channel, SASL_CONTINUE, exchange.answer().as_bytes())?;
-    let Some(proof) = last.and_then(|last| exchange.finish(&last)) else { return Ok(false) };
-    channel.put(&ServerMessage::Authentication(SASL_FINAL, proof.as_bytes()))?;
-    Ok(true)
-}
-
-/// Sends a step of the exchange. Returns the client's answer, or `None` if it says something else.
-fn ask(channel: &mut Channel, step: u32, data: &[u8]) -> io::Result<Option<Vec<u8>>> {
-    channel.put(&ServerMessage::Authentication(step, data))?;
-    channel.flush()?;
-    Ok(match channel.read(FIRST_MESSAGE_MAX)? {
-        Some(ClientMessage::Password(answer)) => Some(answer),
-        _ => None,
-    })
+    let plus = scram.supports_channel_binding().then_some(SCRAM_SHA_256_PLUS_METHOD);
+    let methods: Vec<String> =
+        plus.into_iter().chain([SCRAM_SHA_256_METHOD]).map(Into::into).collect();
+    let first = request(Authentication::SASL(methods.clone()))?.into_sasl_initial_response()?;
+    let first = first.data.filter(|_| methods.contains(&first.auth_method)).unwrap_or_default();
+    let (challenge, scram) = scram.on_client_first_message_with_secret(&first, verifier.into())?;
+    let last = request(Authentication::SASLContinue(challenge.into()))?.into_sasl_response()?;
+    let proof = Authentication::SASLFinal(scram.on_client_final_message(&last.data)?.into());
+    Ok(channel.send(PgWireBackendMessage::Authentication(proof))?)
 }

@@ -1,165 +1,89 @@
-//! [`ParsedStatement`]: what a statement is, and who carries it out.
+//! Routes a statement to its executor by its first word.
 
-use tenure::admin::{
-    ColumnType, RowFilter, SqlValue, StatementError, StatementResult, Statements, Table,
-};
+use pgwire::api::Type;
+use tenure::admin::{SqlState, Statements};
 
-use super::split;
-use crate::engine::{
-    ColumnDescription, ColumnSet, Engine, PgType, PgValue, Prepared, SqlError, TableSource,
-};
+use crate::engine::{Column, Context, Interrupt, Plan, types};
+use crate::error::{Result, unsupported};
 
-/// Statements of the engine.
-const QUERIES: &[&str] = &["SELECT", "TABLE", "VALUES", "WITH"];
-/// Statements of PostgreSQL that are for data, or for what a server of data needs.
-const REFUSED: &[&str] = &[
-    "ANALYZE", "CALL", "COPY", "DECLARE", "DELETE", "DO", "EXECUTE", "EXPLAIN", "FETCH", "GRANT",
-    "INSERT", "LISTEN", "LOCK", "MERGE", "NOTIFY", "PREPARE", "TRUNCATE", "UPDATE", "VACUUM",
-];
+/// PostgreSQL commands that have no Tenure counterpart.
+const OTHER_COMMANDS: &str = "ANALYZE CALL CHECKPOINT CLUSTER COMMENT COPY DECLARE DELETE DO \
+    EXECUTE EXPLAIN FETCH GRANT IMPORT INSERT LISTEN LOAD LOCK MERGE NOTIFY PREPARE REASSIGN \
+    REFRESH REINDEX SECURITY TABLE TRUNCATE UPDATE VACUUM VALUES WITH";
+/// Second words that identify PostgreSQL's form of a command, such as `CREATE`, that Tenure has.
+const OTHER_OBJECTS: &str = "ALL DATABASE EXTENSION FUNCTION MATERIALIZED OR ROLE SCHEMA SELECT \
+    SEQUENCE SYSTEM TABLE TEMP TEMPORARY TRIGGER TYPE UNIQUE USER VIEW";
 
-/// Part of the program that carries a statement out.
-#[derive(Clone, Debug)]
-pub enum Action {
-    /// A text without a statement.
-    Nothing,
-    /// Work of the engine.
-    Query(Prepared),
-    /// Work of [`Statements`].
-    Command(String),
-    /// Work of the session: forgets a prepared statement, or all.
+#[derive(Debug)]
+pub enum Statement {
+    Empty,
+    Query(Plan),
+    /// The text and result columns of a statement for [`Statements`].
+    Command(String, Vec<Column>),
+    /// Removes one prepared statement, or all.
     Deallocate(Option<String>),
-    /// No work: there is nothing that it could end.
-    Done(&'static str),
+    /// A command with which connection pools reset state that no session has; holds its tag.
+    NoOp(&'static str),
 }
 
-/// A statement whose columns and parameters are known.
-#[derive(Clone, Debug)]
-pub struct ParsedStatement {
-    pub action: Action,
-    pub columns: Vec<ColumnDescription>,
-    pub parameters: Vec<PgType>,
+/// Returns the first word of a statement in uppercase.
+pub fn verb(text: &str) -> String {
+    text.chars().take_while(char::is_ascii_alphabetic).collect::<String>().to_ascii_uppercase()
 }
 
-impl ParsedStatement {
-    /// Reads a text with at most one statement.
-    ///
-    /// # Errors
-    /// Those of the engine and of [`Statements::describe`].
+impl Statement {
+    /// Parses one of the statements that `syntax::split` returns.
     pub fn parse(
         text: &str,
         parameter_oids: &[u32],
-        engine: &Engine,
         statements: &Statements,
-    ) -> Result<ParsedStatement, SqlError> {
-        // The decoder puts this sign in place of bytes that are not UTF-8.
-        if text.contains(char::REPLACEMENT_CHARACTER) {
-            let error = "invalid byte sequence for encoding \"UTF8\" in a statement";
-            return Err(SqlError::new("22021", error));
-        }
-        let (before, text) = match split::statements(text)[..] {
-            [] => ("", ""),
-            [(begin, statement)] => (&text[..begin], statement),
-            _ => return Err(SqlError::new("42601", "this has to be a single statement")),
-        };
-        let end = text.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(text.len());
-        let verb = text[..end].to_ascii_uppercase();
-        let words = || text.split_ascii_whitespace().skip(1).map(|word| word.trim_matches('"'));
-        let action = match verb.as_str() {
-            "" if text.is_empty() => Action::Nothing,
-            verb if text.starts_with('(') || QUERIES.contains(&verb) => {
-                let prepared = engine.prepare(text, parameter_oids).map_err(|e| e.moved(before))?;
-                return Ok(ParsedStatement {
-                    columns: prepared.columns().to_vec(),
-                    parameters: prepared.parameters().to_vec(),
-                    action: Action::Query(prepared),
-                });
-            }
+        context: &Context,
+        interrupt: &Interrupt,
+    ) -> Result<Statement> {
+        let is_in = |list: &str, word: &str| list.split(' ').any(|known| known == word);
+        let mut words = text.split_ascii_whitespace().skip(1);
+        Ok(match verb(text).as_str() {
+            "" if text.is_empty() => Statement::Empty,
+            "" if text.starts_with('(') => return unsupported("a query in parentheses"),
+            "SELECT" => Statement::Query(Plan::new(text, parameter_oids, context, interrupt)?),
             "DEALLOCATE" => {
-                let name = words().find(|word| !word.eq_ignore_ascii_case("prepare"));
-                let is_all = name.is_none_or(|name| name.eq_ignore_ascii_case("all"));
-                Action::Deallocate(name.filter(|_| !is_all).map(str::to_owned))
+                let name = words.find(|word| !word.eq_ignore_ascii_case("prepare"));
+                let name = name.filter(|name| !name.eq_ignore_ascii_case("all"));
+                Statement::Deallocate(name.map(|name| name.trim_matches('"').to_owned()))
             }
-            "CLOSE" => Action::Done("CLOSE CURSOR"),
-            "UNLISTEN" => Action::Done("UNLISTEN"),
-            verb if REFUSED.contains(&verb) => {
-                let text = format!("{verb} is not supported here");
-                return Err(SqlError::new("0A000", text));
-            }
+            "CLOSE" => Statement::NoOp("CLOSE CURSOR"),
+            "UNLISTEN" => Statement::NoOp("UNLISTEN"),
+            command if is_in(OTHER_COMMANDS, command) => return unsupported(command),
             _ => {
-                let columns = statements.describe(text)?.iter().map(|column| ColumnDescription {
-                    name: column.name.to_owned(),
-                    kind: kind(column.column_type),
-                });
-                let (columns, action) = (columns.collect(), Action::Command(text.to_owned()));
-                return Ok(ParsedStatement { action, columns, parameters: Vec::new() });
+                let object = verb(words.next().unwrap_or_default());
+                let is_other =
+                    is_in(OTHER_OBJECTS, &object) || object == "INDEX" && text.contains('(');
+                let columns = match statements.describe(text) {
+                    Err(error) if is_other && error.sqlstate == SqlState::SyntaxError => {
+                        return unsupported(text);
+                    }
+                    columns => columns?.iter().map(|column| Column {
+                        name: column.name.to_owned(),
+                        ty: types::column_type(column.column_type),
+                    }),
+                };
+                Statement::Command(text.to_owned(), columns.collect())
             }
-        };
-        Ok(ParsedStatement { action, columns: Vec::new(), parameters: Vec::new() })
+        })
     }
-}
 
-/// Answer of a statement.
-#[derive(Debug, Default)]
-pub struct Answer {
-    /// First words of the statement; for a query the number of rows is added.
-    pub tag: &'static str,
-    pub rows: Vec<Vec<PgValue>>,
-    /// Warning, for people.
-    pub notice: Option<String>,
-}
-
-impl From<StatementResult> for Answer {
-    fn from(result: StatementResult) -> Answer {
-        let rows = result.rows.into_iter().map(|row| row.into_iter().map(value).collect());
-        Answer { tag: result.tag, rows: rows.collect(), notice: result.notice }
+    pub fn columns(&self) -> &[Column] {
+        match self {
+            Statement::Query(plan) => &plan.columns,
+            Statement::Command(_, columns) => columns,
+            _ => &[],
+        }
     }
-}
 
-fn kind(column_type: ColumnType) -> PgType {
-    match column_type {
-        ColumnType::Boolean => PgType::Bool,
-        ColumnType::Integer => PgType::Int8,
-        ColumnType::Real => PgType::Float8,
-        ColumnType::Text => PgType::Text,
-        ColumnType::Instant => PgType::Timestamptz,
-    }
-}
-
-fn value(value: SqlValue) -> PgValue {
-    match value {
-        SqlValue::Null => PgValue::Null,
-        SqlValue::Boolean(value) => PgValue::Bool(value),
-        SqlValue::Integer(value) => PgValue::Int(value),
-        SqlValue::Real(value) => PgValue::Float(value),
-        SqlValue::Text(value) => PgValue::Text(value),
-        SqlValue::Instant(ms) => PgValue::Instant(ms.saturating_mul(1000)),
-    }
-}
-
-impl SqlError {
-    /// Moves the place in the text, before which another one stands.
-    pub fn moved(self, before: &str) -> SqlError {
-        let position = self.position.map(|position| position + before.chars().count());
-        SqlError { position, ..self }
-    }
-}
-
-impl From<StatementError> for SqlError {
-    fn from(failed: StatementError) -> SqlError {
-        SqlError::new(failed.sqlstate.code(), failed.error.message())
-    }
-}
-
-/// Rows of the cluster, as recent as the session wants them.
-pub struct ClusterRows<'s>(pub &'s Statements);
-
-impl TableSource for ClusterRows<'_> {
-    fn rows(
-        &self,
-        table: Table,
-        _columns: ColumnSet,
-        filter: &RowFilter,
-    ) -> Result<Vec<Vec<SqlValue>>, SqlError> {
-        Ok(self.0.rows(table, filter)?)
+    pub fn parameters(&self) -> &[Type] {
+        match self {
+            Statement::Query(plan) => &plan.parameters,
+            _ => &[],
+        }
     }
 }

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
-use ring::digest;
+use pgwire::api::auth::sasl::scram::ScramServerAuth;
+use pgwire::tokio::TlsAcceptor;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -13,18 +14,19 @@ use tenure::base::sync::lock;
 use crate::report;
 
 /// Protocol that clients may name in the handshake.
-pub const PROTOCOL: &[u8] = b"postgresql";
+const PROTOCOL: &[u8] = b"postgresql";
+/// DER encoding of the Ed25519 algorithm identifier, and of the header of its 64-byte signature.
+const ED25519: &[u8] = b"\x06\x03\x2b\x65\x70\x03\x41\x00";
 
 /// A certificate that was read.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Certificate {
-    pub config: Arc<ServerConfig>,
-    /// Hash of the certificate by the algorithm that RFC 5929 wants; `None` if it wants none.
-    pub binding: Option<Vec<u8>>,
+    pub acceptor: TlsAcceptor,
+    /// SCRAM with channel binding to this certificate, if its signature algorithm permits that.
+    pub scram: ScramServerAuth,
 }
 
 /// Files with the certificate and its key. They are read again when they have changed.
-#[derive(Debug)]
 pub struct CertificateFiles {
     certificate: PathBuf,
     key: PathBuf,
@@ -64,51 +66,20 @@ fn changed(certificate: &PathBuf, key: &PathBuf) -> Option<[SystemTime; 2]> {
 
 fn read(certificate: &PathBuf, key: &PathBuf) -> Result<Certificate, String> {
     let in_file = |path: &PathBuf, e: &dyn std::fmt::Display| format!("{}: {e}", path.display());
-    let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect);
-    let chain: Vec<CertificateDer<'static>> = chain.map_err(|e| in_file(certificate, &e))?;
+    let pem = std::fs::read(certificate).map_err(|e| in_file(certificate, &e))?;
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
+    let chain = chain.map_err(|e| in_file(certificate, &e))?;
     let secret = PrivateKeyDer::from_pem_file(key).map_err(|e| in_file(key, &e))?;
-    let binding = chain.first().and_then(|own| binding(own));
+    let mut scram = ScramServerAuth::new();
+    // RFC 5929 defines no binding for Ed25519 signatures, and libpq fails if one is offered.
+    if !chain.first().is_some_and(|der| der[..der.len().saturating_sub(64)].ends_with(ED25519)) {
+        scram.configure_certificate(&pem).map_err(|e| in_file(certificate, &e))?;
+    }
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
+        .with_protocol_versions(&[&rustls::version::TLS13])
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, secret));
     let mut config = config.map_err(|e| in_file(certificate, &e))?;
     config.alpn_protocols = vec![PROTOCOL.to_vec()];
-    Ok(Certificate { config: Arc::new(config), binding })
-}
-
-/// Returns the hash of a certificate for `tls-server-end-point` (RFC 5929, section 4.1): by the
-/// hash of the certificate's own signature, but SHA-256 for MD5 and SHA-1.
-fn binding(certificate: &[u8]) -> Option<Vec<u8>> {
-    let (whole, _) = element(certificate)?;
-    let (_, rest) = element(whole)?;
-    let (algorithm, _) = element(rest)?;
-    let (name, _) = element(algorithm)?;
-    let hash = match name {
-        // RSA with MD5, SHA-1 and SHA-256; ECDSA with SHA-1 and SHA-256.
-        [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 4 | 5 | 11]
-        | [0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 1]
-        | [0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 2] => &digest::SHA256,
-        [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 12]
-        | [0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 3] => &digest::SHA384,
-        [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 13]
-        | [0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 4] => &digest::SHA512,
-        // Ed25519 and RSA-PSS name no hash here.
-        _ => return None,
-    };
-    Some(digest::digest(hash, certificate).as_ref().to_vec())
-}
-
-/// Splits DER after its first element. Returns the contents of that, and the rest.
-fn element(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (head, length) = match bytes.get(1)? {
-        short @ 0..0x80 => (2, usize::from(*short)),
-        long => {
-            let count = usize::from(long & 0x7f);
-            let digits = bytes.get(2..2 + count).filter(|_| count <= 4)?;
-            (2 + count, digits.iter().fold(0, |sum, digit| sum << 8 | usize::from(*digit)))
-        }
-    };
-    let end = head.checked_add(length)?;
-    Some((bytes.get(head..end)?, &bytes[end..]))
+    Ok(Certificate { acceptor: Arc::new(config).into(), scram })
 }

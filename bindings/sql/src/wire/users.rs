@@ -6,14 +6,64 @@ use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use pgwire::api::auth::sasl::scram::{SCRAM_ITERATIONS, ScramSecret, gen_salted_password};
+use ring::{digest, hmac};
 use tenure::admin::UserClass;
-
-use super::scram::{ITERATIONS, Verifier, sign};
 
 /// Longest file, bytes.
 const FILE_MAX: u64 = 1 << 20;
 /// Length of the salt of a verifier, bytes.
-pub const SALT: usize = 16;
+const SALT: usize = 16;
+
+/// A password hash in the format of `pg_authid`: `SCRAM-SHA-256$4096:SALT$STORED_KEY:SERVER_KEY`.
+pub struct Verifier {
+    iterations: usize,
+    salt: Vec<u8>,
+    stored_key: Vec<u8>,
+    server_key: Vec<u8>,
+}
+
+impl Verifier {
+    /// Hashes a password (RFC 5802, section 3).
+    pub fn new(password: &str, salt: &[u8]) -> Verifier {
+        let salted = gen_salted_password(password, salt, SCRAM_ITERATIONS);
+        let stored_key = digest::digest(&digest::SHA256, &sign(&salted, b"Client Key"));
+        let (stored_key, server_key) = (stored_key.as_ref().to_vec(), sign(&salted, b"Server Key"));
+        Verifier { iterations: SCRAM_ITERATIONS, salt: salt.to_vec(), stored_key, server_key }
+    }
+
+    fn parse(text: &str) -> Option<Verifier> {
+        let parts: Vec<&str> = text.strip_prefix("SCRAM-SHA-256$")?.split([':', '$']).collect();
+        let [iterations, salt, stored_key, server_key] = parts[..] else { return None };
+        let key = |text| BASE64.decode(text).ok().filter(|k| k.len() == digest::SHA256_OUTPUT_LEN);
+        Some(Verifier {
+            iterations: iterations.parse().ok().filter(|iterations| *iterations > 0)?,
+            salt: BASE64.decode(salt).ok()?,
+            stored_key: key(stored_key)?,
+            server_key: key(server_key)?,
+        })
+    }
+}
+
+impl std::fmt::Display for Verifier {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let [salt, stored, server] =
+            [&self.salt, &self.stored_key, &self.server_key].map(|bytes| BASE64.encode(bytes));
+        write!(f, "SCRAM-SHA-256${}:{salt}${stored}:{server}", self.iterations)
+    }
+}
+
+impl From<Verifier> for ScramSecret {
+    fn from(Verifier { iterations, salt, stored_key, server_key }: Verifier) -> ScramSecret {
+        ScramSecret::Verifier { salt, iterations, stored_key, server_key }
+    }
+}
+
+fn sign(key: &[u8], text: &[u8]) -> Vec<u8> {
+    hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), text).as_ref().to_vec()
+}
 
 /// The file of users. It is read again for each login.
 #[derive(Debug)]
@@ -47,7 +97,7 @@ impl Users {
         let mut salt = sign(secret, name.as_bytes());
         salt.truncate(any.as_ref().map_or(SALT, |any| any.salt.len()));
         let key = sign(secret, &salt);
-        let iterations = any.map_or(ITERATIONS, |any| any.iterations);
+        let iterations = any.map_or(SCRAM_ITERATIONS, |any| any.iterations);
         Ok((None, Verifier { iterations, salt, stored_key: key.clone(), server_key: key }))
     }
 
@@ -85,6 +135,6 @@ fn parse(line: &str) -> Option<(&str, UserClass, Verifier)> {
 }
 
 /// Returns the class with this name.
-pub fn class_named(name: &str) -> Option<UserClass> {
+fn class_named(name: &str) -> Option<UserClass> {
     UserClass::ALL.iter().copied().find(|class| class.as_str() == name)
 }

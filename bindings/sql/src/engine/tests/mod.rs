@@ -8,12 +8,8 @@ use std::time::{Duration, Instant};
 
 use tenure::admin::{RowFilter, SqlValue, Table};
 
-use super::{
-    CancelToken, ColumnSet, Engine, Limits, PgValue, SessionView, SqlError, TableSource, output,
-};
-
-/// Rows that every test reads.
-struct Cluster;
+use super::{CancelToken, Context, Interrupt, Plan, Row};
+use crate::error::Result;
 
 fn text(text: &str) -> SqlValue {
     SqlValue::Text(text.to_owned())
@@ -23,137 +19,107 @@ fn whole(number: i64) -> SqlValue {
     SqlValue::Integer(number)
 }
 
-impl TableSource for Cluster {
-    fn rows(
-        &self,
-        table: Table,
-        _: ColumnSet,
-        _: &RowFilter,
-    ) -> Result<Vec<Vec<SqlValue>>, SqlError> {
-        Ok(match table {
-            Table::Locks => {
-                let lock =
-                    |token: i64, key: &str, holder: &str, held: i64, waiters: i64, metadata| {
-                        let mode = if waiters > 1 { "exclusive" } else { "shared" };
-                        vec![
-                            whole(token),
-                            text(key),
-                            text(holder),
-                            whole(token % 3),
-                            text(mode),
-                            whole(held),
-                            whole(10_000 - held),
-                            whole(waiters),
-                            metadata,
-                        ]
-                    };
+/// Returns the rows that every test reads.
+fn rows(table: Table) -> Vec<Vec<SqlValue>> {
+    match table {
+        Table::Locks => {
+            let lock = |token: i64, key: &str, holder: &str, held: i64, waiters: i64, metadata| {
+                let mode = if waiters > 1 { "exclusive" } else { "shared" };
                 vec![
-                    lock(17, "orders/master", "db-1", 94_120, 3, text("eu")),
-                    lock(18, "orders/archive", "db-2", 250, 0, SqlValue::Null),
-                    lock(19, "Invoices", "db-1", 7, 1, text("100%")),
-                    lock(21, "jobs_nightly", "db-3", 3_600_000, 2, text("")),
-                    lock(22, "jobs-hourly", "db-2", 250, 0, SqlValue::Null),
+                    whole(token),
+                    text(key),
+                    text(holder),
+                    whole(token % 3),
+                    text(mode),
+                    whole(held),
+                    whole(10_000 - held),
+                    whole(waiters),
+                    metadata,
                 ]
-            }
-            Table::Waiters => {
-                let waiter = |request: i64, key: &str, place: i64, name: &str, waited: i64| {
-                    vec![whole(request), text(key), whole(place), text(name), whole(waited)]
-                };
+            };
+            vec![
+                lock(17, "orders/master", "db-1", 94_120, 3, text("eu")),
+                lock(18, "orders/archive", "db-2", 250, 0, SqlValue::Null),
+                lock(19, "Invoices", "db-1", 7, 1, text("100%")),
+                lock(21, "jobs_nightly", "db-3", 3_600_000, 2, text("")),
+                lock(22, "jobs-hourly", "db-2", 250, 0, SqlValue::Null),
+            ]
+        }
+        Table::Waiters => {
+            let waiter = |request: i64, key: &str, place: i64, name: &str, waited: i64| {
+                vec![whole(request), text(key), whole(place), text(name), whole(waited)]
+            };
+            vec![
+                waiter(1, "orders/master", 1, "db-2", 1_873),
+                waiter(2, "orders/master", 2, "db-3", 920),
+                waiter(1, "orders/master", 3, "db-4", 12),
+                waiter(7, "Invoices", 1, "db-2", 5),
+                waiter(3, "jobs_nightly", 1, "db-1", 40_000),
+                waiter(4, "jobs_nightly", 2, "db-2", 39_999),
+            ]
+        }
+        Table::Runs => {
+            let run = |run: i64, token: SqlValue, node: &str, state: &str, progress| {
                 vec![
-                    waiter(1, "orders/master", 1, "db-2", 1_873),
-                    waiter(2, "orders/master", 2, "db-3", 920),
-                    waiter(1, "orders/master", 3, "db-4", 12),
-                    waiter(7, "Invoices", 1, "db-2", 5),
-                    waiter(3, "jobs_nightly", 1, "db-1", 40_000),
-                    waiter(4, "jobs_nightly", 2, "db-2", 39_999),
+                    whole(run),
+                    token,
+                    text(if run % 2 == 0 { "nightly" } else { "compact" }),
+                    SqlValue::Null,
+                    SqlValue::Instant(1_767_225_600_000 + run * 3_723_014),
+                    whole(run % 3 + 1),
+                    text(node),
+                    text(state),
+                    progress,
+                    SqlValue::Null,
                 ]
-            }
-            Table::Runs => {
-                let run = |run: i64, token: SqlValue, node: &str, state: &str, progress| {
-                    vec![
-                        whole(run),
-                        token,
-                        text(if run % 2 == 0 { "nightly" } else { "compact" }),
-                        SqlValue::Null,
-                        SqlValue::Instant(1_767_225_600_000 + run * 3_723_014),
-                        whole(run % 3 + 1),
-                        text(node),
-                        text(state),
-                        progress,
-                        SqlValue::Null,
-                    ]
-                };
+            };
+            vec![
+                run(1, whole(5), "db-1", "running", SqlValue::Real(0.25)),
+                run(2, SqlValue::Null, "db-2", "waiting", SqlValue::Null),
+                run(3, whole(9), "db-2", "running", SqlValue::Real(0.1)),
+                run(4, whole(11), "db-3", "stuck", SqlValue::Real(1.0)),
+            ]
+        }
+        Table::Members => {
+            let member = |name: &str, state: &str, leader: bool, behind: SqlValue| {
                 vec![
-                    run(1, whole(5), "db-1", "running", SqlValue::Real(0.25)),
-                    run(2, SqlValue::Null, "db-2", "waiting", SqlValue::Null),
-                    run(3, whole(9), "db-2", "running", SqlValue::Real(0.1)),
-                    run(4, whole(11), "db-3", "stuck", SqlValue::Real(1.0)),
+                    text(name),
+                    text("10.0.0.1:7001"),
+                    text(state),
+                    SqlValue::Boolean(leader),
+                    SqlValue::Boolean(name != "db-4"),
+                    behind,
+                    text("0.1.0"),
                 ]
-            }
-            Table::Members => {
-                let member = |name: &str, state: &str, leader: bool, behind: SqlValue| {
-                    vec![
-                        text(name),
-                        text("10.0.0.1:7001"),
-                        text(state),
-                        SqlValue::Boolean(leader),
-                        SqlValue::Boolean(name != "db-4"),
-                        behind,
-                        text("0.1.0"),
-                    ]
-                };
-                vec![
-                    member("db-1", "answers", true, whole(0)),
-                    member("db-2", "answers", false, whole(3)),
-                    member("db-4", "silent", false, SqlValue::Null),
-                ]
-            }
-            _ => Vec::new(),
-        })
+            };
+            vec![
+                member("db-1", "answers", true, whole(0)),
+                member("db-2", "answers", false, whole(3)),
+                member("db-4", "silent", false, SqlValue::Null),
+            ]
+        }
+        _ => Vec::new(),
     }
 }
 
-fn session() -> SessionView {
-    let settings = |name: &str| match name {
-        "server_version" => Some("15.0 (Tenure)".to_owned()),
-        "search_path" => Some("tenure".to_owned()),
-        _ => None,
-    };
-    SessionView {
-        user: "tenure".to_owned(),
-        database: "postgres".to_owned(),
-        settings: Arc::new(settings),
-    }
+fn context() -> Context {
+    let settings = Arc::new(|name: &str| (name == "search_path").then(|| "tenure, public".into()));
+    Context { user: "tenure".to_owned(), database: "postgres".to_owned(), settings }
 }
 
-/// Columns with their types, and the rows as text.
-#[derive(Debug, PartialEq)]
-struct Answer {
-    columns: Vec<(String, u32)>,
-    rows: Vec<Vec<Option<String>>>,
+fn interrupt(timeout: Duration) -> Interrupt {
+    Interrupt { cancel: CancelToken::default(), deadline: Instant::now() + timeout }
 }
 
-fn limits() -> Limits {
-    Limits {
-        deadline: Instant::now() + Duration::from_secs(3_600),
-        memory_bytes: 256 << 20,
-        table_rows: 100_000,
-    }
+fn never() -> Interrupt {
+    interrupt(Duration::from_secs(3_600))
 }
 
-fn ask(query: &str, parameters: &[PgValue]) -> Result<Answer, SqlError> {
-    let prepared = Engine.prepare(query, &[])?;
-    let cancel = CancelToken::default();
-    let rows = Engine.run(&prepared, parameters, &Cluster, &session(), &cancel, &limits())?;
-    let columns = prepared.columns();
-    let line = |row: Vec<PgValue>| {
-        let values = row.iter().zip(columns);
-        values
-            .map(|(value, column)| (*value != PgValue::Null).then(|| output(value, column.kind)))
-            .collect()
-    };
-    Ok(Answer {
-        columns: columns.iter().map(|column| (column.name.clone(), column.kind.oid())).collect(),
-        rows: rows.into_iter().map(line).collect(),
-    })
+fn plan(query: &str) -> Result<Plan> {
+    Plan::new(query, &[], &context(), &never())
+}
+
+fn execute(plan: &Plan, interrupt: &Interrupt) -> Result<Vec<Row>> {
+    let read = |table, _: &RowFilter| Ok(rows(table));
+    plan.execute(&[], &context(), &read, interrupt, 1 << 20)
 }

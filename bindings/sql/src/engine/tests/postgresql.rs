@@ -1,7 +1,7 @@
-//! The same questions, asked of the engine and of PostgreSQL.
+//! Compares the engine with PostgreSQL.
 //!
-//! `questions.sql` has them, one a paragraph. `answers.txt` has what PostgreSQL 15 says to each. Where
-//! that server is installed, it is asked again; `RECORD_ANSWERS=1` writes the file anew.
+//! `queries.sql` has one query per paragraph, and `results.txt` has the results of PostgreSQL 15.
+//! If that server is installed, it is queried instead, and `RECORD_RESULTS=1` rewrites the file.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -10,13 +10,15 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use tenure::admin::{RowFilter, SqlValue, Table};
+use pgwire::api::Type;
+use tenure::admin::{SqlValue, Table};
 
-use super::{Answer, Cluster, ask};
-use crate::engine::types::PgType;
-use crate::engine::values::type_label;
-use crate::engine::{ColumnSet, TableSource};
+use super::{execute, never, plan, rows};
+use crate::engine::types::output;
+use crate::error::{Result, UNSUPPORTED};
 
+/// The queries before this line must succeed. Those after it may be rejected.
+const OPTIONAL: &str = "-- Queries that may be rejected";
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/engine/tests");
 
 /// Private server, which ends with the test.
@@ -36,7 +38,8 @@ impl Server {
         let server = Server { programs, folder };
         let (programs, folder) = (server.programs.display(), server.folder.display());
         server.run(&format!(
-            "mkdir -m 700 {folder} && {programs}/initdb -D {folder}/data -U tenure -A trust --locale=C -E UTF8 \
+            "mkdir -m 700 {folder} && {programs}/initdb -D {folder}/data -U tenure -A trust \
+             --locale=C -E UTF8 \
              && {programs}/pg_ctl -D {folder}/data -w -l {folder}/log start -o \
              \"-k {folder} -c listen_addresses= -c fsync=off -c timezone=UTC\""
         ));
@@ -86,15 +89,22 @@ impl Drop for Server {
 
 /// Returns statements that make the tables of the cluster, with their rows.
 fn tables() -> String {
-    let mut script = "CREATE SCHEMA tenure;\n".to_owned();
+    let mut script = "CREATE SCHEMA tenure; SET search_path = tenure, public;\n".to_owned();
+    script += "ALTER SCHEMA public OWNER TO tenure;\n";
     for table in Table::ALL {
         let columns = table.columns().iter();
         let columns: Vec<String> = columns
             .map(|column| format!("\"{}\" {}", column.name, column.column_type.as_str()))
             .collect();
         writeln!(script, "CREATE TABLE tenure.{} ({});", table.name(), columns.join(", ")).unwrap();
-        let filter = RowFilter { prefix: Vec::new(), limit: None };
-        for row in Cluster.rows(*table, ColumnSet(u64::MAX), &filter).unwrap() {
+        let comment = |text: &str| text.replace('\'', "''");
+        let name = table.name();
+        writeln!(script, "COMMENT ON TABLE {name} IS '{}';", comment(table.text())).unwrap();
+        for column in table.columns() {
+            let (column, text) = (column.name, comment(column.text));
+            writeln!(script, "COMMENT ON COLUMN {name}.\"{column}\" IS '{text}';").unwrap();
+        }
+        for row in rows(*table) {
             let values: Vec<String> = row
                 .into_iter()
                 .map(|value| match value {
@@ -115,25 +125,18 @@ fn tables() -> String {
     script
 }
 
-/// Returns the questions of the file, or of another one that `QUESTIONS` names.
-fn questions() -> Vec<String> {
-    let file = std::env::var_os("QUESTIONS")
-        .map_or(Path::new(FOLDER).join("questions.sql"), PathBuf::from);
-    let text = std::fs::read_to_string(file).unwrap();
+fn queries(text: &str) -> Vec<String> {
     let lines = text.lines().filter(|line| !line.starts_with("--"));
     let text = lines.collect::<Vec<_>>().join("\n");
-    text.split("\n\n")
-        .map(|question| question.trim().to_owned())
-        .filter(|q| !q.is_empty())
-        .collect()
+    text.split("\n\n").map(|query| query.trim().to_owned()).filter(|q| !q.is_empty()).collect()
 }
 
 /// Returns PostgreSQL's answers: `name|type` of each column, `=`, and the rows; or an error's code.
-fn postgresql(server: &Server, questions: &[String]) -> Vec<String> {
+fn postgresql(server: &Server, queries: &[String]) -> Vec<String> {
     let mut script = tables();
-    for question in questions {
-        write!(script, "{question}\n\\gdesc\n\\echo = :SQLSTATE\n").unwrap();
-        write!(script, "{question}\n\\g\n\\echo = :SQLSTATE\n\\echo ####\n").unwrap();
+    for query in queries {
+        write!(script, "{query}\n\\gdesc\n\\echo = :SQLSTATE\n").unwrap();
+        write!(script, "{query}\n\\g\n\\echo = :SQLSTATE\n\\echo ####\n").unwrap();
     }
     let output = server.script(&script);
     let answer = |text: &str| {
@@ -152,59 +155,50 @@ fn postgresql(server: &Server, questions: &[String]) -> Vec<String> {
     output.split("####\n").filter(|text| !text.trim().is_empty()).map(answer).collect()
 }
 
-/// Returns the engine's answer in the same form.
-fn engine(question: &str) -> String {
-    let Answer { columns, rows } = match ask(question, &[]) {
-        Ok(answer) => answer,
-        Err(error) => return format!("{}\n{}", error.state, error.message),
-    };
+/// Returns the engine's result in the same form.
+fn engine(query: &str) -> Result<String> {
+    let query = plan(query)?;
     let mut text = String::new();
-    for (name, oid) in columns {
-        writeln!(text, "{name}|{}", type_label(PgType::from_oid(oid))).unwrap();
+    for column in &query.columns {
+        let name = plan(&format!("SELECT format_type({}, NULL)", column.ty.oid()))?;
+        let name = output(execute(&name, &never())?.remove(0).remove(0), &Type::TEXT)?;
+        writeln!(text, "{}|{}", column.name, name.unwrap()).unwrap();
     }
     text.push_str("=\n");
-    for row in rows {
-        let values: Vec<String> =
-            row.into_iter().map(|value| value.unwrap_or("\\N".to_owned())).collect();
-        writeln!(text, "{}", values.join("|")).unwrap();
+    for row in execute(&query, &never())? {
+        let values = row.into_iter().zip(&query.columns);
+        let values = values.map(|(value, c)| Ok(output(value, &c.ty)?.unwrap_or("\\N".into())));
+        writeln!(text, "{}", values.collect::<Result<Vec<_>>>()?.join("|")).unwrap();
     }
-    text
+    Ok(text)
 }
 
 #[test]
-fn questions_answer_as_postgresql_or_are_refused() {
-    let questions = questions();
-    let file = Path::new(FOLDER).join("answers.txt");
-    let recorded = || std::fs::read_to_string(&file).unwrap_or_default();
-    let answers: Vec<String> = match Server::start() {
-        Some(server) => postgresql(&server, &questions),
+fn results_equal_postgresql_or_query_is_rejected() {
+    let text = include_str!("queries.sql");
+    let (required, queries) = (queries(text.split_once(OPTIONAL).unwrap().0).len(), queries(text));
+    let file = Path::new(FOLDER).join("results.txt");
+    let recorded = || std::fs::read_to_string(&file).unwrap();
+    let results: Vec<String> = match Server::start() {
+        Some(server) => postgresql(&server, &queries),
         None => recorded().split("####\n").skip(1).map(str::to_owned).collect(),
     };
-    assert_eq!(answers.len(), questions.len());
-    if std::env::var_os("RECORD_ANSWERS").is_some() {
-        std::fs::write(
-            &file,
-            answers.iter().map(|answer| format!("####\n{answer}")).collect::<String>(),
-        )
-        .unwrap();
+    assert_eq!(results.len(), queries.len());
+    if std::env::var_os("RECORD_RESULTS").is_some() {
+        std::fs::write(&file, format!("####\n{}", results.join("####\n"))).unwrap();
     }
-    let (mut same, mut refused, mut different) = (0, Vec::new(), Vec::new());
-    for (question, expected) in questions.iter().zip(&answers) {
-        let answer = engine(question);
-        let failed = |answer: &str| !answer.contains("=\n");
-        if answer == *expected || (failed(expected) && answer.starts_with(expected.trim())) {
-            same += 1;
-        } else if expected.starts_with("0A000") {
-            // What PostgreSQL cannot do, such as some full joins, is no other answer.
-            same += 1;
-        } else if failed(expected) && failed(&answer) {
-            println!("{question}\nother error than {expected}{answer}\n");
-        } else if answer.starts_with("0A000") {
-            refused.push(format!("{question}\n{answer}"));
-        } else {
-            different.push(format!("{question}\n-- expected\n{expected}-- found\n{answer}"));
+    let mut differences = Vec::new();
+    for (index, (query, expected)) in queries.iter().zip(&results).enumerate() {
+        let found = engine(query);
+        let is_acceptable = match &found {
+            Ok(found) => found == expected,
+            Err(error) if index < required => error.code == expected.trim(),
+            Err(error) => error.code == UNSUPPORTED || !expected.contains("=\n"),
+        };
+        if !is_acceptable {
+            let found = found.unwrap_or_else(|error| format!("{error:?}"));
+            differences.push(format!("{query}\n-- expected\n{expected}-- found\n{found}"));
         }
     }
-    println!("{same} same, {} refused:\n\n{}", refused.len(), refused.join("\n\n"));
-    assert!(different.is_empty(), "{} differ:\n\n{}", different.len(), different.join("\n\n"));
+    assert!(differences.is_empty(), "{}", differences.join("\n\n"));
 }

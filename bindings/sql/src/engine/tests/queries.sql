@@ -1,4 +1,362 @@
--- Questions for both PostgreSQL and the engine, one a paragraph. An answer may be an error.
+-- Supported queries: the result or the SQLSTATE must equal that of PostgreSQL.
+
+SELECT * FROM tenure.locks ORDER BY token
+
+SELECT * FROM runs ORDER BY run
+
+SELECT m.* FROM members AS m ORDER BY name DESC
+
+SELECT tenure.locks.key, locks.TOKEN AS "T" FROM tenure.locks ORDER BY "T" DESC LIMIT 2 OFFSET 1
+
+SELECT count(*) FROM locks
+
+SELECT count(*) AS n FROM locks WHERE metadata IS NULL LIMIT 1
+
+SELECT count(*) FROM sessions
+
+SELECT key FROM locks ORDER BY key
+
+SELECT metadata FROM locks ORDER BY metadata
+
+SELECT metadata FROM locks ORDER BY 1 DESC
+
+SELECT metadata FROM locks ORDER BY metadata NULLS FIRST
+
+SELECT metadata FROM locks ORDER BY metadata DESC NULLS LAST
+
+SELECT holder AS key, key AS holder FROM locks ORDER BY (key), locks.key
+
+SELECT key FROM locks ORDER BY waiters > 0, held_ms, token LIMIT NULL OFFSET NULL
+
+SELECT key FROM locks LIMIT 0
+
+SELECT key FROM locks ORDER BY 1 LIMIT ALL OFFSET 4
+
+SELECT key, key LIKE 'i%', key ILIKE 'i%', key NOT LIKE 'jobs_%', key LIKE 'jobs\_%' FROM locks ORDER BY 1
+
+SELECT metadata LIKE '100!%' ESCAPE '!', metadata LIKE '', metadata NOT ILIKE NULL FROM locks ORDER BY token
+
+SELECT 'é' LIKE '_', 'É' ILIKE 'é', E'a\nb' LIKE 'a_b', 'a.b' LIKE 'a.b', 'axb' LIKE 'a.b', '[a]*' LIKE '[a]*', 'a\' LIKE 'a\' ESCAPE ''
+
+SELECT key FROM locks WHERE key ~ '^(orders/.*|Inv.*s)$' AND key !~ 'arch' ORDER BY 1
+
+SELECT key FROM locks WHERE token = '17' OR NOT (waiters <> 2 AND holder != 'db-2') ORDER BY 1
+
+SELECT key FROM locks WHERE token IN (17, '19', 5000000000) AND held_ms NOT BETWEEN -1 AND 7 ORDER BY 1
+
+SELECT metadata NOT IN ('eu', NULL), metadata IN ('eu', ''), metadata < 'a' FROM locks ORDER BY token
+
+SELECT name FROM members WHERE leader OR voter = 'f' OR behind IS NULL ORDER BY 1
+
+SELECT run FROM runs WHERE progress > 0.1 AND progress <= 1 ORDER BY progress DESC
+
+SELECT run FROM runs WHERE tick > '2026-01-01 03:04:06.028+01' AND tick < timestamptz '2026-01-02' ORDER BY tick
+
+SELECT '2026-01-01T00:00:00.120Z'::timestamptz, '1969-12-31 23:59:59.5-05:30'::timestamptz
+
+SELECT 1, -2147483648, 2147483648, -9223372036854775808, true, NULL, 'it''s', 7::int2, CAST('a' AS varchar)
+
+SELECT 1e15::float8, 123456789012345::float8, 0.0001::float8, (-0.00001234)::float8, 0::float8, 1.5e300::float8
+
+SELECT 9007199254740993 = 9007199254740992::float8, '10' < '9', 10 < '9'
+
+SELECT key || '@' || metadata, CASE WHEN waiters > 1 THEN 'busy' END, CASE mode WHEN 'shared' THEN key ELSE holder END FROM locks ORDER BY token
+
+SELECT current_schema, current_schema(), current_database(), current_user, (current_schemas(true))[1], pg_advisory_unlock_all()
+
+SELECT key FROM locks WHERE token = 'abc'
+
+SELECT 1 WHERE 1 = '3000000000'
+
+SELECT kye FROM locks
+
+SELECT * FROM tenure.loks
+
+SELECT count(*) FROM pg_index WHERE indrelid = 'tenure.locks'::regclass
+
+SELECT tablename, hasindexes FROM pg_tables WHERE schemaname = 'tenure' ORDER BY 1
+
+SELECT typname, oid, typarray, oid::regtype::text AS regtype, typdelim FROM pg_type t WHERE t.oid = to_regtype('bigint') OR oid = to_regtype('hstore')
+
+SELECT obj_description('tenure.locks'::regclass, 'pg_class'), col_description('locks'::regclass, 2)
+
+SELECT n FROM generate_series(1, 3) n WHERE EXISTS (SELECT 1 FROM generate_series(2, n) m) ORDER BY n DESC
+
+-- Catalog queries, as psql and JDBC send them.
+
+SELECT n.nspname as "Schema",
+c.relname as "Name",
+CASE c.relkind WHEN 'r' THEN 'table' WHEN 'v' THEN 'view' WHEN 'm' THEN 'materialized view' WHEN 'i' THEN 'index' WHEN 'S' THEN 'sequence' WHEN 't' THEN 'TOAST table' WHEN 'f' THEN 'foreign table' WHEN 'p' THEN 'partitioned table' WHEN 'I' THEN 'partitioned index' END as "Type",
+pg_catalog.pg_get_userbyid(c.relowner) as "Owner"
+FROM pg_catalog.pg_class c
+LEFT JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
+LEFT JOIN pg_catalog.pg_am am ON am.oid = c.relam
+WHERE c.relkind IN ('r','p','v','m','S','f','')
+AND n.nspname <> 'pg_catalog'
+AND n.nspname !~ '^pg_toast'
+AND n.nspname <> 'information_schema'
+AND pg_catalog.pg_table_is_visible(c.oid)
+ORDER BY 1,2
+
+SELECT n.nspname as "Schema",
+c.relname as "Name",
+CASE c.relkind WHEN 'r' THEN 'table' WHEN 'v' THEN 'view' WHEN 'm' THEN 'materialized view' WHEN 'i' THEN 'index' WHEN 'S' THEN 'sequence' WHEN 't' THEN 'TOAST table' WHEN 'f' THEN 'foreign table' WHEN 'p' THEN 'partitioned table' WHEN 'I' THEN 'partitioned index' END as "Type",
+pg_catalog.pg_get_userbyid(c.relowner) as "Owner"
+FROM pg_catalog.pg_class c
+LEFT JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
+LEFT JOIN pg_catalog.pg_am am ON am.oid = c.relam
+WHERE c.relkind IN ('r','p','')
+AND n.nspname <> 'pg_catalog'
+AND n.nspname !~ '^pg_toast'
+AND n.nspname <> 'information_schema'
+AND pg_catalog.pg_table_is_visible(c.oid)
+ORDER BY 1,2
+
+SELECT n.nspname as "Schema",
+c.relname as "Name",
+CASE c.relkind WHEN 'r' THEN 'table' WHEN 'v' THEN 'view' WHEN 'm' THEN 'materialized view' WHEN 'i' THEN 'index' WHEN 'S' THEN 'sequence' WHEN 't' THEN 'TOAST table' WHEN 'f' THEN 'foreign table' WHEN 'p' THEN 'partitioned table' WHEN 'I' THEN 'partitioned index' END as "Type",
+pg_catalog.pg_get_userbyid(c.relowner) as "Owner"
+FROM pg_catalog.pg_class c
+LEFT JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
+LEFT JOIN pg_catalog.pg_am am ON am.oid = c.relam
+WHERE c.relkind IN ('r','p','t','s','')
+AND n.nspname OPERATOR(pg_catalog.~) '^(tenure)$' COLLATE pg_catalog.default
+ORDER BY 1,2
+
+SELECT n.nspname as "Schema",
+c.relname as "Name",
+CASE c.relkind WHEN 'r' THEN 'table' WHEN 'v' THEN 'view' WHEN 'm' THEN 'materialized view' WHEN 'i' THEN 'index' WHEN 'S' THEN 'sequence' WHEN 't' THEN 'TOAST table' WHEN 'f' THEN 'foreign table' WHEN 'p' THEN 'partitioned table' WHEN 'I' THEN 'partitioned index' END as "Type",
+pg_catalog.pg_get_userbyid(c.relowner) as "Owner"
+FROM pg_catalog.pg_class c
+LEFT JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
+WHERE c.relkind IN ('v','')
+AND n.nspname <> 'pg_catalog'
+AND n.nspname !~ '^pg_toast'
+AND n.nspname <> 'information_schema'
+AND pg_catalog.pg_table_is_visible(c.oid)
+ORDER BY 1,2
+
+SELECT n.nspname AS "Name",
+pg_catalog.pg_get_userbyid(n.nspowner) AS "Owner"
+FROM pg_catalog.pg_namespace n
+WHERE n.nspname !~ '^pg_' AND n.nspname <> 'information_schema'
+ORDER BY 1
+
+SELECT n.nspname as "Schema",
+c.relname as "Name",
+CASE c.relkind WHEN 'r' THEN 'table' WHEN 'v' THEN 'view' WHEN 'm' THEN 'materialized view' WHEN 'S' THEN 'sequence' WHEN 'f' THEN 'foreign table' WHEN 'p' THEN 'partitioned table' END as "Type",
+pg_catalog.array_to_string(c.relacl, E'\n') AS "Access privileges",
+pg_catalog.array_to_string(ARRAY(
+SELECT attname || E':\n  ' || pg_catalog.array_to_string(attacl, E'\n  ')
+FROM pg_catalog.pg_attribute a
+WHERE attrelid = c.oid AND NOT attisdropped AND attacl IS NOT NULL
+), E'\n') AS "Column privileges",
+pg_catalog.array_to_string(ARRAY(
+SELECT polname
+|| CASE WHEN NOT polpermissive THEN
+E' (RESTRICTIVE)'
+ELSE '' END
+|| CASE WHEN polcmd != '*' THEN
+E' (' || polcmd::pg_catalog.text || E'):'
+ELSE E':'
+END
+|| CASE WHEN polqual IS NOT NULL THEN
+E'\n  (u): ' || pg_catalog.pg_get_expr(polqual, polrelid)
+ELSE E''
+END
+|| CASE WHEN polwithcheck IS NOT NULL THEN
+E'\n  (c): ' || pg_catalog.pg_get_expr(polwithcheck, polrelid)
+ELSE E''
+END    || CASE WHEN polroles <> '{0}' THEN
+E'\n  to: ' || pg_catalog.array_to_string(
+ARRAY(
+SELECT rolname
+FROM pg_catalog.pg_roles
+WHERE oid = ANY (polroles)
+ORDER BY 1
+), E', ')
+ELSE E''
+END
+FROM pg_catalog.pg_policy pol
+WHERE polrelid = c.oid), E'\n')
+AS "Policies"
+FROM pg_catalog.pg_class c
+LEFT JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
+WHERE c.relkind IN ('r','v','m','S','f','p')
+AND n.nspname !~ '^pg_' AND pg_catalog.pg_table_is_visible(c.oid)
+ORDER BY 1, 2
+
+SELECT n.nspname as "Schema",
+pg_catalog.format_type(t.oid, NULL) AS "Name",
+pg_catalog.obj_description(t.oid, 'pg_type') as "Description"
+FROM pg_catalog.pg_type t
+LEFT JOIN pg_catalog.pg_namespace n ON n.oid = t.typnamespace
+WHERE (t.typrelid = 0 OR (SELECT c.relkind = 'c' FROM pg_catalog.pg_class c WHERE c.oid = t.typrelid))
+AND NOT EXISTS(SELECT 1 FROM pg_catalog.pg_type el WHERE el.oid = t.typelem AND el.typarray = t.oid)
+AND n.nspname <> 'pg_catalog'
+AND n.nspname <> 'information_schema'
+AND pg_catalog.pg_type_is_visible(t.oid)
+ORDER BY 1, 2
+
+SELECT n.nspname as "Schema",
+c.relname as "Name",
+CASE c.relkind WHEN 'r' THEN 'table' WHEN 'v' THEN 'view' WHEN 'm' THEN 'materialized view' WHEN 'i' THEN 'index' WHEN 'S' THEN 'sequence' WHEN 't' THEN 'TOAST table' WHEN 'f' THEN 'foreign table' WHEN 'p' THEN 'partitioned table' WHEN 'I' THEN 'partitioned index' END as "Type",
+pg_catalog.pg_get_userbyid(c.relowner) as "Owner"
+FROM pg_catalog.pg_class c
+LEFT JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
+WHERE c.relkind IN ('S','')
+AND n.nspname <> 'pg_catalog'
+AND n.nspname !~ '^pg_toast'
+AND n.nspname <> 'information_schema'
+AND pg_catalog.pg_table_is_visible(c.oid)
+ORDER BY 1,2
+
+SELECT c.relchecks, c.relkind, c.relhasindex, c.relhasrules, c.relhastriggers, c.relrowsecurity, c.relforcerowsecurity, false AS relhasoids, c.relispartition, pg_catalog.array_to_string(c.reloptions || array(select 'toast.' || x from pg_catalog.unnest(tc.reloptions) x), ', ')
+, c.reltablespace, CASE WHEN c.reloftype = 0 THEN '' ELSE c.reloftype::pg_catalog.regtype::pg_catalog.text END, c.relpersistence, c.relreplident, am.amname
+FROM pg_catalog.pg_class c
+LEFT JOIN pg_catalog.pg_class tc ON (c.reltoastrelid = tc.oid)
+LEFT JOIN pg_catalog.pg_am am ON (c.relam = am.oid)
+WHERE c.oid = 'tenure.locks'::regclass
+
+SELECT a.attname,
+pg_catalog.format_type(a.atttypid, a.atttypmod),
+(SELECT pg_catalog.pg_get_expr(d.adbin, d.adrelid, true)
+FROM pg_catalog.pg_attrdef d
+WHERE d.adrelid = a.attrelid AND d.adnum = a.attnum AND a.atthasdef),
+a.attnotnull,
+(SELECT c.collname FROM pg_catalog.pg_collation c, pg_catalog.pg_type t
+WHERE c.oid = a.attcollation AND t.oid = a.atttypid AND a.attcollation <> t.typcollation) AS attcollation,
+a.attidentity,
+a.attgenerated,
+a.attstorage,
+a.attcompression AS attcompression,
+CASE WHEN a.attstattarget=-1 THEN NULL ELSE a.attstattarget END AS attstattarget,
+pg_catalog.col_description(a.attrelid, a.attnum)
+FROM pg_catalog.pg_attribute a
+WHERE a.attrelid = 'tenure.locks'::regclass AND a.attnum > 0 AND NOT a.attisdropped
+ORDER BY a.attnum
+
+SELECT pol.polname, pol.polpermissive,
+CASE WHEN pol.polroles = '{0}' THEN NULL ELSE pg_catalog.array_to_string(array(select rolname from pg_catalog.pg_roles where oid = any (pol.polroles) order by 1),',') END,
+pg_catalog.pg_get_expr(pol.polqual, pol.polrelid),
+pg_catalog.pg_get_expr(pol.polwithcheck, pol.polrelid),
+CASE pol.polcmd
+WHEN 'r' THEN 'SELECT'
+WHEN 'a' THEN 'INSERT'
+WHEN 'w' THEN 'UPDATE'
+WHEN 'd' THEN 'DELETE'
+END AS cmd
+FROM pg_catalog.pg_policy pol
+WHERE pol.polrelid = 'tenure.locks'::regclass ORDER BY 1
+
+SELECT pubname
+, NULL
+, NULL
+FROM pg_catalog.pg_publication p
+JOIN pg_catalog.pg_publication_namespace pn ON p.oid = pn.pnpubid
+JOIN pg_catalog.pg_class pc ON pc.relnamespace = pn.pnnspid
+WHERE pc.oid ='tenure.locks'::regclass and pg_catalog.pg_relation_is_publishable('tenure.locks'::regclass)
+UNION
+SELECT pubname
+, pg_get_expr(pr.prqual, c.oid)
+, (CASE WHEN pr.prattrs IS NOT NULL THEN
+(SELECT string_agg(attname, ', ')
+FROM pg_catalog.generate_series(0, pg_catalog.array_upper(pr.prattrs::pg_catalog.int2[], 1)) s,
+pg_catalog.pg_attribute
+WHERE attrelid = pr.prrelid AND attnum = prattrs[s])
+ELSE NULL END) FROM pg_catalog.pg_publication p
+JOIN pg_catalog.pg_publication_rel pr ON p.oid = pr.prpubid
+JOIN pg_catalog.pg_class c ON c.oid = pr.prrelid
+WHERE pr.prrelid = 'tenure.locks'::regclass
+UNION
+SELECT pubname
+, NULL
+, NULL
+FROM pg_catalog.pg_publication p
+WHERE p.puballtables AND pg_catalog.pg_relation_is_publishable('tenure.locks'::regclass)
+ORDER BY 1
+
+SELECT c.relchecks, c.relkind, c.relhasindex, c.relhasrules, c.relhastriggers, c.relrowsecurity, c.relforcerowsecurity, false AS relhasoids, c.relispartition, '', c.reltablespace, CASE WHEN c.reloftype = 0 THEN '' ELSE c.reloftype::pg_catalog.regtype::pg_catalog.text END, c.relpersistence, c.relreplident, am.amname
+FROM pg_catalog.pg_class c
+LEFT JOIN pg_catalog.pg_class tc ON (c.reltoastrelid = tc.oid)
+LEFT JOIN pg_catalog.pg_am am ON (c.relam = am.oid)
+WHERE c.oid = 'tenure.locks'::regclass
+
+SELECT a.attname,
+pg_catalog.format_type(a.atttypid, a.atttypmod),
+(SELECT pg_catalog.pg_get_expr(d.adbin, d.adrelid, true)
+FROM pg_catalog.pg_attrdef d
+WHERE d.adrelid = a.attrelid AND d.adnum = a.attnum AND a.atthasdef),
+a.attnotnull,
+(SELECT c.collname FROM pg_catalog.pg_collation c, pg_catalog.pg_type t
+WHERE c.oid = a.attcollation AND t.oid = a.atttypid AND a.attcollation <> t.typcollation) AS attcollation,
+a.attidentity,
+a.attgenerated
+FROM pg_catalog.pg_attribute a
+WHERE a.attrelid = 'tenure.locks'::regclass AND a.attnum > 0 AND NOT a.attisdropped
+ORDER BY a.attnum
+
+SELECT NULL AS TABLE_CAT, n.nspname AS TABLE_SCHEM, c.relname AS TABLE_NAME,  CASE n.nspname ~ '^pg_' OR n.nspname = 'information_schema'  WHEN true THEN CASE  WHEN n.nspname = 'pg_catalog' OR n.nspname = 'information_schema' THEN CASE c.relkind   WHEN 'r' THEN 'SYSTEM TABLE'   WHEN 'v' THEN 'SYSTEM VIEW'   WHEN 'i' THEN 'SYSTEM INDEX'   ELSE NULL   END  WHEN n.nspname = 'pg_toast' THEN CASE c.relkind   WHEN 'r' THEN 'SYSTEM TOAST TABLE'   WHEN 'i' THEN 'SYSTEM TOAST INDEX'   ELSE NULL   END  ELSE CASE c.relkind   WHEN 'r' THEN 'TEMPORARY TABLE'   WHEN 'p' THEN 'TEMPORARY TABLE'   WHEN 'i' THEN 'TEMPORARY INDEX'   WHEN 'S' THEN 'TEMPORARY SEQUENCE'   WHEN 'v' THEN 'TEMPORARY VIEW'   ELSE NULL   END  END  WHEN false THEN CASE c.relkind  WHEN 'r' THEN 'TABLE'  WHEN 'p' THEN 'PARTITIONED TABLE'  WHEN 'i' THEN 'INDEX'  WHEN 'P' then 'PARTITIONED INDEX'  WHEN 'S' THEN 'SEQUENCE'  WHEN 'v' THEN 'VIEW'  WHEN 'c' THEN 'TYPE'  WHEN 'f' THEN 'FOREIGN TABLE'  WHEN 'm' THEN 'MATERIALIZED VIEW'  ELSE NULL  END  ELSE NULL  END  AS TABLE_TYPE, d.description AS REMARKS,  '' as TYPE_CAT, '' as TYPE_SCHEM, '' as TYPE_NAME, '' AS SELF_REFERENCING_COL_NAME, '' AS REF_GENERATION  FROM pg_catalog.pg_namespace n, pg_catalog.pg_class c  LEFT JOIN pg_catalog.pg_description d ON (c.oid = d.objoid AND d.objsubid = 0  and d.classoid = 'pg_class'::regclass)  WHERE c.relnamespace = n.oid  AND n.nspname LIKE 'tenure' AND c.relname LIKE '%' ORDER BY TABLE_TYPE,TABLE_SCHEM,TABLE_NAME
+
+SELECT * FROM (SELECT n.nspname,c.relname,a.attname,a.atttypid,a.attnotnull OR (t.typtype = 'd' AND t.typnotnull) AS attnotnull,a.atttypmod,a.attlen,t.typtypmod,row_number() OVER (PARTITION BY a.attrelid ORDER BY a.attnum) AS attnum, nullif(a.attidentity, '') as attidentity,nullif(a.attgenerated, '') as attgenerated,pg_catalog.pg_get_expr(def.adbin, def.adrelid) AS adsrc,dsc.description,t.typbasetype,t.typtype  FROM pg_catalog.pg_namespace n  JOIN pg_catalog.pg_class c ON (c.relnamespace = n.oid)  JOIN pg_catalog.pg_attribute a ON (a.attrelid=c.oid)  JOIN pg_catalog.pg_type t ON (a.atttypid = t.oid)  LEFT JOIN pg_catalog.pg_attrdef def ON (a.attrelid=def.adrelid AND a.attnum = def.adnum)  LEFT JOIN pg_catalog.pg_description dsc ON (c.oid=dsc.objoid AND a.attnum = dsc.objsubid)  LEFT JOIN pg_catalog.pg_class dc ON (dc.oid=dsc.classoid AND dc.relname='pg_class')  LEFT JOIN pg_catalog.pg_namespace dn ON (dc.relnamespace=dn.oid AND dn.nspname='pg_catalog')  WHERE c.relkind in ('r','p','v','f','m') and a.attnum > 0 AND NOT a.attisdropped  AND n.nspname LIKE 'tenure' AND c.relname LIKE 'locks') c WHERE true  AND attname LIKE '%' ORDER BY nspname,c.relname,attnum
+
+-- Queries that may be rejected, but must not return a different result.
+
+SELECT sum(indrelid::int) FROM pg_index WHERE indrelid = 0
+
+SELECT (SELECT max(i.indrelid)) FROM pg_index i WHERE indrelid = 0
+
+SELECT 1 FROM pg_index WHERE indrelid = 0 GROUP BY ()
+
+SELECT 1 FROM pg_index WHERE indrelid = 0 ORDER BY count(*)
+
+SELECT (SELECT n FROM generate_series(1, 2) n)
+
+SELECT metadata ISNULL FROM locks ORDER BY token
+
+SELECT 1_000
+
+SELECT 1 == 1
+
+SELECT 'a' ~ 'a' || 'b'
+
+SELECT 'ab' ~ 'a\b'
+
+SELECT 'a' LIKE 'a\'
+
+SELECT 70000::int2
+
+SELECT 5::oid > -1
+
+SELECT key FROM locks WHERE key = 1
+
+SELECT key FROM locks WHERE token
+
+SELECT key FROM locks WHERE token = 17.5
+
+SELECT key FROM locks LIMIT -1
+
+SELECT key FROM locks ORDER BY key FETCH FIRST 1 ROW ONLY
+
+SELECT key FROM locks TABLESAMPLE SYSTEM (0)
+
+SELECT key FROM ONLY locks ORDER BY 1
+
+SELECT key INTO TEMP copy FROM locks WHERE nothing
+
+SELECT count(*) FILTER (WHERE waiters > 0) FROM locks
+
+SELECT key, count(*) FROM locks
+
+SELECT 'NaN'::float8 > 1, '2026-01-01 00:00:60'::timestamptz
+
+SELECT '2026-02-30'::timestamptz
+
+SELECT E'\303\251', E'\x41\101\q'
+
+SELECT U&'\0041'
+
+SELECT count(*) FROM pg_namespace WHERE nspname = 'tenure' UNION ALL SELECT 2
 
 SELECT * FROM tenure.locks ORDER BY token
 

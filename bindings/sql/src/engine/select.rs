@@ -1,0 +1,634 @@
+//! Translates `SELECT`.
+//!
+//! A cluster table must be the only relation in its query. Joins and subqueries exist for the
+//! `pg_catalog` queries of psql and the drivers.
+//!
+//! The most complex of those ask about indexes, constraints, policies and other objects that this
+//! server never has. A `SELECT` that inner-joins such a catalog has no rows whatever its
+//! expressions mean, so they need not be supported: see [`Translator::empty_select`].
+
+use std::fmt::Display;
+use std::ops::ControlFlow;
+
+use pgwire::api::Type;
+use rusqlite::types::Value;
+use sqlparser::ast::{
+    self, BinaryOperator, Expr, GroupByExpr, JoinConstraint, JoinOperator, LimitClause, OrderBy,
+    OrderByExpr, OrderByKind, OrderBySort, Query, Select, SelectItem,
+    SelectItemQualifiedWildcardKind, SetExpr, TableFactor, Visit, Visitor, WindowType,
+};
+
+use super::expression::{Operand, cast_type, positional};
+use super::syntax::{self, builtin, identifier, path};
+use super::{Column, Context, Interrupt, Plan, Scan, catalog};
+use crate::error::{Result, SqlError, UNSUPPORTED, unsupported};
+
+/// PostgreSQL's limit.
+const MAX_COLUMNS: usize = 1_664;
+
+impl Plan {
+    /// Parses and translates a query. `declared` has the client's parameter type OIDs; types that
+    /// are zero or missing are inferred.
+    pub fn new(
+        text: &str,
+        declared: &[u32],
+        context: &Context,
+        interrupt: &Interrupt,
+    ) -> Result<Plan> {
+        let (query, count) = syntax::parse(text, interrupt)?;
+        let parameters = declared.iter().map(|oid| match Type::from_oid(*oid) {
+            None if *oid != 0 => unsupported(format!("the parameter type with OID {oid}")),
+            ty => Ok(ty.filter(|ty| *ty != Type::UNKNOWN)),
+        });
+        let mut parameters = parameters.collect::<Result<Vec<_>>>()?;
+        parameters.resize(count.max(declared.len()), None);
+        let (constants, scan) = (Vec::new(), None);
+        let mut translator =
+            Translator { context, interrupt, parameters, constants, scan, sources: 0, depth: 0 };
+        let Rows { sql, columns, .. } = translator.query(&query, None)?;
+        let Translator { parameters, constants, scan, .. } = translator;
+        let parameters = parameters.into_iter().map(|ty| ty.unwrap_or(Type::TEXT)).collect();
+        Ok(Plan { columns, parameters, sql, constants, scan })
+    }
+}
+
+pub(super) struct Translator<'a> {
+    context: &'a Context,
+    pub interrupt: &'a Interrupt,
+    pub parameters: Vec<Option<Type>>,
+    pub constants: Vec<Value>,
+    scan: Option<Scan>,
+    /// Number of `FROM` items so far, from which their SQLite aliases are generated.
+    sources: usize,
+    pub depth: usize,
+}
+
+/// A translated `SELECT`. SQLite knows its columns as `c0`, `c1` and so on.
+pub(super) struct Rows {
+    pub sql: String,
+    pub columns: Vec<Column>,
+    is_empty: bool,
+}
+
+/// A column and the SQLite expression that computes it.
+type Field = (Column, String);
+
+/// A `FROM` item.
+struct Source {
+    /// The schema, unless the item has an alias, and the name.
+    path: Vec<String>,
+    fields: Vec<Field>,
+    sql: String,
+    is_empty: bool,
+}
+
+/// The `FROM` items that an expression can refer to.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Scope<'a> {
+    sources: &'a [Source],
+    outer: Option<&'a Scope<'a>>,
+}
+
+impl<'a> Scope<'a> {
+    fn fields(self, qualifier: &[String]) -> impl Iterator<Item = &'a Field> {
+        let sources = self.sources.iter().filter(|source| source.path.ends_with(qualifier));
+        sources.flat_map(|source| &source.fields)
+    }
+
+    pub(super) fn column(self, path: &[String]) -> Result<Operand> {
+        let (qualifier, name) = path.split_at(path.len().saturating_sub(1));
+        let mut found = self.fields(qualifier).filter(|(column, _)| name.contains(&column.name));
+        // A qualifier hides outer items of the same name even if it lacks the column.
+        let is_hidden = !qualifier.is_empty() && self.fields(qualifier).next().is_some();
+        match (found.next(), found.next(), self.outer) {
+            (Some((column, sql)), None, _) => Ok(Operand::Typed(sql.clone(), column.ty.clone())),
+            (Some(_), ..) => unsupported(format!("the ambiguous name {}", path.join("."))),
+            (None, ..) if self.fields(path).next().is_some() => {
+                unsupported("a whole-row reference")
+            }
+            (None, _, Some(outer)) if !is_hidden => outer.column(path),
+            _ => Err(SqlError::new("42703", format!("cannot find column {}", path.join(".")))),
+        }
+    }
+}
+
+/// Rejects a node unless it prints as `form`, which the caller builds from the parts it translates.
+/// This catches every other clause, including those that later versions of sqlparser add.
+pub(super) fn expect_form(node: &impl Display, form: String) -> Result<()> {
+    if node.to_string() == form { Ok(()) } else { unsupported(node) }
+}
+
+pub(super) fn list(items: &[impl Display]) -> String {
+    items.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+fn clause(keyword: &str, items: &[impl Display]) -> String {
+    if items.is_empty() { String::new() } else { format!(" {keyword} {}", list(items)) }
+}
+
+impl Translator<'_> {
+    pub(super) fn query(&mut self, query: &Query, outer: Option<&Scope<'_>>) -> Result<Rows> {
+        if self.scan.is_some() {
+            return unsupported("a subquery in a query on a cluster table");
+        }
+        let order = match &query.order_by {
+            Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) => &keys[..],
+            _ => &[],
+        };
+        let (limit, offset) = match &query.limit_clause {
+            Some(LimitClause::LimitOffset { limit, offset, .. }) => (limit, offset),
+            _ => (&None, &None),
+        };
+        let mut form = format!("{}{}", query.body, clause("ORDER BY", order));
+        form += &clause("LIMIT", limit.as_slice());
+        form.extend(offset.iter().map(|offset| format!(" {offset}")));
+        expect_form(query, form)?;
+
+        let mut rows = self.body(&query.body, order, outer)?;
+        let limit = self.row_count(limit.as_ref())?;
+        let offset = self.row_count(offset.as_ref().map(|offset| &offset.value))?;
+        rows.sql += &format!(" LIMIT coalesce({limit}, -1) OFFSET coalesce({offset}, 0)");
+        if let (Some(scan), SetExpr::Select(select), []) = (&mut self.scan, &*query.body, order)
+            && select.selection.is_none()
+            && !select.projection.iter().any(is_count)
+        {
+            scan.limit = Some(format!("{limit} + coalesce({offset}, 0)"));
+        }
+        Ok(rows)
+    }
+
+    fn row_count(&mut self, count: Option<&Expr>) -> Result<String> {
+        let Some(count) = count else { return Ok("NULL".to_owned()) };
+        let count = self.expect(count, &Type::INT8, Scope::default())?;
+        Ok(format!("in_range({count}, 0, {})", i64::MAX))
+    }
+
+    fn body(
+        &mut self,
+        body: &SetExpr,
+        order: &[OrderByExpr],
+        outer: Option<&Scope<'_>>,
+    ) -> Result<Rows> {
+        match body {
+            SetExpr::Select(select) => self.select(select, order, outer),
+            SetExpr::SetOperation { left, op, right, .. } => {
+                let (left, right) = (self.body(left, &[], outer)?, self.body(right, &[], outer)?);
+                if left.is_empty && right.is_empty { Ok(left) } else { unsupported(op) }
+            }
+            _ => unsupported(body),
+        }
+    }
+
+    fn select(
+        &mut self,
+        select: &Select,
+        order: &[OrderByExpr],
+        outer: Option<&Scope<'_>>,
+    ) -> Result<Rows> {
+        let Select { projection, from, selection, group_by, .. } = select;
+        let GroupByExpr::Expressions(groups, _) = group_by else { return unsupported(group_by) };
+        let clauses = [
+            clause("FROM", from),
+            clause("WHERE", selection.as_slice()),
+            clause("GROUP BY", groups),
+        ];
+        expect_form(select, format!("SELECT {}{}", list(projection), clauses.concat()))?;
+
+        let (mut sources, mut joins) = (Vec::new(), Vec::new());
+        for item in from {
+            let first = sources.len();
+            sources.push(self.source(&item.relation, outer, first == 0)?);
+            joins.push(("JOIN", &JoinConstraint::None, first));
+            for join in &item.joins {
+                use JoinOperator::{CrossJoin, Inner, Join, Left, LeftOuter};
+                joins.push(match &join.join_operator {
+                    CrossJoin(on @ JoinConstraint::None) => ("JOIN", on, first),
+                    Join(JoinConstraint::None) => return unsupported(join),
+                    Join(on) | Inner(on) => ("JOIN", on, first),
+                    Left(on) | LeftOuter(on) => ("LEFT JOIN", on, first),
+                    _ => return unsupported(join),
+                });
+                sources.push(self.source(&join.relation, outer, false)?);
+            }
+        }
+        let scope = Scope { sources: &sources, outer };
+        // `USING` and `NATURAL` merge columns, which changes what `*` expands to.
+        let merges = joins
+            .iter()
+            .any(|(_, on, _)| matches!(on, JoinConstraint::Using(_) | JoinConstraint::Natural));
+        if merges && projection.iter().any(|item| matches!(item, SelectItem::Wildcard(_))) {
+            return unsupported("* with USING or NATURAL");
+        }
+        let mut inner = sources.iter().zip(&joins).filter(|(_, join)| join.0 == "JOIN");
+        if inner.any(|(source, _)| source.is_empty) && !aggregates_all_rows(select, groups, order) {
+            return self.empty_select(select, scope);
+        }
+        if !groups.is_empty() {
+            return unsupported("GROUP BY");
+        }
+
+        let mut fields = Vec::new();
+        for item in projection {
+            self.project(item, scope, &mut fields)?;
+        }
+        if projection.iter().any(is_count) && !(projection.iter().all(is_count) && order.is_empty())
+        {
+            return unsupported("count(*) together with other columns or ORDER BY");
+        }
+        let mut sql = select_list(&fields);
+        for (index, (source, (join, on, first))) in sources.iter().zip(joins).enumerate() {
+            sql += &format!(" {} {}", if index == 0 { "FROM" } else { join }, source.sql);
+            sql += &self.join_condition(on, Scope { sources: &sources[first..=index], outer })?;
+        }
+        if let Some(condition) = selection {
+            sql += &format!(" WHERE {}", self.expect(condition, &Type::BOOL, scope)?);
+            self.push_down(condition);
+        }
+        sql += &self.order_by(order, &fields, scope)?;
+        Ok(Rows {
+            sql,
+            columns: fields.into_iter().map(|field| field.0).collect(),
+            is_empty: false,
+        })
+    }
+
+    /// Translates a `SELECT` that cannot have rows. Its expressions only determine the types of
+    /// columns and parameters, which default to text where an expression is unsupported.
+    fn empty_select(&mut self, select: &Select, scope: Scope<'_>) -> Result<Rows> {
+        let mut fields = Vec::new();
+        for item in &select.projection {
+            match self.project(item, scope, &mut fields) {
+                Err(error) if error.code == UNSUPPORTED => {
+                    let name = named_expression(item)?.1;
+                    fields.push((Column { name, ty: Type::TEXT }, String::new()));
+                }
+                result => result?,
+            }
+        }
+        if let Some(condition) = &select.selection
+            && let Err(error) = self.expect(condition, &Type::BOOL, scope)
+            && error.code != UNSUPPORTED
+        {
+            return Err(error);
+        }
+        fields.iter_mut().for_each(|(_, sql)| *sql = "NULL".to_owned());
+        let sql = select_list(&fields) + " WHERE 0";
+        Ok(Rows { sql, columns: fields.into_iter().map(|field| field.0).collect(), is_empty: true })
+    }
+
+    fn source(
+        &mut self,
+        factor: &TableFactor,
+        outer: Option<&Scope<'_>>,
+        is_first: bool,
+    ) -> Result<Source> {
+        self.sources += 1;
+        let id = format!("t{}", self.sources);
+        let (mut source, alias, form) = match factor {
+            TableFactor::Table { name, alias, args: None, .. } => {
+                (self.relation(&path(name)?, &id)?, alias, name.to_string())
+            }
+            // In any other position, the arguments could refer to the preceding items.
+            TableFactor::Table { name, alias, args: Some(call), .. } if is_first => {
+                let function = builtin(name)?;
+                let (sql, ty) = self.set_function(&function, &positional(&call.args)?, outer)?;
+                let column =
+                    alias.as_ref().map_or(Ok(function.clone()), |a| identifier(&a.name))?;
+                let rows =
+                    Rows { sql, columns: vec![Column { name: column, ty }], is_empty: false };
+                (derived(rows, vec![function], &id), alias, format!("{name}({})", list(&call.args)))
+            }
+            TableFactor::Derived { subquery, alias: alias @ Some(_), .. } => {
+                let rows = self.query(subquery, outer)?;
+                (derived(rows, Vec::new(), &id), alias, format!("({subquery})"))
+            }
+            _ => return unsupported(factor),
+        };
+        if self.scan.is_some() && (self.sources > 1 || outer.is_some()) {
+            return unsupported("a join or subquery with a cluster table");
+        }
+        expect_form(factor, alias.iter().fold(form, |form, alias| format!("{form} {alias}")))?;
+        if let Some(alias) = alias {
+            source.path = vec![identifier(&alias.name)?];
+            match (&alias.columns[..], &mut source.fields[..]) {
+                ([], _) => {}
+                ([name], [(column, _)]) if name.data_type.is_none() => {
+                    column.name = identifier(&name.name)?;
+                }
+                _ => return unsupported(alias),
+            }
+        }
+        Ok(source)
+    }
+
+    fn relation(&mut self, path: &[String], id: &str) -> Result<Source> {
+        let (schema, name) = match path {
+            [name] if name == "only" => return unsupported("ONLY"),
+            [name] => (None, name),
+            [schema, name] => (Some(schema.as_str()), name),
+            _ => return unsupported("a reference to another database"),
+        };
+        let visible = catalog::search_path(self.context, true);
+        let found = catalog::find(schema, name);
+        let Some(relation) = found.filter(|r| schema.is_some() || visible.contains(&r.schema))
+        else {
+            if name.starts_with("pg_") || schema == Some("information_schema") {
+                return unsupported(format!("the relation {name}"));
+            }
+            return Err(SqlError::new("42P01", format!("cannot find relation {}", path.join("."))));
+        };
+        if let Some(table) = relation.table {
+            self.scan = Some(Scan { table, pattern: None, limit: None });
+        }
+        let fields = relation.columns.iter().map(|(name, ty, _)| {
+            (Column { name: (*name).to_owned(), ty: ty.clone() }, format!("{id}.\"{name}\""))
+        });
+        Ok(Source {
+            path: vec![relation.schema.to_owned(), relation.name.to_owned()],
+            fields: fields.collect(),
+            sql: format!("\"{}\" AS {id}", relation.name),
+            is_empty: relation.is_empty,
+        })
+    }
+
+    fn set_function(
+        &mut self,
+        name: &str,
+        arguments: &[&Expr],
+        outer: Option<&Scope<'_>>,
+    ) -> Result<(String, Type)> {
+        let scope = outer.copied().unwrap_or_default();
+        match (name, arguments) {
+            ("unnest", [array]) => {
+                let array = self.expect(array, &Type::TEXT_ARRAY, scope)?;
+                Ok((format!("SELECT value AS c0 FROM json_each({array})"), Type::TEXT))
+            }
+            ("generate_series", &[start, stop]) => match self.unify([start, stop], scope)? {
+                (bounds, ty @ (Type::INT4 | Type::INT8)) => {
+                    let (start, stop) = (&bounds[0], &bounds[1]);
+                    let sql = format!(
+                        "WITH RECURSIVE series(c0) AS (SELECT {start} WHERE {start} <= {stop} \
+                         UNION ALL SELECT c0 + 1 FROM series WHERE c0 < {stop}) \
+                         SELECT c0 FROM series"
+                    );
+                    Ok((sql, ty))
+                }
+                (_, ty) => unsupported(format!("a series of {ty}")),
+            },
+            _ => unsupported(format!("the function {name}")),
+        }
+    }
+
+    /// Translates the condition that joins the last item in `scope` to those before it.
+    fn join_condition(&mut self, on: &JoinConstraint, scope: Scope<'_>) -> Result<String> {
+        match on {
+            JoinConstraint::None => Ok(String::new()),
+            JoinConstraint::On(on) => Ok(format!(" ON {}", self.expect(on, &Type::BOOL, scope)?)),
+            JoinConstraint::Using(names) if names.len() == 1 => {
+                let (name, (left, right)) =
+                    (path(&names[0])?, scope.sources.split_at(scope.sources.len() - 1));
+                let side = |sources| Scope { sources, outer: None }.column(&name);
+                match (side(left)?, side(right)?) {
+                    (Operand::Typed(left, a), Operand::Typed(right, b)) if a == b => {
+                        Ok(format!(" ON {left} = {right}"))
+                    }
+                    _ => unsupported("USING with different types"),
+                }
+            }
+            _ => unsupported("this kind of join"),
+        }
+    }
+
+    fn project(&mut self, item: &SelectItem, scope: Scope<'_>, out: &mut Vec<Field>) -> Result<()> {
+        let wildcard = match item {
+            SelectItem::Wildcard(_) => Some((Vec::new(), "*".to_owned())),
+            SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(name), _) => {
+                Some((path(name)?, format!("{name}.*")))
+            }
+            _ => None,
+        };
+        if let Some((qualifier, form)) = wildcard {
+            expect_form(item, form)?;
+            if scope.fields(&qualifier).next().is_none() {
+                return Err(SqlError::new("42P01", format!("cannot expand {item}: no such table")));
+            }
+            out.extend(scope.fields(&qualifier).cloned());
+        } else {
+            let (expr, name) = named_expression(item)?;
+            let (sql, ty) = match expr {
+                _ if is_count(item) => ("count(*)".to_owned(), Type::INT8),
+                Expr::Function(call @ ast::Function { over: Some(window), .. }) => {
+                    (self.row_number(call, window, scope)?, Type::INT8)
+                }
+                _ => self.value(expr, scope)?,
+            };
+            out.push((Column { name, ty }, sql));
+        }
+        if out.len() > MAX_COLUMNS {
+            let message = format!("cannot plan query: it has more than {MAX_COLUMNS} columns");
+            return Err(SqlError::new("54011", message));
+        }
+        Ok(())
+    }
+
+    /// Translates the only window function, with which JDBC numbers columns.
+    fn row_number(
+        &mut self,
+        call: &ast::Function,
+        window: &WindowType,
+        scope: Scope<'_>,
+    ) -> Result<String> {
+        let (WindowType::WindowSpec(window), None) = (window, &self.scan) else {
+            return unsupported(call);
+        };
+        let (partition, order) = (list(&window.partition_by), list(&window.order_by));
+        expect_form(
+            call,
+            format!("row_number() OVER (PARTITION BY {partition} ORDER BY {order})"),
+        )?;
+        let keys = window.partition_by.iter().map(|key| Ok(self.value(key, scope)?.0));
+        let partition = list(&keys.collect::<Result<Vec<_>>>()?);
+        let order = self.order_by(&window.order_by, &[], scope)?;
+        Ok(format!("row_number() OVER (PARTITION BY {partition}{order})"))
+    }
+
+    fn order_by(
+        &mut self,
+        keys: &[OrderByExpr],
+        fields: &[Field],
+        scope: Scope<'_>,
+    ) -> Result<String> {
+        let mut terms = Vec::new();
+        for key in keys {
+            let is_descending = match (&key.options.sort, &key.with_fill) {
+                (None | Some(OrderBySort::Asc), None) => false,
+                (Some(OrderBySort::Desc), None) => true,
+                _ => return unsupported(key),
+            };
+            let (sql, ty) = match output_column(&key.expr, fields)? {
+                Some(index) => ((index + 1).to_string(), fields[index].0.ty.clone()),
+                None => self.value(&key.expr, scope)?,
+            };
+            if ty.name().starts_with('_') || matches!(ty, Type::VOID | Type::XID) {
+                return unsupported(format!("ORDER BY on type {ty}"));
+            }
+            // By default NULL sorts as the largest value in PostgreSQL, and the smallest in SQLite.
+            let nulls =
+                if key.options.nulls_first.unwrap_or(is_descending) { "FIRST" } else { "LAST" };
+            terms.push(format!(
+                "{sql} {} NULLS {nulls}",
+                if is_descending { "DESC" } else { "ASC" }
+            ));
+        }
+        Ok(clause("ORDER BY", &terms))
+    }
+
+    /// Finds a conjunct such as `key LIKE 'orders/%'` by which the cluster can narrow the scan.
+    fn push_down(&mut self, condition: &Expr) {
+        let (column, pattern) = match condition {
+            Expr::Nested(inner) => return self.push_down(inner),
+            Expr::BinaryOp { left, op: BinaryOperator::And, right } => {
+                self.push_down(right);
+                return self.push_down(left);
+            }
+            Expr::BinaryOp { left, op: BinaryOperator::Eq, right } => (left, right),
+            Expr::Like { negated: false, expr, pattern, escape_char: None, .. } => (expr, pattern),
+            _ => return,
+        };
+        let Some(name) = self.scan.as_ref().map(|scan| scan.table.name_column()) else { return };
+        // Only a constant translates in an empty scope.
+        if is_column(column)
+            && implied_name(column).is_some_and(|column| column == name)
+            && let Ok(pattern) = self.expect(pattern, &Type::TEXT, Scope::default())
+            && let Some(scan) = &mut self.scan
+        {
+            scan.pattern = Some(pattern);
+        }
+    }
+}
+
+fn select_list(fields: &[Field]) -> String {
+    let items = fields.iter().enumerate().map(|(index, (_, sql))| format!("{sql} AS c{index}"));
+    format!("SELECT {}", list(&items.collect::<Vec<_>>()))
+}
+
+fn derived(rows: Rows, path: Vec<String>, id: &str) -> Source {
+    let fields = rows.columns.into_iter().zip(0..).map(|(c, index)| (c, format!("{id}.c{index}")));
+    let sql = format!("({}) AS {id}", rows.sql);
+    Source { path, fields: fields.collect(), sql, is_empty: rows.is_empty }
+}
+
+pub(super) fn is_column(expr: &Expr) -> bool {
+    matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_))
+}
+
+fn is_count(item: &SelectItem) -> bool {
+    named_expression(item).is_ok_and(|(expr, _)| expr.to_string().eq_ignore_ascii_case("count(*)"))
+}
+
+/// Resolves an `ORDER BY` key that is the position or name of an output column.
+fn output_column(key: &Expr, fields: &[Field]) -> Result<Option<usize>> {
+    match key {
+        Expr::Nested(inner) => output_column(inner, fields),
+        Expr::Identifier(name) => {
+            let name = identifier(name)?;
+            let named = || fields.iter().enumerate().filter(|(_, field)| field.0.name == name);
+            match named().next() {
+                Some((_, first)) if named().any(|(_, other)| other.1 != first.1) => {
+                    unsupported(format!("the ambiguous name {name}"))
+                }
+                first => Ok(first.map(|(index, _)| index)),
+            }
+        }
+        Expr::Value(_) | Expr::UnaryOp { op: ast::UnaryOperator::Minus, .. } => {
+            match key.to_string().parse::<usize>() {
+                Ok(position) if (1..=fields.len()).contains(&position) => Ok(Some(position - 1)),
+                _ => unsupported(format!("ORDER BY {key}")),
+            }
+        }
+        _ => Ok(None),
+    }
+}
+
+pub(super) fn named_expression(item: &SelectItem) -> Result<(&Expr, String)> {
+    match item {
+        SelectItem::ExprWithAlias { expr, alias } => Ok((expr, identifier(alias)?)),
+        SelectItem::UnnamedExpr(expr) => {
+            Ok((expr, implied_name(expr).unwrap_or_else(|| fallback_name(expr))))
+        }
+        _ => unsupported(item),
+    }
+}
+
+/// Together with [`fallback_name`], names a column as PostgreSQL's `FigureColname` does.
+fn implied_name(expr: &Expr) -> Option<String> {
+    match expr {
+        Expr::Identifier(name) => identifier(name).ok(),
+        Expr::CompoundIdentifier(path) => identifier(path.last()?).ok(),
+        Expr::Function(function) => path(&function.name).ok()?.pop(),
+        Expr::Nested(inner)
+        | Expr::Cast { expr: inner, .. }
+        | Expr::Collate { expr: inner, .. }
+        | Expr::CompoundFieldAccess { root: inner, .. }
+        | Expr::Case { else_result: Some(inner), .. } => implied_name(inner),
+        Expr::Exists { negated: false, .. } => Some("exists".to_owned()),
+        Expr::Subquery(query) => {
+            Some(named_expression(query.body.as_select()?.projection.first()?).ok()?.1)
+        }
+        _ => None,
+    }
+}
+
+fn fallback_name(expr: &Expr) -> String {
+    let name = match expr {
+        Expr::Nested(inner) | Expr::Collate { expr: inner, .. } => Some(fallback_name(inner)),
+        Expr::Cast { data_type, .. } | Expr::TypedString(ast::TypedString { data_type, .. }) => {
+            cast_type(data_type).ok().map(|ty| ty.name().to_owned())
+        }
+        Expr::Case { .. } => Some("case".to_owned()),
+        _ => None,
+    };
+    name.unwrap_or_else(|| "?column?".to_owned())
+}
+
+/// Returns whether a `SELECT` may aggregate its whole input, which yields a row even from none.
+fn aggregates_all_rows(select: &Select, groups: &[Expr], order: &[OrderByExpr]) -> bool {
+    if !groups.is_empty() {
+        // Anything but a column may be a grouping set.
+        return !groups.iter().all(is_column);
+    }
+    let mut finder = AggregateFinder { subqueries: 0 };
+    select.projection.visit(&mut finder).is_break()
+        || order.iter().any(|key| key.visit(&mut finder).is_break())
+}
+
+/// Breaks at an aggregate call. One in a subquery counts too, because it belongs to the outer query
+/// if it only uses outer columns. The exception is the call in psql's query for publications.
+struct AggregateFinder {
+    subqueries: usize,
+}
+
+impl Visitor for AggregateFinder {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, _: &Query) -> ControlFlow<()> {
+        self.subqueries += 1;
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, _: &Query) -> ControlFlow<()> {
+        self.subqueries -= 1;
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
+        let is_aggregate = matches!(expr, Expr::Function(_))
+            && implied_name(expr).is_some_and(|name| catalog::is_aggregate(&name));
+        if is_aggregate && (self.subqueries == 0 || expr.to_string() != "string_agg(attname, ', ')")
+        {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
+    }
+}
