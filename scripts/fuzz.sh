@@ -16,7 +16,7 @@ program=$CARGO_TARGET_DIR/$host/debug/tenure-fuzz
 targets=("$@")
 if [ ${#targets[@]} = 0 ]; then
   mapfile -t targets < <(sed -n '/TARGETS/,/^];/s/.*name: "\([a-z]*\)".*/\1/p' src/fuzz.rs)
-  targets+=(calls)
+  targets+=(calls sql)
 fi
 for target in "${targets[@]}"; do
   work=$CARGO_TARGET_DIR/corpus/$target

@@ -20,9 +20,13 @@ const CALLS: FuzzTarget = FuzzTarget {
     seeds: || (1..9).map(|n| (0..600_u32).map(|i| (i.wrapping_mul(2_654_435_761).wrapping_mul(n) >> 11) as u8).collect()).collect(),
 };
 
+/// The statement parser and query engine of `tenure-sql`.
+const SQL: FuzzTarget =
+    FuzzTarget { name: "sql", run: tenure_sql::fuzz::run, seeds: tenure_sql::fuzz::seeds };
+
 static TARGET: LazyLock<&FuzzTarget> = LazyLock::new(|| {
     let name = std::env::var("TENURE_FUZZ_TARGET").unwrap_or_default();
-    let all = || TARGETS.iter().chain([&CALLS]);
+    let all = || TARGETS.iter().chain([&CALLS, &SQL]);
     let names: Vec<&str> = all().map(|t| t.name).collect();
     all().find(|t| t.name == name).unwrap_or_else(|| panic!("TENURE_FUZZ_TARGET={name:?}: it is one of {}", names.join(", ")))
 });
