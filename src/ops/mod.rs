@@ -75,11 +75,29 @@ impl<'a> OpsRequest<'a> {
         self.target.split('?').next().unwrap_or_default()
     }
 
+    /// Returns the names and undecoded values of the query parameters.
+    fn parameters(&self) -> impl Iterator<Item = (&'a str, &'a str)> {
+        let query = self.target.split_once('?').map_or("", |(_, query)| query);
+        let pairs = query.split('&').filter(|pair| !pair.is_empty());
+        pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+    }
+
     /// Returns the value of a parameter of the query; empty for one without a value.
     fn parameter(&self, name: &str) -> Option<Cow<'a, str>> {
-        let (_, query) = self.target.split_once('?')?;
-        let mut pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-        pairs.find(|(found, _)| *found == name).map(|(_, value)| decoded(value))
+        self.parameters().find(|(found, _)| *found == name).map(|(_, value)| decoded(value))
+    }
+
+    /// Returns the first query parameter that is repeated, or that the route does not accept.
+    fn unexpected_parameter(&self) -> Option<&'a str> {
+        let mut unused = match self.path() {
+            "/health/drain" => vec!["timeout"],
+            "/status" => vec!["cluster"],
+            "/status/locks" => vec!["prefix", "limit"],
+            // Load balancers and scrapers add parameters of their own, which must not fail a probe.
+            _ => return None,
+        };
+        let mut names = self.parameters().map(|(name, _)| name);
+        names.find(|name| unused.extract_if(.., |accepted| accepted == name).next().is_none())
     }
 }
 
@@ -149,6 +167,9 @@ fn answer_for(node: Option<&Node>, request: &OpsRequest<'_>) -> OpsResponse {
     if !methods.contains(&request.method) {
         let allowed = methods.join(", ");
         return OpsResponse::text(405, &format!("{path} takes {allowed}")).with("Allow", allowed);
+    }
+    if let Some(name) = request.unexpected_parameter() {
+        return OpsResponse::text(400, &format!("{name}: unknown or repeated query parameter"));
     }
     if path == "/health/live" {
         return OpsResponse::text(200, "live");
