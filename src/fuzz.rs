@@ -242,10 +242,10 @@ fn datagram_seeds() -> Vec<Vec<u8>> {
 
 /// Reads a schedule in ThemisDB's JSON, and applies the same JSON to it as a patch.
 fn themis(data: &[u8]) {
-    let Ok(value) = serde_json::from_slice(data) else { return };
+    let Ok(value) = crate::base::json::parse_object("schedule", data) else { return };
     if let Ok(schedule) = crate::orchestrator::themis::from_json(&value) {
         let _ = crate::orchestrator::calendar::Calendar::new(&schedule);
-        let _ = crate::orchestrator::themis::apply_patch(&schedule, &value);
+        let _ = crate::orchestrator::themis::apply_patch(&schedule, value);
     }
 }
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta, timezone
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, Union
 
-from tenure._settings import milliseconds
+from tenure._settings import milliseconds, unique_fields
 from tenure.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
@@ -119,30 +119,29 @@ def _windows(argument: str, value: Any) -> list[dict[str, Any]]:
     return [_window(argument, window) for window in value]
 
 
+def _field(name: str, value: Any) -> tuple[str, Any]:
+    """Converts a keyword argument to a field of the core's schedule."""
+    if name in ("cron", "zone") and isinstance(value, str) and not value.strip():
+        raise InvalidArgumentError(f"{name}: is empty; leave it out for a schedule that has none")
+    if name in _SECONDS:
+        duration = milliseconds(name, value)
+        if name == "every" and not duration:
+            raise InvalidArgumentError(
+                "every: 0 is no period; leave it out for a schedule that runs only when told to"
+            )
+        return f"{name}_ms", duration
+    if name in ("windows", "blackouts"):
+        return name, _windows(name, value)
+    if name == "anchor":
+        return "anchor_ms", instant(name, value)
+    if name == "params" and not isinstance(value, str):
+        return name, json.dumps(value)
+    return name, value
+
+
 def fields(schedule_id: str, tasks: Any, given: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the core's fields of a schedule. ``None`` stands for a field's default."""
-    found: dict[str, Any] = {"id": schedule_id}
     listed = [tasks] if isinstance(tasks, (str, Mapping)) else list(tasks)
-    found["tasks"] = [{"kind": task} if isinstance(task, str) else dict(task) for task in listed]
-    for name, value in given.items():
-        if value is None:
-            continue
-        if name in ("cron", "zone") and isinstance(value, str) and not value.strip():
-            raise InvalidArgumentError(
-                f"{name}: is empty; leave it out for a schedule that has none"
-            )
-        if name in _SECONDS:
-            found[f"{name}_ms"] = milliseconds(name, value)
-            if name == "every" and not found["every_ms"]:
-                raise InvalidArgumentError(
-                    "every: 0 is no period; leave it out for a schedule that runs only when told to"
-                )
-        elif name in ("windows", "blackouts"):
-            found[name] = _windows(name, value)
-        elif name == "anchor":
-            found["anchor_ms"] = instant(name, value)
-        elif name == "params" and not isinstance(value, str):
-            found[name] = json.dumps(value)
-        else:
-            found[name] = value
-    return found
+    specs = [{"kind": task} if isinstance(task, str) else dict(task) for task in listed]
+    others = (_field(name, value) for name, value in given.items() if value is not None)
+    return unique_fields([("id", schedule_id), ("tasks", specs), *others])

@@ -30,6 +30,16 @@ def milliseconds(argument: str, value: Any) -> int:
     return round(value * 1000)
 
 
+def unique_fields(pairs: Iterable[tuple[str, Any]]) -> dict[str, Any]:
+    """Like ``dict(pairs)``, but raises ``InvalidArgumentError`` if a name occurs twice."""
+    fields: dict[str, Any] = {}
+    for name, value in pairs:
+        if name in fields:
+            raise InvalidArgumentError(f"{name}: duplicate field; give it only once")
+        fields[name] = value
+    return fields
+
+
 def _text(name: str, value: Any) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"

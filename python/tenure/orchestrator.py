@@ -387,7 +387,7 @@ class Orchestrator(Bound):
 
     def get_themis(self, schedule_id: str) -> dict[str, Any]:
         """Returns a schedule in ThemisDB's JSON form."""
-        found: dict[str, Any] = json.loads(self._core.get_themis(schedule_id))
+        found: dict[str, Any] = json.loads(self._core.ask("themis", schedule_id, 0))
         return found
 
     def patch_themis(self, schedule_id: str, **fields: Any) -> int:
@@ -551,7 +551,7 @@ class Orchestrator(Bound):
 
     def status(self) -> dict[str, Any]:
         """Returns workers, budgets, counts, start lags, and the node that assigns the runs."""
-        found: dict[str, Any] = json.loads(self._core.status())
+        found: dict[str, Any] = json.loads(self._core.ask("status", "", 0))
         return found
 
     @property

@@ -25,7 +25,7 @@ from tenure._bound import Bound
 from tenure._log import say
 from tenure._runner import CallRunner
 from tenure._schedule import EPOCH
-from tenure._settings import milliseconds
+from tenure._settings import milliseconds, unique_fields
 from tenure._threads import now
 from tenure._types import Duration, Key, WriteClass
 from tenure.errors import Error, LockServiceError, LockTimeout, UnavailableError
@@ -368,14 +368,11 @@ class HostRunner(CallRunner):
 
 def _plain(fields: Mapping[str, Any], durations: frozenset[str]) -> str:
     """Returns the JSON of an order or of options, with the durations in milliseconds."""
-    return json.dumps(
-        {
-            f"{name}_ms" if name in durations else name: (
-                milliseconds(name, value) if name in durations else value
-            )
-            for name, value in fields.items()
-        }
+    pairs = (
+        (f"{name}_ms", milliseconds(name, value)) if name in durations else (name, value)
+        for name, value in fields.items()
     )
+    return json.dumps(unique_fields(pairs))
 
 
 class Shards(Bound):
@@ -505,7 +502,7 @@ class Shards(Bound):
         the rebalancer would order now.
         """
         text = _plain(order, frozenset(("pause",))) if order else ""
-        found: dict[str, list[Any]] = json.loads(self._core.plan(text))
+        found: dict[str, list[Any]] = json.loads(self._core.ask("plan", text, 0))
         return found
 
     def define(self, shards: int = SLOTS) -> None:

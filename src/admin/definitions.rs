@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
-
 use super::parameters::ParameterValues;
 use super::sqlstate::{SqlState, StatementError};
 use super::statement::{Definition, DefinitionAction};
@@ -163,12 +161,13 @@ fn schedule_step(node: &Node, id: &str, action: &DefinitionAction) -> Result<Cat
 
 /// Reads a schedule in JSON, whose id is the name in the statement.
 fn schedule(id: &str, payload: &[u8]) -> Result<Schedule> {
-    let wrong = |error: serde_json::Error| Error::invalid("schedule", error);
-    let mut json: Value = serde_json::from_slice(payload).map_err(wrong)?;
-    if let Value::Object(fields) = &mut json {
-        fields.insert("id".to_owned(), id.into());
+    let schedule = read::schedule(payload)?;
+    if !schedule.id.is_empty() && schedule.id != id {
+        let cause =
+            format_args!("{:?} differs from the name in the statement; omit it", schedule.id);
+        return Err(Error::invalid("id", cause));
     }
-    read::schedule(&json.to_string())
+    Ok(Schedule { id: id.to_owned(), ..schedule })
 }
 
 /// Commits a change. Returns a notice if hosts have not followed in time.

@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
-
-use super::rows::{Row, json_text};
+use super::rows::Row;
 use super::sqlstate::{SqlState, StatementError};
 use super::statement::{NamedLock, Statement};
 use super::table::{MIGRATION_ORDER, SqlValue};
 use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Result, Status};
+use crate::ledger::routes::RouteOrder;
 use crate::node::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
-use crate::node::shards::{ShardOptions, Shards};
+use crate::node::shards::{ShardCommand, ShardOptions, ShardPlan, format_runs, parse_runs};
 use crate::node::{MoveOverview, Node, Session};
 use crate::shards::ReadLevel;
 
@@ -31,41 +30,49 @@ pub(super) fn carry_out(
     statement: &Statement,
 ) -> std::result::Result<Vec<Row>, StatementError> {
     let state = |name: &str, state: &str| vec![vec![SqlValue::text(name), SqlValue::text(state)]];
+    let shards = || node.shards(None, &ShardOptions::default());
+    let execute = |change: RouteOrder| shards()?.execute(change.into());
     Ok(match statement {
         Statement::DrainNode(name) => {
-            shards(node)?.order(&json!({"drain": name}).to_string())?;
+            execute(RouteOrder::Drain(name.clone()))?;
             state(name, "draining")
         }
         Statement::UndrainNode(name) => {
-            shards(node)?.order(&json!({"undrain": name}).to_string())?;
+            execute(RouteOrder::Undrain(name.clone()))?;
             state(name, "active")
         }
         Statement::TransferLeader(to) => {
             node.transfer_leader(to.as_deref())?;
             to.as_ref().map_or_else(Vec::new, |to| state(to, "leader"))
         }
-        Statement::Rebalance { dry_run: true } => planned(&plan(node, "")?["orders"]),
+        Statement::Rebalance { dry_run: true } => {
+            shards()?.plan(None)?.changes.iter().map(planned).collect()
+        }
         Statement::Rebalance { dry_run: false } => {
-            shards(node)?.order(r#"{"balance":"now"}"#)?;
+            shards()?.execute(ShardCommand::Rebalance)?;
             begun(node, |_| true)?
         }
         Statement::MoveShards { shards: moved, to } => {
-            let id = shards(node)?.order(&json!({"move": moved, "to": to}).to_string())?;
+            let id = execute(RouteOrder::Move {
+                runs: parse_runs(moved)?,
+                to: to.clone(),
+                budget_ms: 0,
+            })?;
             begun(node, |moved| moved.id == id)?
         }
         Statement::AbortMigration(id) => {
-            shards(node)?.order(&json!({"abort": id}).to_string())?;
+            execute(RouteOrder::Abort(*id))?;
             let mut row = vec![SqlValue::Null; MIGRATION_ORDER.len()];
             row[0] = SqlValue::integer(*id);
             row[MIGRATION_ORDER.len() - 1] = SqlValue::text("aborted");
             vec![row]
         }
         Statement::DecommissionNode { node: name, dry_run } => {
-            let order = json!({"leave": [name]}).to_string();
-            if !dry_run {
-                shards(node)?.order(&order)?;
-            }
-            let plan = if *dry_run { plan(node, &order)? } else { json!({"forbidden": []}) };
+            let change = RouteOrder::Leave(vec![name.clone()]);
+            let plan = match dry_run {
+                true => shards()?.plan(Some(change.into()))?,
+                false => execute(change).map(|_| ShardPlan::default())?,
+            };
             decommission(name, &plan)
         }
         Statement::ReleaseLock(lock) => {
@@ -113,31 +120,17 @@ pub(super) fn carry_out(
     })
 }
 
-fn shards(node: &Node) -> Result<Shards> {
-    node.shards(None, &ShardOptions::default())
-}
-
-fn plan(node: &Node, order: &str) -> Result<Value> {
-    let plan = shards(node)?.plan(order)?;
-    serde_json::from_str(&plan).map_err(|e| Error::new(Status::Internal, format!("a plan: {e}")))
-}
-
-/// Returns the orders that the rebalancer would give.
-fn planned(orders: &Value) -> Vec<Row> {
-    let row = |order: &Value| {
-        let (source, target) = match order["move"].is_null() {
-            true => (&order["replaces"], &order["member"]),
-            false => (&Value::Null, &order["to"]),
-        };
-        vec![
-            SqlValue::Null,
-            json_text(&order["move"]),
-            json_text(source),
-            json_text(target),
-            SqlValue::text("planned"),
-        ]
+/// Returns the row of a change that the rebalancer would make.
+fn planned(change: &RouteOrder) -> Row {
+    let (shards, source, target) = if let RouteOrder::Move { runs, to, .. } = change {
+        (format_runs(runs), "", to.as_str())
+    } else if let RouteOrder::Member { node, replaces, .. } = change {
+        (String::new(), replaces.as_str(), node.as_str())
+    } else {
+        Default::default()
     };
-    orders.as_array().into_iter().flatten().map(row).collect()
+    let texts = [shards.as_str(), source, target, "planned"].map(SqlValue::text);
+    [SqlValue::Null].into_iter().chain(texts).collect()
 }
 
 /// Returns the moves under way that are wanted.
@@ -154,31 +147,29 @@ fn begun(node: &Node, is_wanted: impl Fn(&MoveOverview) -> bool) -> Result<Vec<R
     Ok(node.reader(ReadLevel::Strong).moves()?.into_iter().filter(is_wanted).map(row).collect())
 }
 
-fn decommission(name: &str, plan: &Value) -> Vec<Row> {
-    let texts = |field: &str| plan[field].as_array().cloned().unwrap_or_default();
-    let row = |group: SqlValue, step: String, is_allowed: bool, reason: SqlValue| {
-        vec![group, SqlValue::Text(step), SqlValue::Boolean(is_allowed), reason]
+fn decommission(name: &str, plan: &ShardPlan) -> Vec<Row> {
+    let allowed = plan.rejections.is_empty();
+    let row = |group: &str, step: String, reason: &str| {
+        let step = SqlValue::Text(step);
+        vec![SqlValue::text(group), step, SqlValue::Boolean(allowed), SqlValue::text(reason)]
     };
-    let forbidden = texts("forbidden");
-    if !forbidden.is_empty() {
-        let refused =
-            |why: &Value| row(SqlValue::Null, format!("{name} stays"), false, json_text(why));
-        return forbidden.iter().map(refused).collect();
+    if !allowed {
+        return plan.rejections.iter().map(|why| row("", format!("{name} stays"), why)).collect();
     }
-    let mut rows = vec![row(SqlValue::Null, format!("{name} leaves"), true, SqlValue::Null)];
-    rows.extend(texts("orders").iter().map(|order| {
-        let name = |field: &str| order[field].as_str().unwrap_or("nobody").to_owned();
-        let step = match order["lead"].is_null() {
-            true => format!("{} replaces {}", name("member"), name("replaces")),
-            false => format!("{} leads", name("lead")),
-        };
-        row(json_text(&order["group"]), step, true, SqlValue::Null)
-    }));
-    rows.extend(
-        texts("notes")
-            .iter()
-            .map(|note| row(SqlValue::Null, "note".to_owned(), true, json_text(note))),
-    );
+    let mut rows = vec![row("", format!("{name} leaves"), "")];
+    for change in &plan.changes {
+        if let RouteOrder::Lead { group, node } = change {
+            rows.push(row(group, format!("{node} leads"), ""));
+        } else if let RouteOrder::Member { group, node, replaces } = change {
+            let [new, old] = [node, replaces].map(|n| if n.is_empty() { "nobody" } else { n });
+            rows.push(row(group, format!("{new} replaces {old}"), ""));
+        } else if let RouteOrder::Move { runs, to, .. } = change {
+            rows.push(row(to, format!("{to} receives shards {}", format_runs(runs)), ""));
+        } else if let RouteOrder::Abort(id) = change {
+            rows.push(row("", format!("migration {id} is aborted"), ""));
+        }
+    }
+    rows.extend(plan.notes.iter().map(|note| row("", "note".to_owned(), note)));
     rows
 }
 

@@ -2,15 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
-
 use super::sqlstate::{SqlState, StatementError};
 use super::statement::{ROWS_MAX, RoutingKey, RowFilter};
 use super::table::{SqlValue, Table};
 use crate::base::clock::NS_PER_MS;
 use crate::base::{Key, Result, Status};
 use crate::engine::LedgerReader;
-use crate::ledger::schedules::OrchQuery;
+use crate::ledger::schedules::RunInfo;
 use crate::ledger::{GrantMode, LockView};
 use crate::node::{LevelReader, Node, PeerState, RangeOverview, next_ticks};
 use crate::ops;
@@ -18,7 +16,7 @@ use crate::ops;
 /// Bounds of the number of locks that are read at once. Not each of them makes a row.
 const LOCKS: std::ops::RangeInclusive<usize> = 64..=1_024;
 /// Schedules that are read at once.
-const PAGE: usize = 200;
+const PAGE: u32 = 200;
 /// Number of shards of a database that has the hash slots of Redis Cluster.
 const REDIS_SLOTS: u32 = 16_384;
 
@@ -189,10 +187,9 @@ pub(super) fn schema_version(node: &Node) -> Result<Vec<Row>> {
 fn attention(node: &Node) -> Vec<Row> {
     let items = &ops::status::view(node, true).attention;
     let row = |item: &ops::attention::AttentionItem| {
-        let level = serde_json::to_value(item.level).unwrap_or_default();
         vec![
             SqlValue::text(item.id),
-            SqlValue::text(level.as_str().unwrap_or_default()),
+            SqlValue::text(item.level.as_str()),
             SqlValue::text(&item.title),
             SqlValue::text(&item.text),
             item.since.map_or(SqlValue::Null, |since| SqlValue::Instant(since as i64)),
@@ -391,62 +388,41 @@ fn migrations(reader: &LevelReader<'_>) -> Result<Vec<Row>> {
     Ok(reader.moves()?.into_iter().map(row).collect())
 }
 
-/// Returns a text of an answer in JSON.
-pub(super) fn json_text(value: &Value) -> SqlValue {
-    SqlValue::text(value.as_str().unwrap_or_default())
-}
-
-/// Returns an instant of an answer in JSON.
-fn json_instant(value: &Value) -> SqlValue {
-    value.as_i64().map_or(SqlValue::Null, SqlValue::Instant)
-}
-
-fn json_integer(value: &Value) -> SqlValue {
-    value.as_i64().map_or(SqlValue::Null, SqlValue::Integer)
-}
-
 fn runs(reader: &LevelReader<'_>) -> Result<Vec<Row>> {
-    let Value::Array(runs) = reader.ask(&OrchQuery::Runs { limit: ROWS_MAX as u32 + 1 })? else {
-        return Ok(Vec::new());
-    };
-    let row = |run: &Value| {
-        let token = run["token"].as_i64().filter(|token| *token != 0);
+    let row = |run: RunInfo| {
         vec![
-            json_integer(&run["run"]),
-            token.map_or(SqlValue::Null, SqlValue::Integer),
-            json_text(&run["schedule"]),
-            json_text(&run["target"]),
-            json_instant(&run["tick_ms"]),
-            json_integer(&run["attempt"]),
-            json_text(&run["node"]),
-            json_text(&run["state"]),
-            run["progress"].as_f64().map_or(SqlValue::Null, SqlValue::Real),
-            json_text(&run["reason"]),
+            SqlValue::integer(run.run),
+            if run.token.0 == 0 { SqlValue::Null } else { SqlValue::integer(run.token.0) },
+            SqlValue::text(run.schedule),
+            SqlValue::text(run.target),
+            SqlValue::Instant(run.tick_ms),
+            SqlValue::integer(run.attempt),
+            SqlValue::text(run.node),
+            SqlValue::text(run.state.as_str()),
+            SqlValue::Real(f64::from(run.progress) / 1000.0),
+            SqlValue::text(run.reason),
         ]
     };
-    Ok(runs.iter().map(row).collect())
+    Ok(reader.active_runs(ROWS_MAX as u32 + 1)?.into_iter().map(row).collect())
 }
 
 fn schedules(node: &Node, reader: &LevelReader<'_>) -> Result<Vec<Row>> {
     let now_ms = (node.clock().realtime_ns() / NS_PER_MS) as i64;
-    let (mut rows, mut after) = (Vec::new(), String::new());
-    loop {
-        let query = OrchQuery::Schedules { after: after.clone(), limit: PAGE as u32 };
-        let Value::Array(page) = reader.ask(&query)? else { break };
-        let Some(last) = page.last() else { break };
-        after = last["definition"]["id"].as_str().unwrap_or_default().to_owned();
+    let (mut rows, mut page) = (Vec::new(), reader.list_schedules("", PAGE)?);
+    while let Some(end) = page.last() {
         rows.extend(page.iter().map(|schedule| {
-            let definition = &schedule["definition"];
+            let (definition, last) = (&schedule.definition, schedule.last.as_ref());
             let next = next_ticks(definition, now_ms);
             vec![
-                json_text(&definition["id"]),
-                SqlValue::Boolean(definition["enabled"].as_bool().unwrap_or(true)),
-                SqlValue::Boolean(!schedule["paused"].is_null()),
+                SqlValue::text(&definition.id),
+                SqlValue::Boolean(definition.enabled),
+                SqlValue::Boolean(schedule.paused.is_some()),
                 next.first().map_or(SqlValue::Null, |tick| SqlValue::Instant(*tick)),
-                json_instant(&schedule["last"]["tick_ms"]),
-                json_text(&schedule["last"]["state"]),
+                last.map_or(SqlValue::Null, |record| SqlValue::Instant(record.tick_ms)),
+                SqlValue::text(last.map_or("", |record| record.state.as_str())),
             ]
         }));
+        page = reader.list_schedules(&end.definition.id, PAGE)?;
     }
     Ok(rows)
 }

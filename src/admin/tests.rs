@@ -279,7 +279,8 @@ fn routing_is_the_range_of_a_key_or_shard() {
     for shards in [16_384, 16] {
         let node = Node::open(&Config::new()).unwrap();
         let without_host = node.shards(None, &Default::default()).unwrap();
-        without_host.order(&format!("{{\"define\": {shards}}}")).unwrap();
+        let define = crate::ledger::routes::RouteOrder::Define(shards as u32);
+        without_host.execute(define.into()).unwrap();
         let statements = Statements::new(&node);
         let run = |text: &str| statements.execute(text);
         let ranges = run("SHOW RANGES").unwrap().rows;

@@ -11,6 +11,7 @@ pub mod error;
 pub mod histogram;
 pub mod ids;
 pub mod interrupt;
+pub mod json;
 pub mod key;
 pub mod level;
 pub mod log_level;

@@ -2,7 +2,9 @@
 
 use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Key, Result, SessionId, Status};
-use crate::ledger::schedules::OrchQuery;
+use crate::ledger::schedules::{
+    HistoryRecord, OrchQuery, OrchQueryResult, OrchestratorStatus, RunInfo, ScheduleInfo,
+};
 use crate::ledger::{
     ClaimInfo, ClaimQuery, ComponentQuery, ComponentResult, LedgerCounts, LockView, OfficeQuery,
     PAGE_MAX, PromiseInfo, Query, QueryResult, RightsQuery, RightsQueryResult, SessionGrant,
@@ -104,16 +106,59 @@ pub trait LedgerReader {
         }
     }
 
-    /// Answers a query about the orchestrator, as JSON.
+    /// Answers a query about the orchestrator.
     ///
     /// # Errors
     /// As said of all methods.
-    fn ask(&self, query: &OrchQuery) -> Result<serde_json::Value> {
-        match self.query(Query::Component(ComponentQuery::Schedules(query.clone())))? {
-            QueryResult::Component(ComponentResult::Schedules(json)) => serde_json::from_str(&json)
-                .map_err(|e| {
-                    Error::new(Status::DataCorrupt, format!("the answer is no JSON: {e}"))
-                }),
+    fn ask(&self, query: OrchQuery) -> Result<OrchQueryResult> {
+        match self.query(Query::Component(ComponentQuery::Schedules(query)))? {
+            QueryResult::Component(ComponentResult::Schedules(result)) => Ok(result),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Returns at most `limit` schedules whose IDs sort after `after`, ordered by ID.
+    ///
+    /// # Errors
+    /// As said of all methods.
+    fn list_schedules(&self, after: &str, limit: u32) -> Result<Vec<ScheduleInfo>> {
+        match self.ask(OrchQuery::Schedules { after: after.to_owned(), limit })? {
+            OrchQueryResult::Schedules(schedules) => Ok(schedules),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Returns the last `limit` history records of a schedule, oldest first; none if the schedule
+    /// does not exist.
+    ///
+    /// # Errors
+    /// As said of all methods.
+    fn schedule_history(&self, id: &str, limit: u32) -> Result<Vec<HistoryRecord>> {
+        match self.ask(OrchQuery::History { schedule: id.to_owned(), limit })? {
+            OrchQueryResult::History(records) => Ok(records),
+            OrchQueryResult::NotFound => Ok(Vec::new()),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Returns at most `limit` active runs, ordered by ID.
+    ///
+    /// # Errors
+    /// As said of all methods.
+    fn active_runs(&self, limit: u32) -> Result<Vec<RunInfo>> {
+        match self.ask(OrchQuery::Runs { limit })? {
+            OrchQueryResult::Runs(runs) => Ok(runs),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Returns the cluster-wide status of the orchestrator.
+    ///
+    /// # Errors
+    /// As said of all methods.
+    fn orchestrator_status(&self) -> Result<OrchestratorStatus> {
+        match self.ask(OrchQuery::Status)? {
+            OrchQueryResult::Status(status) => Ok(*status),
             other => Err(unexpected(&other)),
         }
     }
@@ -121,10 +166,8 @@ pub trait LedgerReader {
     /// Returns a hint at a schedule with an id similar to one that does not exist. Empty if none of the
     /// first 200 has one.
     fn similar_schedule(&self, id: &str) -> String {
-        let first = OrchQuery::Schedules { after: String::new(), limit: 200 };
-        let first = self.ask(&first).unwrap_or_default();
-        let ids = first.as_array().into_iter().flatten();
-        did_you_mean(id, ids.filter_map(|found| found["definition"]["id"].as_str()))
+        let first = self.list_schedules("", 200).unwrap_or_default();
+        did_you_mean(id, first.iter().map(|found| found.definition.id.as_str()))
     }
 
     /// Answers a query about the rights of clients.
@@ -139,6 +182,6 @@ pub trait LedgerReader {
     }
 }
 
-fn unexpected(result: &QueryResult) -> Error {
+fn unexpected(result: &impl std::fmt::Debug) -> Error {
     Error::new(Status::Internal, format!("the answer belongs to another query: {result:?}"))
 }

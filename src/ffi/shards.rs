@@ -13,7 +13,7 @@ use super::table::{self, HandleObject};
 use super::types::{tenure_bytes, tenure_error, tenure_node};
 use crate::base::Result;
 use crate::gate::{GateCell, RouteCells};
-use crate::node::shards::{ShardHost, ShardOptions, Shards};
+use crate::node::shards::{ShardCommand, ShardHost, ShardOptions, Shards};
 
 /// The shards of a node. 0 names none. Any thread may use it.
 #[repr(C)]
@@ -218,7 +218,8 @@ pub unsafe extern "C" fn tenure_shards_order(
         let out = OutParameter::optional(out_id, "out_id")?;
         log::check_may_wait()?;
         // SAFETY: the header asks for readable bytes.
-        let id = s.0.order(unsafe { text(order, "order", JSON_MAX)? })?;
+        let command = ShardCommand::from_json(unsafe { text(order, "order", JSON_MAX)? })?;
+        let id = s.0.execute(command)?;
         // SAFETY: the header asks for a writable place or NULL.
         unsafe { out.set(id) };
         Ok(())
@@ -250,7 +251,7 @@ pub unsafe extern "C" fn tenure_shards_plan(
         let out = TextOut::new(buf, len, out_needed)?;
         log::check_may_wait()?;
         // SAFETY: the header asks for readable bytes.
-        let plan = s.0.plan(unsafe { text(order, "order", JSON_MAX)? })?;
+        let plan = s.0.ask("plan", unsafe { text(order, "order", JSON_MAX)? }, 0)?;
         // SAFETY: the header asks for a writable buffer.
         unsafe { out.put(plan.as_bytes()) }
     })

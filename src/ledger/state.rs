@@ -416,7 +416,7 @@ impl Ledger {
     }
 
     /// Answers a query of the orchestrator's state.
-    pub fn ask(&self, query: &schedules::OrchQuery) -> serde_json::Value {
+    pub fn ask(&self, query: &schedules::OrchQuery) -> schedules::OrchQueryResult {
         lock(&self.common.components.schedules).ask(query, self.clock.now())
     }
 

@@ -1,9 +1,7 @@
-//! Options of a lock request, options in JSON, and descriptions of locks, their holders and their waiters.
+//! Options of a lock request, and descriptions of locks, their holders and their waiters.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
-
-use serde_json::Value;
 
 use crate::base::{Error, Key, Result, SessionId, Token};
 use crate::ledger;
@@ -134,14 +132,6 @@ pub(super) fn ttl_ms(ttl: Duration) -> Result<u32> {
 #[cold]
 fn wrong_ttl(ttl: Duration) -> Error {
     Error::invalid("ttl", format_args!("{ttl:?} is not in {TTL_MIN:?}..={TTL_MAX:?}"))
-}
-
-/// Reads a JSON object. Empty text stands for an empty object.
-pub(super) fn json_object<T: serde::de::DeserializeOwned>(name: &str, text: &str) -> Result<T> {
-    let text = if text.is_empty() { "{}" } else { text };
-    let fields: serde_json::Map<String, Value> =
-        serde_json::from_str(text).map_err(|e| Error::invalid(name, e))?;
-    serde_json::from_value(Value::Object(fields)).map_err(|e| Error::invalid(name, e))
 }
 
 impl LockOptions {

@@ -16,6 +16,7 @@ use super::core::NodeCore;
 use super::history::RecentEvent;
 use super::ledger_events::LedgerEvent;
 use super::options::{Contenders, contenders};
+use super::shards::format_runs;
 use super::status::{self, NodeStatus};
 use super::table_feed::{TableUpdate, read_table};
 use crate::base::clock::NS_PER_MS;
@@ -27,7 +28,7 @@ use crate::consensus::MemberResponse;
 use crate::engine::{CallOrigin, ClusterEngine, Engine, LedgerReader};
 use crate::ledger::catalog::{CatalogHostRow, CatalogQuery, CatalogQueryResult};
 use crate::ledger::routes::{MoveKind, MoveRow, MoveStep, RouteTable, office_of};
-use crate::ledger::schedules::{OrchQuery, Schedule};
+use crate::ledger::schedules::{HistoryRecord, OrchestratorStatus, Schedule, ScheduleInfo};
 use crate::ledger::{
     BusiestLocks, ComponentQuery, ComponentResult, PAGE_MAX, Query, QueryResult, Verb,
 };
@@ -109,12 +110,12 @@ pub struct BusyLock {
 }
 
 /// Schedule in a [`LedgerOverview`].
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct ScheduleOverview {
-    /// The schedule with its runs, as [`super::orchestrator::Orchestrator::ask`] returns it.
-    pub state: Value,
+    /// The schedule with its runs.
+    pub state: ScheduleInfo,
     /// The latest history records, oldest first.
-    pub records: Vec<Value>,
+    pub records: Vec<HistoryRecord>,
     /// Next ticks, UTC ms: the first one, and further ones within a day, at most 49.
     pub next: Vec<i64>,
     /// Reason for which no worker can do its runs; empty otherwise.
@@ -183,9 +184,8 @@ pub struct LedgerOverview {
     pub last_token: u64,
     /// The locks with the longest queues; with few locks also those that nobody waits for.
     pub busiest: Vec<BusyLock>,
-    /// Numbers of the orchestrator, as [`super::orchestrator::Orchestrator::ask`] returns them; null
-    /// without one.
-    pub orchestrator: Value,
+    /// Status of the orchestrator; `None` if it cannot be read.
+    pub orchestrator: Option<OrchestratorStatus>,
     /// The first 200 schedules.
     pub schedules: Vec<ScheduleOverview>,
     /// The shards; `None` if none are defined.
@@ -303,13 +303,14 @@ impl Node {
         let ledger = LocalLedger(&context.engine);
         let counts = ledger.counts()?;
         let (waiting, busiest) = busiest(&ledger, b"", locks).ok().unzip();
-        let orchestrator = ledger.ask(&OrchQuery::Status).unwrap_or_default();
+        let orchestrator = ledger.orchestrator_status().ok();
+        let schedules = orchestrator.as_ref().map(|status| schedules(context, &ledger, status));
         Ok(LedgerOverview {
             held: counts.locks.saturating_sub(waiting.unwrap_or(0)),
             waiting,
             last_token: counts.last_token,
             busiest: busiest.unwrap_or_default(),
-            schedules: schedules(context, &ledger, &orchestrator),
+            schedules: schedules.unwrap_or_default(),
             orchestrator,
             routes: self.routes(&ledger).unwrap_or_default(),
             events: self.read_events(&ledger, 0).unwrap_or_default().events,
@@ -444,34 +445,24 @@ fn hosts(ledger: &LocalLedger<'_>) -> Vec<CatalogHostRow> {
 fn schedules(
     context: &NodeContext,
     ledger: &LocalLedger<'_>,
-    orchestrator: &Value,
+    status: &OrchestratorStatus,
 ) -> Vec<ScheduleOverview> {
-    if orchestrator["schedules"].as_u64().unwrap_or(0) == 0 {
+    if status.schedules == 0 {
         return Vec::new();
     }
-    let query = OrchQuery::Schedules { after: String::new(), limit: SCHEDULES_SHOWN };
-    let Ok(Value::Array(states)) = ledger.ask(&query) else { return Vec::new() };
     let now_ms = (context.clock.realtime_ns() / NS_PER_MS) as i64;
-    let overview = |state: Value| {
-        let id = state["definition"]["id"].as_str().unwrap_or_default();
-        let query = OrchQuery::History { schedule: id.to_owned(), limit: RECORDS_SHOWN };
-        let records = match ledger.ask(&query) {
-            Ok(Value::Array(records)) => records,
-            _ => Vec::new(),
-        };
-        let unable = orchestrator["unable"][id].as_str().unwrap_or_default().to_owned();
-        let next = next_ticks(&state["definition"], now_ms);
-        ScheduleOverview { state, records, next, unable }
+    let overview = |state: ScheduleInfo| ScheduleOverview {
+        records: ledger.schedule_history(&state.definition.id, RECORDS_SHOWN).unwrap_or_default(),
+        next: next_ticks(&state.definition, now_ms),
+        unable: status.unable.get(&state.definition.id).cloned().unwrap_or_default(),
+        state,
     };
-    states.into_iter().map(overview).collect()
+    ledger.list_schedules("", SCHEDULES_SHOWN).into_iter().flatten().map(overview).collect()
 }
 
 /// Returns the next tick of a schedule, and the further ones within a day.
-pub(crate) fn next_ticks(definition: &Value, now_ms: i64) -> Vec<i64> {
-    let Ok(schedule) = serde_json::from_value::<Schedule>(definition.clone()) else {
-        return Vec::new();
-    };
-    let Ok(calendar) = Calendar::new(&schedule) else { return Vec::new() };
+pub(crate) fn next_ticks(schedule: &Schedule, now_ms: i64) -> Vec<i64> {
+    let Ok(calendar) = Calendar::new(schedule) else { return Vec::new() };
     let ticks = std::iter::successors(calendar.next(now_ms), |tick| {
         calendar.next(*tick).filter(|next| *next < now_ms + DAY_MS)
     });
@@ -482,13 +473,8 @@ pub(crate) fn next_ticks(definition: &Value, now_ms: i64) -> Vec<i64> {
 pub(super) fn move_overview(table: &RouteTable, row: &MoveRow, clock_ms: u64) -> MoveOverview {
     let (shards, from, to) = match &row.kind {
         MoveKind::Shards { runs, from, to } => {
-            let run = |run: &crate::ledger::routes::ShardRun| match (run.first, run.last) {
-                (first, last) if first == last => first.to_string(),
-                (first, last) => format!("{first}-{last}"),
-            };
-            let runs: Vec<String> = runs.iter().map(run).collect();
             let name = |group: &u32| table.group_name(*group).to_owned();
-            (runs.join(","), name(from), name(to))
+            (format_runs(runs), name(from), name(to))
         }
         MoveKind::Member { node, replaces, .. } => (String::new(), replaces.clone(), node.clone()),
     };

@@ -29,6 +29,18 @@ pub enum AttentionLevel {
     Bad,
 }
 
+impl AttentionLevel {
+    /// Returns the name of the level, as in JSON.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            AttentionLevel::Ok => "ok",
+            AttentionLevel::Off => "off",
+            AttentionLevel::Warn => "warn",
+            AttentionLevel::Bad => "bad",
+        }
+    }
+}
+
 /// Something that needs attention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct AttentionItem {

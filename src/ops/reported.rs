@@ -1,7 +1,5 @@
 //! Reports of members as they arrive. Members of other versions may leave fields out, or have more.
 
-use std::collections::BTreeMap;
-
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -109,54 +107,4 @@ impl ReportedNode {
     pub fn leads(&self) -> bool {
         self.status.cluster.as_ref().is_some_and(|cluster| cluster.role == "leader")
     }
-}
-
-/// State of one schedule, as the ledger answers.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct ReportedSchedule {
-    pub definition: ReportedDefinition,
-    pub paused: Option<ReportedPause>,
-    pub runs: Vec<ReportedRun>,
-}
-
-/// Definition of a schedule.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct ReportedDefinition {
-    pub id: String,
-    pub cron: String,
-    pub every_ms: u64,
-    pub zone: String,
-    pub scope: Value,
-    pub tasks: Vec<BTreeMap<String, Value>>,
-    pub enabled: bool,
-}
-
-/// Pause of a schedule.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct ReportedPause {
-    pub note: String,
-}
-
-/// Run that has not ended.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct ReportedRun {
-    pub state: String,
-    pub node: String,
-    pub progress: f64,
-    pub started_ms: i64,
-}
-
-/// History record of a schedule.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct ReportedRecord {
-    pub target: String,
-    pub state: String,
-    pub reason: String,
-    pub started_ms: i64,
-    pub ended_ms: i64,
 }

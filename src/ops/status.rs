@@ -9,9 +9,7 @@ use serde_json::{Value, json};
 
 use super::attention::{self, AttentionLevel, votes};
 use super::events::{self, EventLine};
-use super::reported::{
-    ReportedGate, ReportedMember, ReportedNode, ReportedRecord, ReportedSchedule,
-};
+use super::reported::{ReportedGate, ReportedMember, ReportedNode};
 use super::view::{
     CountsRow, GateRow, HealthRow, LockRow, MemberRow, MigrationRow, NextTicks, RunRow, SCHEMA,
     ScheduleRow, ShardMap, StatusView,
@@ -19,6 +17,7 @@ use super::view::{
 use super::words::{answers, count, span};
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
+use crate::node::orchestrator::{RunScope, RunState};
 use crate::node::{
     BusyLock, LedgerOverview, LockMode, MemberAnswer, MoveOverview, Node, RouteOverview,
     ScheduleOverview,
@@ -339,12 +338,19 @@ fn add_ledger(status: &mut StatusView, overview: LedgerOverview) {
     status.counts = CountsRow {
         locks: Some(overview.held),
         waiting: overview.waiting,
-        runs: overview.orchestrator["runs"].as_u64(),
+        runs: overview.orchestrator.as_ref().map(|orchestrator| orchestrator.runs),
         last_token: Some(overview.last_token),
     };
-    let ends = ["succeeded", "failed", "cancelled", "skipped", "missed"].into_iter();
-    let number = |end: &str| overview.orchestrator["counts"][end].as_u64();
-    status.runs = ends.filter_map(|end| Some((end.to_owned(), number(end)?))).collect();
+    if let Some(counts) = overview.orchestrator.map(|orchestrator| orchestrator.counts) {
+        let ends = [
+            (RunState::Succeeded, counts.succeeded),
+            (RunState::Failed, counts.failed),
+            (RunState::Cancelled, counts.cancelled),
+            (RunState::Skipped, counts.skipped),
+            (RunState::Missed, counts.missed),
+        ];
+        status.runs = ends.map(|(end, count)| (end.as_str().to_owned(), count)).into();
+    }
     status.locks = overview.busiest.iter().map(lock_row).collect();
     status.hosts = overview.hosts;
     let known = std::mem::take(&mut status.events).into_iter();
@@ -391,65 +397,60 @@ fn lock_row(busy: &BusyLock) -> LockRow {
 }
 
 fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
-    let state: ReportedSchedule = serde_json::from_value(overview.state).unwrap_or_default();
-    let records = overview.records.into_iter();
-    let records: Vec<ReportedRecord> =
-        records.filter_map(|record| serde_json::from_value(record).ok()).collect();
+    let ScheduleOverview { state, records, next, unable } = overview;
     let definition = state.definition;
     let fires = match (definition.cron.as_str(), definition.every_ms) {
         ("", 0) => "only on request".to_owned(),
         ("", every_ms) => format!("every {}", span(every_ms)),
         (cron, _) => format!("{cron}, {}", definition.zone),
     };
-    let scope = match &definition.scope {
-        scope if scope.get("each_node").is_some() => "each node",
-        scope if scope.get("each_shard").is_some() => "each shard",
-        _ => "one node",
+    let scope = match definition.scope {
+        Some(RunScope::EachNode { .. }) => "each node",
+        Some(RunScope::EachShard { .. }) => "each shard",
+        Some(RunScope::Singleton) | None => "one node",
     };
-    let name = |task: &BTreeMap<String, Value>| {
-        let text = |field: &str| task.get(field).and_then(Value::as_str).filter(|t| !t.is_empty());
-        text("name").or(text("kind")).unwrap_or_default().to_owned()
-    };
-    let (next, far_ms) = next_ticks(overview.next, now_ms);
-    let run = state.runs.iter().find(|run| run.started_ms != 0 && run.state != "due");
+    let (next, far_ms) = next_ticks(next, now_ms);
+    let run = state.runs.iter().find(|run| run.started_ms != 0 && run.state != RunState::Due);
     let started = records.iter().rev().find(|record| record.started_ms != 0);
     let last = records.last();
-    let trouble = last.filter(|record| record.state != "succeeded" && !record.reason.is_empty());
+    let trouble =
+        last.filter(|record| record.state != RunState::Succeeded && !record.reason.is_empty());
     let disabled = (!definition.enabled).then(|| "its definition: it is not enabled".to_owned());
     let note = |note: String| if note.is_empty() { "an operator".to_owned() } else { note };
     ScheduleRow {
         fires,
         scope: scope.to_owned(),
-        tasks: definition.tasks.iter().map(name).collect::<Vec<_>>().join(", "),
+        tasks: definition.tasks.iter().map(|task| task.name()).collect::<Vec<_>>().join(", "),
         next,
         far_ms,
-        history: records.iter().map(|record| end_of(&record.state).to_owned()).collect(),
+        history: records.iter().map(|record| end_of(record.state).to_owned()).collect(),
         last: started.map_or_else(
             || "no time yet".to_owned(),
             |record| span(u64::try_from(record.ended_ms - record.started_ms).unwrap_or(0)),
         ),
         run: run.map(|run| RunRow {
             node: run.node.clone(),
-            progress: run.progress,
+            progress: f64::from(run.progress) / 1000.0,
             for_ms: u64::try_from(now_ms - run.started_ms).unwrap_or(0),
         }),
         paused: state.paused.map(|pause| note(pause.note)).or(disabled),
-        trouble: trouble.map(|record| match record.target.as_str() {
-            "" => format!("{}: {}", record.state.replace('_', " "), record.reason),
-            target => format!("{} on {target}: {}", record.state.replace('_', " "), record.reason),
+        trouble: trouble.map(|record| {
+            let on = if record.target.is_empty() { "" } else { " on " };
+            let state = record.state.as_str().replace('_', " ");
+            format!("{state}{on}{}: {}", record.target, record.reason)
         }),
-        ended: last.map(|record| record.state.clone()).unwrap_or_default(),
-        unable: overview.unable,
+        ended: last.map(|record| record.state.as_str().to_owned()).unwrap_or_default(),
+        unable,
         id: definition.id,
     }
 }
 
 /// Returns the kind of end that a history shows.
-fn end_of(state: &str) -> &str {
+fn end_of(state: RunState) -> &'static str {
     match state {
-        "timed_out" | "stuck" => "failed",
-        "cancelled" => "skipped",
-        other => other,
+        RunState::TimedOut | RunState::Stuck => "failed",
+        RunState::Cancelled => "skipped",
+        other => other.as_str(),
     }
 }
 

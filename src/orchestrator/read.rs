@@ -1,10 +1,10 @@
 //! Reads schedules from the JSON that their authors write. Errors name the field and the allowed
 //! values.
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::base::suggestions::did_you_mean;
-use crate::base::{Error, Result};
+use crate::base::{Error, Result, json};
 use crate::ledger::schedules::Schedule;
 
 /// Argument that a word takes.
@@ -80,35 +80,13 @@ fn choose(field: &str, choices: &[(&str, ChoiceArgument)], value: &mut Value) ->
     }
 }
 
-/// Returns an error that names the field that cannot be read.
-fn culprit(fields: &Map<String, Value>, error: &serde_json::Error) -> Error {
-    let alone = |(name, value): (&String, &Value)| {
-        let one = Map::from_iter([(name.clone(), value.clone())]);
-        serde_json::from_value::<Schedule>(Value::Object(one))
-            .err()
-            .map(|why| Error::invalid(name, why))
-    };
-    fields.iter().find_map(alone).unwrap_or_else(|| Error::invalid("schedule", error))
-}
-
 /// Reads a schedule from JSON.
 ///
 /// # Errors
 /// [`crate::base::Status::InvalidArgument`] with the name of the field, its fault, and the
 /// allowed values.
-pub fn schedule(text: &str) -> Result<Schedule> {
-    let mut value: Value = serde_json::from_str(text)
-        .map_err(|e| Error::invalid("schedule", format_args!("is not JSON: {e}")))?;
-    let fields =
-        value.as_object_mut().ok_or_else(|| Error::invalid("schedule", "is not a JSON object"))?;
-    let known = json!(Schedule::default());
-    let names = || known.as_object().into_iter().flat_map(Map::keys).map(String::as_str);
-    if let Some(unknown) = fields.keys().find(|name| !names().any(|known| known == *name)) {
-        return Err(Error::invalid(
-            unknown,
-            format_args!("a schedule has no such field{}", did_you_mean(unknown, names())),
-        ));
-    }
+pub fn schedule(text: impl AsRef<[u8]>) -> Result<Schedule> {
+    let mut fields = json::parse_object("schedule", text)?;
     for (field, choices) in CHOICES {
         if let Some(value) =
             fields.get_mut(*field).filter(|value| *field != "scope" || !value.is_null())
@@ -116,7 +94,7 @@ pub fn schedule(text: &str) -> Result<Schedule> {
             choose(field, choices, value)?;
         }
     }
-    serde_json::from_value(Value::Object(fields.clone())).map_err(|error| culprit(fields, &error))
+    json::from_object(&fields)
 }
 
 #[cfg(test)]
@@ -141,13 +119,10 @@ mod tests {
             (r#"{"placement": null}"#, "placement: is null"),
             (r#"{"gap": "shft"}"#, r#"did you mean "shift"?"#),
             (r#"{"fold": "Both"}"#, r#"did you mean "both"?"#),
-            (
-                r#"{"window": []}"#,
-                r#"window: a schedule has no such field; did you mean "windows"?"#,
-            ),
+            (r#"{"window": []}"#, r#"window: no such field; did you mean "windows"?"#),
             (r#"{"lease_ms": "soon"}"#, "lease_ms: invalid type"),
-            ("{", "schedule: is not JSON"),
-            ("[]", "schedule: is not a JSON object"),
+            ("{", "schedule: cannot parse JSON"),
+            ("[]", "schedule: cannot parse JSON"),
         ] {
             let error = schedule(text).unwrap_err();
             assert!(error.message().contains(said), "{text}: {error}");
@@ -162,7 +137,7 @@ mod tests {
                     Number => json!({*word: 3}),
                     Nothing | Fields => json!(word),
                 };
-                schedule(&json!({*field: value}).to_string()).unwrap();
+                schedule(json!({*field: value}).to_string()).unwrap();
             }
         }
         assert_eq!(
@@ -173,6 +148,6 @@ mod tests {
             schedule(r#"{"scope": "each_node"}"#).unwrap().scope,
             Some(RunScope::EachNode { max_parallel: 1, .. })
         ));
-        assert_eq!(schedule(&json!(Schedule::default()).to_string()).unwrap(), Schedule::default());
+        assert_eq!(schedule(json!(Schedule::default()).to_string()).unwrap(), Schedule::default());
     }
 }

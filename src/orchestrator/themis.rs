@@ -4,12 +4,14 @@
 //! Fields without a counterpart here are kept as attributes, so that a round trip changes
 //! nothing.
 
-use serde_json::{Map, Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
-use crate::base::suggestions::did_you_mean;
+use crate::base::json::{self, JsonObject};
 use crate::base::{Error, Result};
 use crate::ledger::schedules::{
-    RunScope, Schedule, ScheduleEntry, Task, TaskDependency, TimeWindow,
+    HistoryRecord, RunInfo, RunScope, RunState, Schedule, ScheduleEntry, ScheduleInfo, Task,
+    TaskDependency, TimeWindow,
 };
 
 const MINUTES: u16 = 60;
@@ -20,38 +22,51 @@ const MS_PER_HOUR: i64 = 3_600_000;
 const LOCK_TTL_MAX_MS: u64 = 366 * 86_400_000;
 /// Prefix of the attributes that keep ThemisDB's own fields.
 const PREFIX: &str = "themis.";
-/// Fields that are kept as attributes, unchanged.
-const KEPT: &[&str] = &[
-    "name",
-    "description",
-    "tenant_id",
-    "lock_ttl_ms",
-    "max_schedule_changes_per_interval",
-    "created_by",
-    "updated_by",
-];
-/// Fields that report on runs and changes. They are written on export and ignored on import.
-const TOLD: &[&str] = &[
-    "created_at_ms",
-    "updated_at_ms",
-    "last_run_ms",
-    "next_run_ms",
-    "last_run_state",
-    "last_job_id",
-];
-/// Fields that are converted on import.
-const READ: &[&str] = &[
-    "id",
-    "frequency",
-    "cron_expression",
-    "tasks",
-    "task_dependencies",
-    "enabled",
-    "enforce_window",
-    "window_start_hour",
-    "window_end_hour",
-    "halt_on_task_failure",
-];
+const CHANGE_LIMIT: &str = "max_schedule_changes_per_interval";
+
+/// A schedule in ThemisDB's form.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ThemisSchedule {
+    id: String,
+    name: Option<String>,
+    description: String,
+    /// The tenant that owns the schedule.
+    pub tenant_id: String,
+    frequency: Option<String>,
+    cron_expression: String,
+    tasks: Vec<String>,
+    task_dependencies: Vec<ThemisDependency>,
+    enabled: Option<bool>,
+    enforce_window: Option<bool>,
+    window_start_hour: Option<u16>,
+    window_end_hour: Option<u16>,
+    halt_on_task_failure: bool,
+    lock_ttl_ms: u64,
+    max_schedule_changes_per_interval: u32,
+    created_by: String,
+    updated_by: String,
+    // The remaining fields are output only. They are accepted so that an export can be imported.
+    created_at_ms: i64,
+    updated_at_ms: i64,
+    last_run_ms: i64,
+    next_run_ms: i64,
+    last_run_state: String,
+    last_job_id: String,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ThemisDependency {
+    task_type: String,
+    #[serde(default)]
+    depends_on: Vec<String>,
+}
+
+/// Returns a ThemisDB field that is stored as an attribute.
+fn attribute<T: std::str::FromStr>(schedule: &Schedule, name: &str) -> Option<T> {
+    schedule.attributes.get(&format!("{PREFIX}{name}"))?.parse().ok()
+}
 
 /// Returns how long ThemisDB's lock for a run lasts, ms: `lock_ttl_ms` if it is set, otherwise
 /// the length of the window and half a minute. A window with equal ends lasts a day.
@@ -66,11 +81,7 @@ pub fn lock_ttl_ms(lock_ttl_ms: i64, window_start_hour: i64, window_end_hour: i6
 /// Returns how long the lock for a run of this schedule lasts, ms, by the rule of
 /// [`lock_ttl_ms`]. A schedule without ThemisDB's fields counts as having a window of a day.
 pub fn ttl_of(schedule: &Schedule) -> i64 {
-    let own = schedule
-        .attributes
-        .get(&format!("{PREFIX}lock_ttl_ms"))
-        .and_then(|text| text.parse().ok())
-        .unwrap_or(0);
+    let own = attribute(schedule, "lock_ttl_ms").unwrap_or(0);
     let (start, end) = window_of(schedule).unwrap_or((0, 0));
     lock_ttl_ms(own, i64::from(start), i64::from(end))
 }
@@ -106,38 +117,10 @@ fn window_of(schedule: &Schedule) -> Option<(u16, u16)> {
     Some((start.parse().ok()?, end.parse().ok()?))
 }
 
-fn text<'a>(fields: &'a Map<String, Value>, name: &str) -> Result<&'a str> {
-    match fields.get(name) {
-        None | Some(Value::Null) => Ok(""),
-        Some(Value::String(text)) => Ok(text),
-        Some(_) => Err(Error::invalid(name, "is not a string")),
-    }
-}
-
-fn flag(fields: &Map<String, Value>, name: &str, default: bool) -> Result<bool> {
-    match fields.get(name) {
-        None | Some(Value::Null) => Ok(default),
-        Some(value) => value.as_bool().ok_or_else(|| Error::invalid(name, "is not true or false")),
-    }
-}
-
-/// Checks a number that is kept as an attribute: 0 to `most`.
-fn number(fields: &Map<String, Value>, name: &str, most: u64) -> Result<()> {
-    match fields.get(name) {
-        Some(value) if !value.is_null() && value.as_u64().is_none_or(|n| n > most) => {
-            Err(Error::invalid(name, format_args!("{value} is not a whole number, 0 to {most}")))
-        }
-        _ => Ok(()),
-    }
-}
-
-fn hour(fields: &Map<String, Value>, name: &str, default: u16) -> Result<u16> {
-    match fields.get(name) {
-        None | Some(Value::Null) => Ok(default),
-        Some(value) => match value.as_u64() {
-            Some(hour) if hour < 24 => Ok(hour as u16),
-            _ => Err(Error::invalid(name, format_args!("{value} is not an hour, 0 to 23"))),
-        },
+fn hour(name: &str, hour: u16) -> Result<u16> {
+    match hour {
+        0..24 => Ok(hour),
+        _ => Err(Error::invalid(name, format_args!("{hour} is not an hour, 0 to 23"))),
     }
 }
 
@@ -162,196 +145,176 @@ fn cron(frequency: &str, hour: u16, own: &str) -> Result<String> {
     })
 }
 
+impl ThemisSchedule {
+    /// Validates the schedule and converts it.
+    fn import(self) -> Result<Schedule> {
+        if self.name.as_deref() == Some("") {
+            return Err(Error::invalid("name", "is empty"));
+        }
+        if self.lock_ttl_ms > LOCK_TTL_MAX_MS {
+            return Err(Error::invalid("lock_ttl_ms", format_args!("exceeds {LOCK_TTL_MAX_MS}")));
+        }
+        let start = hour("window_start_hour", self.window_start_hour.unwrap_or(2))?;
+        let end = hour("window_end_hour", self.window_end_hour.unwrap_or(6))?;
+        let frequency = self.frequency.unwrap_or_else(|| "daily".to_owned());
+        let cron = cron(&frequency, start, &self.cron_expression)?;
+        let mut tasks: Vec<Task> =
+            self.tasks.into_iter().map(|kind| Task { kind, ..Task::default() }).collect();
+        for ThemisDependency { task_type, depends_on } in self.task_dependencies {
+            let Some(task) = tasks.iter_mut().find(|task| task.kind == task_type) else {
+                let cause = format_args!("{task_type:?} is not a task of the schedule");
+                return Err(Error::invalid("task_dependencies", cause));
+            };
+            let dependency = |task| TaskDependency { task, done: false };
+            task.after.extend(depends_on.into_iter().map(dependency));
+        }
+        let attributes = [
+            ("frequency", frequency),
+            ("window", format!("{start}-{end}")),
+            ("name", self.name.unwrap_or_else(|| self.id.clone())),
+            ("description", self.description),
+            ("tenant_id", self.tenant_id),
+            ("lock_ttl_ms", self.lock_ttl_ms.to_string()),
+            (CHANGE_LIMIT, self.max_schedule_changes_per_interval.to_string()),
+            ("created_by", self.created_by),
+            ("updated_by", self.updated_by),
+        ];
+        let attributes = attributes.into_iter().filter(|(_, value)| !value.is_empty());
+        let window = TimeWindow { from_min: start * MINUTES, to_min: end * MINUTES, days: 0x7f };
+        let schedule = Schedule {
+            id: self.id,
+            cron,
+            scope: Some(RunScope::Singleton),
+            tasks,
+            halt_on_failure: self.halt_on_task_failure,
+            enabled: self.enabled.unwrap_or(true),
+            windows: if self.enforce_window.unwrap_or(true) { vec![window] } else { Vec::new() },
+            attributes: attributes.map(|(key, value)| (format!("{PREFIX}{key}"), value)).collect(),
+            ..Schedule::default()
+        };
+        schedule.check()?;
+        super::calendar::Calendar::new(&schedule)?;
+        Ok(schedule)
+    }
+
+    /// Converts a definition. The output-only fields are left empty.
+    fn from_definition(schedule: &Schedule) -> ThemisSchedule {
+        let text = |name: &str| attribute::<String>(schedule, name);
+        let (start, end) = window_of(schedule).unwrap_or((0, 0));
+        let dependent = schedule.tasks.iter().filter(|task| !task.after.is_empty());
+        let dependencies = dependent.map(|task| ThemisDependency {
+            task_type: task.kind.clone(),
+            depends_on: task.after.iter().map(|edge| edge.task.clone()).collect(),
+        });
+        ThemisSchedule {
+            id: schedule.id.clone(),
+            name: text("name").or_else(|| Some(schedule.id.clone())),
+            description: text("description").unwrap_or_default(),
+            tenant_id: text("tenant_id").unwrap_or_default(),
+            frequency: text("frequency").or_else(|| Some("custom".to_owned())),
+            cron_expression: schedule.cron.clone(),
+            tasks: schedule.tasks.iter().map(|task| task.kind.clone()).collect(),
+            task_dependencies: dependencies.collect(),
+            enabled: Some(schedule.enabled),
+            enforce_window: Some(!schedule.windows.is_empty()),
+            window_start_hour: Some(start),
+            window_end_hour: Some(end),
+            halt_on_task_failure: schedule.halt_on_failure,
+            lock_ttl_ms: attribute(schedule, "lock_ttl_ms").unwrap_or(0),
+            max_schedule_changes_per_interval: changes_allowed(schedule),
+            created_by: text("created_by").unwrap_or_default(),
+            updated_by: text("updated_by").unwrap_or_default(),
+            ..ThemisSchedule::default()
+        }
+    }
+
+    /// Converts a schedule and its state. `next_run_ms` is its next tick, UTC ms.
+    pub fn export(info: &ScheduleInfo, next_run_ms: Option<i64>) -> ThemisSchedule {
+        let last = info.last.as_ref();
+        let last_run = last.map(|record| record.run).filter(|run| *run != 0);
+        ThemisSchedule {
+            created_at_ms: info.created_ms,
+            updated_at_ms: info.updated_ms,
+            last_run_ms: last.map_or(0, |record| record.started_ms),
+            next_run_ms: next_run_ms.unwrap_or(0),
+            last_run_state: last.map_or("", |record| job_state(record.state)).to_owned(),
+            last_job_id: last_run.map(|run| run.to_string()).unwrap_or_default(),
+            ..ThemisSchedule::from_definition(&info.definition)
+        }
+    }
+}
+
 /// Reads a schedule in ThemisDB's form.
 ///
 /// # Errors
 /// [`crate::base::Status::InvalidArgument`] with the name of the field, also for cycles and
 /// unknown references of tasks.
-pub fn from_json(value: &Value) -> Result<Schedule> {
-    let fields =
-        value.as_object().ok_or_else(|| Error::invalid("schedule", "is not a JSON object"))?;
-    if let Some(unknown) =
-        fields.keys().find(|k| ![KEPT, TOLD, READ].iter().any(|known| known.contains(&k.as_str())))
-    {
-        let known = [KEPT, TOLD, READ].into_iter().flatten().copied();
-        return Err(Error::invalid(
-            unknown,
-            format_args!("there is no such field{}", did_you_mean(unknown, known)),
-        ));
-    }
-    if fields.get("name").is_some_and(|name| name.as_str().is_none_or(str::is_empty)) {
-        return Err(Error::invalid("name", "is empty"));
-    }
-    number(fields, "lock_ttl_ms", LOCK_TTL_MAX_MS)?;
-    number(fields, "max_schedule_changes_per_interval", u64::from(u32::MAX))?;
-    let (start, end) = (hour(fields, "window_start_hour", 2)?, hour(fields, "window_end_hour", 6)?);
-    let frequency = match text(fields, "frequency")? {
-        "" => "daily",
-        given => given,
-    };
-    let mut tasks: Vec<Task> = Vec::new();
-    for task in fields.get("tasks").and_then(Value::as_array).into_iter().flatten() {
-        let kind = task
-            .as_str()
-            .ok_or_else(|| Error::invalid("tasks", format_args!("{task} is not a task type")))?;
-        tasks.push(Task { kind: kind.to_owned(), ..Task::default() });
-    }
-    for dependency in
-        fields.get("task_dependencies").and_then(Value::as_array).into_iter().flatten()
-    {
-        let kind = dependency["task_type"].as_str().unwrap_or_default();
-        let Some(task) = tasks.iter_mut().find(|t| t.kind == kind) else {
-            return Err(Error::invalid(
-                "task_dependencies",
-                format_args!("{kind:?} is no task of the schedule"),
-            ));
-        };
-        for on in dependency["depends_on"].as_array().into_iter().flatten() {
-            let on = on.as_str().ok_or_else(|| {
-                Error::invalid("task_dependencies", "depends_on holds what is not a task type")
-            })?;
-            task.after.push(TaskDependency { task: on.to_owned(), done: false });
-        }
-    }
-    let mut schedule = Schedule {
-        id: text(fields, "id")?.to_owned(),
-        cron: cron(frequency, start, text(fields, "cron_expression")?)?,
-        scope: Some(RunScope::Singleton),
-        tasks,
-        halt_on_failure: flag(fields, "halt_on_task_failure", false)?,
-        enabled: flag(fields, "enabled", true)?,
-        ..Schedule::default()
-    };
-    let mut keep = |name: &str, value: String| {
-        _ = schedule.attributes.insert(format!("{PREFIX}{name}"), value)
-    };
-    keep("frequency", frequency.to_owned());
-    keep("window", format!("{start}-{end}"));
-    for name in KEPT {
-        if let Some(value) = fields.get(*name) {
-            keep(name, value.to_string());
-        }
-    }
-    if flag(fields, "enforce_window", true)? {
-        schedule.windows.push(TimeWindow {
-            from_min: start * MINUTES,
-            to_min: end * MINUTES,
-            days: 0x7f,
-        });
-    }
-    schedule.check()?;
-    super::calendar::Calendar::new(&schedule)?;
-    Ok(schedule)
+pub fn from_json(fields: &JsonObject) -> Result<Schedule> {
+    json::from_object::<ThemisSchedule>(fields)?.import()
 }
 
-/// Writes a schedule in ThemisDB's form. `told` is the ledger's answer to `OrchQuery::Schedule`.
-/// `next_run_ms` is the next tick, UTC ms.
-pub fn to_json(schedule: &Schedule, told: &Value, next_run_ms: Option<i64>) -> Value {
-    let attribute = |name: &str| schedule.attributes.get(&format!("{PREFIX}{name}"));
-    let kept = |name: &str, default: Value| {
-        attribute(name).and_then(|v| serde_json::from_str(v).ok()).unwrap_or(default)
-    };
-    let (start, end) = window_of(schedule).unwrap_or((0, 0));
-    let frequency = attribute("frequency").map_or("custom", String::as_str);
-    let dependencies: Vec<Value> = schedule
-        .tasks
-        .iter()
-        .filter(|t| !t.after.is_empty())
-        .map(|t| json!({"task_type": t.kind, "depends_on": t.after.iter().map(|a| &a.task).collect::<Vec<_>>()}))
-        .collect();
-    let last = &told["last"];
+/// Converts an active run to a job in ThemisDB's form.
+pub fn active_job(run: &RunInfo) -> Value {
+    job(run.run, &run.schedule, run.state, &run.reason, &run.node, (run.started_ms, 0))
+}
+
+/// Converts a finished run to a job in ThemisDB's form.
+pub fn finished_job(schedule: &str, run: &HistoryRecord) -> Value {
+    job(run.run, schedule, run.state, &run.reason, &run.node, (run.started_ms, run.ended_ms))
+}
+
+fn job(id: u64, schedule: &str, state: RunState, error: &str, node: &str, ms: (i64, i64)) -> Value {
     json!({
-        "id": schedule.id,
-        "name": kept("name", json!(schedule.id)),
-        "description": kept("description", json!("")),
-        "tenant_id": kept("tenant_id", json!("")),
-        "frequency": frequency,
-        "cron_expression": schedule.cron,
-        "tasks": schedule.tasks.iter().map(|t| &t.kind).collect::<Vec<_>>(),
-        "task_dependencies": dependencies,
-        "enabled": schedule.enabled,
-        "enforce_window": !schedule.windows.is_empty(),
-        "window_start_hour": start,
-        "window_end_hour": end,
-        "halt_on_task_failure": schedule.halt_on_failure,
-        "lock_ttl_ms": kept("lock_ttl_ms", json!(0)),
-        "max_schedule_changes_per_interval": kept("max_schedule_changes_per_interval", json!(0)),
-        "created_at_ms": told["created_ms"].as_i64().unwrap_or(0),
-        "updated_at_ms": told["updated_ms"].as_i64().unwrap_or(0),
-        "created_by": kept("created_by", json!("")),
-        "updated_by": kept("updated_by", json!("")),
-        "last_run_ms": last["started_ms"].as_i64().unwrap_or(0),
-        "next_run_ms": next_run_ms.unwrap_or(0),
-        "last_run_state": job_state(last["state"].as_str().unwrap_or("")),
-        "last_job_id": last["run"].as_u64().map_or(String::new(), |run| if run == 0 { String::new() } else { run.to_string() }),
+        "id": id.to_string(),
+        "schedule_id": schedule,
+        "state": job_state(state),
+        "error_message": error,
+        "node_id": node,
+        "started_at_ms": ms.0,
+        "finished_at_ms": ms.1,
     })
 }
 
-/// Converts a run or a history record to a job in ThemisDB's form; null for null.
-pub fn job(run: &Value) -> Value {
-    if run.is_null() {
-        return Value::Null;
-    }
-    let text = |name: &str| run[name].as_str().unwrap_or_default();
-    json!({
-        "id": run["run"].as_u64().unwrap_or(0).to_string(),
-        "schedule_id": text("schedule"),
-        "state": job_state(text("state")),
-        "error_message": text("reason"),
-        "node_id": text("node"),
-        "started_at_ms": run["started_ms"].as_i64().unwrap_or(0),
-        "finished_at_ms": run["ended_ms"].as_i64().unwrap_or(0),
-    })
-}
-
-/// Returns the state of a run in ThemisDB's words: pending, running, succeeded, failed,
-/// cancelled or skipped; empty for none.
-pub fn job_state(state: &str) -> &str {
+/// Returns ThemisDB's name for the state of a run.
+fn job_state(state: RunState) -> &'static str {
     match state {
-        "due" => "pending",
-        "running" | "cancelling" => "running",
-        "timed_out" | "lost" | "stuck" => "failed",
-        "missed" => "skipped",
-        other => other,
+        RunState::Due => "pending",
+        RunState::Cancelling => "running",
+        RunState::TimedOut | RunState::Lost | RunState::Stuck => "failed",
+        RunState::Missed => "skipped",
+        other => other.as_str(),
     }
 }
 
 /// Returns how many changes a schedule allows within a minute; 0 for any number.
-pub fn changes_allowed(schedule: &Schedule) -> u64 {
-    let kept = schedule.attributes.get(&format!("{PREFIX}max_schedule_changes_per_interval"));
-    kept.and_then(|text| text.parse().ok()).unwrap_or(0)
+pub fn changes_allowed(schedule: &Schedule) -> u32 {
+    attribute(schedule, CHANGE_LIMIT).unwrap_or(0)
 }
 
 /// Reads the new form of a schedule that is replaced. The id and `created_by` stay.
 ///
 /// # Errors
 /// As [`from_json`].
-pub fn replaced(old: &Schedule, mut new: Value) -> Result<Schedule> {
-    let creator = to_json(old, &Value::Null, None)["created_by"].clone();
-    if let Some(fields) = new.as_object_mut() {
-        fields.insert("id".to_owned(), json!(old.id));
-        fields.insert("created_by".to_owned(), creator);
-    }
-    from_json(&new)
+pub fn replaced(old: &Schedule, new: &JsonObject) -> Result<Schedule> {
+    let created_by = attribute(old, "created_by").unwrap_or_default();
+    ThemisSchedule { id: old.id.clone(), created_by, ..json::from_object(new)? }.import()
 }
 
 /// Changes some fields of a schedule. The other fields stay.
 ///
 /// # Errors
 /// As [`from_json`]; `id` cannot be changed.
-pub fn apply_patch(schedule: &Schedule, patch: &Value) -> Result<Schedule> {
-    let mut fields = to_json(schedule, &Value::Null, None);
-    let patch = patch.as_object().ok_or_else(|| Error::invalid("patch", "is not a JSON object"))?;
-    if patch.get("id").is_some_and(|id| *id != fields["id"]) {
+pub fn apply_patch(schedule: &Schedule, patch: JsonObject) -> Result<Schedule> {
+    if patch.get("id").is_some_and(|id| *id != schedule.id) {
         return Err(Error::invalid("id", "cannot be changed"));
     }
+    let mut current = ThemisSchedule::from_definition(schedule);
     // A cron expression without a frequency makes the schedule a custom one.
-    if patch.contains_key("cron_expression") && !patch.contains_key("frequency") {
-        fields["frequency"] = json!("custom");
+    if patch.contains_key("cron_expression") {
+        current.frequency = Some("custom".to_owned());
     }
-    for (name, value) in patch {
-        fields[name] = value.clone();
-    }
+    let mut fields = json!(current).as_object().cloned().unwrap_or_default();
+    fields.extend(patch);
     from_json(&fields)
 }
 
@@ -359,6 +322,14 @@ pub fn apply_patch(schedule: &Schedule, patch: &Value) -> Result<Schedule> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+
+    fn from_json(value: &Value) -> Result<Schedule> {
+        super::from_json(value.as_object().unwrap())
+    }
+
+    fn apply_patch(schedule: &Schedule, patch: &Value) -> Result<Schedule> {
+        super::apply_patch(schedule, patch.as_object().unwrap().clone())
+    }
 
     fn entry() -> Value {
         json!({
@@ -372,7 +343,7 @@ mod tests {
     #[test]
     fn a_round_trip_changes_nothing() {
         let schedule = from_json(&entry()).unwrap();
-        let back = to_json(&schedule, &Value::Null, None);
+        let back = json!(ThemisSchedule::from_definition(&schedule));
         for (name, value) in entry().as_object().unwrap() {
             assert_eq!(&back[name], value, "{name}");
         }

@@ -219,7 +219,7 @@ async fn ticks_go_on(world: &Arc<World>, healed: Instant) {
         let stands = |up: &Arc<host::Up>| up.access.read_local(|l| l.ask(&all)).unwrap();
         assert!(
             healed.elapsed() < FREE,
-            "G5: ticks are not judged {FREE:?} after the faults: {:#}",
+            "G5: ticks are not judged {FREE:?} after the faults: {:#?}",
             now.first().map(stands).unwrap()
         );
         sleep(Duration::from_millis(20)).await;

@@ -96,11 +96,6 @@ impl Orchestrator {
         self.call(py, |o| o.put_themis(text, expected))
     }
 
-    /// A schedule as ThemisDB's JSON.
-    fn get_themis(&self, py: Python<'_>, schedule: &str) -> PyResult<String> {
-        self.call(py, |o| o.get_themis(schedule)).map(|v| v.to_string())
-    }
-
     /// Changes fields given as ThemisDB's JSON.
     fn patch_themis(&self, py: Python<'_>, schedule: &str, patch: &str) -> PyResult<u64> {
         self.call(py, |o| o.patch_themis(schedule, patch))
@@ -149,11 +144,6 @@ impl Orchestrator {
     /// Answers a query with JSON.
     fn ask(&self, py: Python<'_>, what: &str, name: &str, number: u64) -> PyResult<String> {
         self.call(py, |o| o.ask_about(what, name, number)).map(|v| v.to_string())
-    }
-
-    /// The orchestrator's status, as JSON.
-    fn status(&self, py: Python<'_>) -> PyResult<String> {
-        self.call(py, Core::status).map(|v| v.to_string())
     }
 
     /// Requests a run; returns its number.

@@ -10,8 +10,8 @@ use tenure::base::{Error, Result, Status};
 use tenure::gate::{RouteDenial, RouteRef};
 use tenure::node;
 use tenure::node::shards::{
-    CopyProgress, NodeLoad, ReadDecision, ReadLevel, ReadTicket, ShardCopy, ShardHost, ShardLoad,
-    ShardOptions, ShardRun, Shards as Core,
+    CopyProgress, NodeLoad, ReadDecision, ReadLevel, ReadTicket, ShardCommand, ShardCopy,
+    ShardHost, ShardLoad, ShardOptions, ShardRun, Shards as Core,
 };
 
 use crate::args::{self, HostText};
@@ -277,12 +277,7 @@ impl Shards {
 impl Shards {
     /// Carries out an order given as JSON; returns the number of the move that has begun, or 0.
     fn order(&self, py: Python<'_>, order: &str) -> PyResult<u64> {
-        self.call(py, |s| s.order(order))
-    }
-
-    /// Tries an order without carrying it out. The answer is JSON.
-    fn plan(&self, py: Python<'_>, order: &str) -> PyResult<String> {
-        self.call(py, |s| s.plan(order))
+        self.call(py, |s| s.execute(ShardCommand::from_json(order)?))
     }
 
     /// Waits until a move has ended.

@@ -79,10 +79,11 @@ bool Sharding::open(std::string& error) {
   // A replica that does not answer is excluded before the writes that wait for it are given up.
   const long lag_ms = std::max(1L, config.number("replica-ack-timeout-ms") / 2);
   const std::string kept = server_.storage().group();
-  const std::string own = "{\"room\":1,\"address\":" + quoted(address) + ",\"groups\":[" +
-                          (kept.empty() ? "" : quoted(kept)) +
-                          "],\"lag_ms\":" + std::to_string(lag_ms);
   const std::string given = config.text("shards-options");
+  std::string own = "{\"room\":1,\"address\":" + quoted(address) + ",\"groups\":[" +
+                    (kept.empty() ? "" : quoted(kept)) + "]";
+  // Duplicate keys are rejected, so the default applies only if the operator set no value.
+  if (given.find("\"lag_ms\"") == std::string::npos) own += ",\"lag_ms\":" + std::to_string(lag_ms);
   const std::string options = own + (given == "{}" ? "" : ",") + given.substr(1);
   // The library may call this object before open() returns. Those calls wait for the lock.
   std::lock_guard<std::mutex> role(role_mutex_);

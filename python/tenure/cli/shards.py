@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 import tenure
+from tenure._settings import unique_fields
 from tenure.cli.common import Usage, connect, did_you_mean, seconds
 from tenure.cli.output import Output, printable
 
@@ -292,8 +293,8 @@ def _confirm(_given: argparse.Namespace, shards: tenure.Shards, out: Output) -> 
 
 def _parsed(text: str) -> dict[str, Any]:
     try:
-        order = json.loads(text)
-    except ValueError as error:
+        order = json.loads(text, object_pairs_hook=unique_fields)
+    except json.JSONDecodeError as error:
         raise Usage(f"{text}: no JSON: {error}") from None
     if not isinstance(order, dict):
         raise Usage(f"{text}: expected an object")

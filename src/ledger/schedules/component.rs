@@ -7,14 +7,14 @@ use super::super::refusal::Refusal;
 use super::bounds;
 use super::image::OrchImage;
 use super::op::{OrchAnswer, OrchOp};
-use super::query::OrchQuery;
+use super::query::{OrchQuery, OrchQueryResult};
 use super::state::OrchestratorState;
 
 impl Component for OrchestratorState {
     type Op = OrchOp;
     type Outcome = OrchAnswer;
     type Query = OrchQuery;
-    type QueryResult = String;
+    type QueryResult = OrchQueryResult;
     type Image = Box<OrchImage>;
 
     fn check(op: &OrchOp) -> Result<()> {
@@ -41,8 +41,8 @@ impl Component for OrchestratorState {
         Ok(self.answer(op, cx))
     }
 
-    fn query(&self, query: &OrchQuery, cx: &QueryContext<'_>) -> String {
-        self.ask(query, cx.now).to_string()
+    fn query(&self, query: &OrchQuery, cx: &QueryContext<'_>) -> OrchQueryResult {
+        self.ask(query, cx.now)
     }
 
     fn image(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()> {

@@ -31,7 +31,7 @@ pub use op::{
     AttemptEnd, CHECKPOINT_MAX, Claim, MESSAGE_MAX, OrchAnswer, OrchFault, OrchOp, SkipReason,
     WindowStatus,
 };
-pub use query::OrchQuery;
+pub use query::{OrchQuery, OrchQueryResult, OrchestratorStatus, RunInfo, ScheduleInfo, TaskInfo};
 pub use schedule::{
     FoldPolicy, GapPolicy, LEASE_MAX_MS, LEASE_MIN_MS, MisfirePolicy, NAME_MAX, OverlapPolicy,
     PARAMS_MAX, PlacementPolicy, RetryPolicy, RunScope, Schedule, TASKS_MAX, TEXT_BYTES_MAX, Task,

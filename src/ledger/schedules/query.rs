@@ -1,25 +1,27 @@
-//! Queries of the orchestrator's state. The answers are JSON, the same for every language.
+//! Queries of the orchestrator's state, and their results.
+//!
+//! The results serialize to the JSON that C and Python return, so their field names are public.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Value, json};
+use serde::{Serialize, Serializer};
 
-use crate::base::SessionId;
 use crate::base::codec::{Decode, Encode};
 use crate::base::suggestions::did_you_mean;
+use crate::base::{SessionId, Token};
 
 use super::schedule::Schedule;
 use super::state::{
-    OrchCounts, OrchestratorState, Pause, Run, RunBudget, RunState, ScheduleEntry, Worker,
+    HistoryRecord, OrchCounts, OrchestratorState, Pause, Run, RunBudget, RunState, ScheduleEntry,
+    Worker,
 };
-use super::tasks::states;
+use super::tasks::{TaskState, states};
 use super::time::ClusterTime;
 
 /// A query of the orchestrator's state.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum OrchQuery {
-    /// One schedule, or null: `{"definition", "revision", "created_ms", "updated_ms", "paused",
-    /// "watermarks", "waiting", "runs"}`.
+    /// One schedule.
     Schedule(String),
     /// Schedules in the order of their ids.
     Schedules {
@@ -28,102 +30,215 @@ pub enum OrchQuery {
         /// Most schedules in the answer.
         limit: u32,
     },
-    /// Latest history records of a schedule, oldest first; null when there is no such schedule.
+    /// Latest history records of a schedule, oldest first.
     History {
         /// The schedule.
         schedule: String,
         /// Most records in the answer.
         limit: u32,
     },
-    /// A run that has not ended, or the history record of one that has, or null.
+    /// A run that has not ended, or the history record of one that has.
     Run(u64),
     /// Runs that have not ended, ordered by number.
     Runs {
         /// Most runs in the answer.
         limit: u32,
     },
-    /// Workers, budgets, counts, the number of runs that wait for a worker, the pause of
-    /// everything, and the digest of the journal. Also how far each node's wall clock is ahead
-    /// (`clocks`, ms), the schedules whose ticks were judged far ahead (`judged_ahead`), and the
-    /// schedules that no worker can do (`unable`).
+    /// The [`OrchestratorStatus`].
     Status,
+}
+
+/// Result of an [`OrchQuery`].
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[serde(untagged)]
+pub enum OrchQueryResult {
+    /// The schedule or run does not exist.
+    NotFound,
+    /// Result of [`OrchQuery::Schedule`].
+    Schedule(Box<ScheduleInfo>),
+    /// Result of [`OrchQuery::Schedules`].
+    Schedules(Vec<ScheduleInfo>),
+    /// Result of [`OrchQuery::History`].
+    History(Vec<HistoryRecord>),
+    /// Result of [`OrchQuery::Run`] for an active run.
+    ActiveRun(Box<RunInfo>),
+    /// Result of [`OrchQuery::Run`] for a finished run.
+    FinishedRun {
+        /// ID of the run's schedule.
+        schedule: String,
+        /// The run's history record.
+        #[serde(flatten)]
+        record: Box<HistoryRecord>,
+    },
+    /// Result of [`OrchQuery::Runs`].
+    Runs(Vec<RunInfo>),
+    /// Result of [`OrchQuery::Status`].
+    Status(Box<OrchestratorStatus>),
+}
+
+/// A schedule and its current state.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct ScheduleInfo {
+    /// The definition.
+    pub definition: Schedule,
+    /// Revision of the definition.
+    pub revision: u64,
+    /// See [`ScheduleEntry::created_ms`].
+    pub created_ms: i64,
+    /// Time of the last write, UTC ms.
+    pub updated_ms: i64,
+    /// Set if this schedule is paused.
+    pub paused: Option<Pause>,
+    /// See [`ScheduleEntry::marks`].
+    pub watermarks: BTreeMap<String, i64>,
+    /// Number of ticks that are buffered behind an active run.
+    pub waiting: u64,
+    /// Active runs.
+    pub runs: Vec<RunInfo>,
+    /// Most recent history record.
+    pub last: Option<HistoryRecord>,
+}
+
+/// An active run. Fields without a description are those of [`Run`].
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[allow(missing_docs)]
+pub struct RunInfo {
+    /// ID of the run.
+    pub run: u64,
+    pub schedule: String,
+    pub target: String,
+    pub tick_ms: i64,
+    pub state: RunState,
+    /// Reason for which the run is waiting or stopping, such as that no worker can execute it.
+    pub reason: String,
+    pub attempt: u32,
+    pub token: Token,
+    pub node: String,
+    pub key: String,
+    /// Progress, per mille. JSON has it as a fraction.
+    #[serde(serialize_with = "per_mille_as_fraction")]
+    pub progress: u16,
+    pub started_ms: i64,
+    /// Time since the run was created, ms.
+    pub age_ms: u64,
+    /// Time until its lease expires, ms.
+    pub remaining_ms: u64,
+    /// Its tasks, in the order of the definition.
+    pub tasks: Vec<TaskInfo>,
+}
+
+fn per_mille_as_fraction<S: Serializer>(value: &u16, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_f64(f64::from(*value) / 1000.0)
+}
+
+/// A task of an active run.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct TaskInfo {
+    /// Name of the task.
+    pub name: String,
+    /// `None` until the task finishes, then whether it succeeded.
+    pub ended: Option<bool>,
+    /// State of the task.
+    pub state: TaskState,
+}
+
+/// Cluster-wide status of the orchestrator.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct OrchestratorStatus {
+    /// Number of schedules.
+    pub schedules: u64,
+    /// Number of active runs.
+    pub runs: u64,
+    /// Number of active runs that are waiting for a worker.
+    pub due: u64,
+    /// Registered workers.
+    pub workers: Vec<Worker>,
+    /// Budgets by name.
+    pub budgets: BTreeMap<String, RunBudget>,
+    /// Set if all schedules are paused.
+    pub paused: Option<Pause>,
+    /// Counters since the ledger was created.
+    pub counts: OrchCounts,
+    /// Enabled schedules that no worker can execute, with the reason.
+    pub unable: BTreeMap<String, String>,
+    /// Wall time of the latest assignment of work, UTC ms.
+    pub nominal_ms: i64,
+    /// Offset of each node's wall clock from the cluster time, ms.
+    pub clocks: BTreeMap<String, i64>,
+    /// Schedules with a watermark far in the future, and that watermark, UTC ms.
+    pub judged_ahead: BTreeMap<String, i64>,
+    /// Digest of the journal, in hexadecimal.
+    pub journal: String,
 }
 
 impl OrchestratorState {
     /// Returns the answer at time `now` of the ledger's clock.
-    pub fn ask(&self, query: &OrchQuery, now: u64) -> Value {
-        match query {
+    pub fn ask(&self, query: &OrchQuery, now: u64) -> OrchQueryResult {
+        let found = match query {
             OrchQuery::Schedule(id) => {
-                self.schedules.get(id).map_or(Value::Null, |e| self.schedule_json(e, now))
+                let info = self.schedules.get(id).map(|entry| self.schedule_info(entry, now));
+                info.map(Box::new).map(OrchQueryResult::Schedule)
             }
             OrchQuery::Schedules { after, limit } => {
                 let range = (std::ops::Bound::Excluded(after.as_str()), std::ops::Bound::Unbounded);
-                let found = self.schedules.range::<str, _>(range).take(*limit as usize);
-                found.map(|(_, e)| self.schedule_json(e, now)).collect()
+                let page = self.schedules.range::<str, _>(range).take(*limit as usize);
+                let page = page.map(|(_, entry)| self.schedule_info(entry, now));
+                Some(OrchQueryResult::Schedules(page.collect()))
             }
-            OrchQuery::History { schedule, limit } => {
-                self.schedules.get(schedule).map_or(Value::Null, |e| {
-                    let from = e.history.len().saturating_sub(*limit as usize);
-                    json!(e.history.iter().skip(from).collect::<Vec<_>>())
-                })
-            }
+            OrchQuery::History { schedule, limit } => self.schedules.get(schedule).map(|entry| {
+                let from = entry.history.len().saturating_sub(*limit as usize);
+                OrchQueryResult::History(entry.history.range(from..).cloned().collect())
+            }),
             // Records of ticks that were left out have the run 0.
-            OrchQuery::Run(0) => Value::Null,
+            OrchQuery::Run(0) => None,
             OrchQuery::Run(id) => match self.runs.get(id) {
-                Some(run) => self.run_json(run, now),
-                None => {
-                    let mut old =
-                        self.schedules.values().flat_map(|e| e.history.iter().map(move |h| (e, h)));
-                    old.find(|(_, h)| h.run == *id).map_or(Value::Null, |(e, h)| {
-                        let mut line = json!(h);
-                        line["schedule"] = json!(e.definition.id);
-                        line
-                    })
-                }
+                Some(run) => Some(OrchQueryResult::ActiveRun(Box::new(self.run_info(run, now)))),
+                None => self.schedules.iter().find_map(|(schedule, entry)| {
+                    let record = Box::new(entry.history.iter().find(|r| r.run == *id)?.clone());
+                    Some(OrchQueryResult::FinishedRun { schedule: schedule.clone(), record })
+                }),
             },
             OrchQuery::Runs { limit } => {
-                self.runs.values().take(*limit as usize).map(|r| self.run_json(r, now)).collect()
+                let runs = self.runs.values().take(*limit as usize);
+                Some(OrchQueryResult::Runs(runs.map(|run| self.run_info(run, now)).collect()))
             }
-            OrchQuery::Status => self.status_json(now),
+            OrchQuery::Status => Some(OrchQueryResult::Status(Box::new(self.status(now)))),
+        };
+        found.unwrap_or(OrchQueryResult::NotFound)
+    }
+
+    fn schedule_info(&self, entry: &ScheduleEntry, now: u64) -> ScheduleInfo {
+        let runs = entry.active.iter().filter_map(|id| self.runs.get(id));
+        ScheduleInfo {
+            definition: Schedule::clone(&entry.definition),
+            revision: entry.revision,
+            created_ms: entry.created_ms,
+            updated_ms: entry.updated_ms,
+            paused: entry.paused.clone(),
+            watermarks: entry.marks.clone(),
+            waiting: entry.buffer.len() as u64,
+            runs: runs.map(|run| self.run_info(run, now)).collect(),
+            last: entry.history.back().cloned(),
         }
     }
 
-    fn schedule_json(&self, entry: &ScheduleEntry, now: u64) -> Value {
-        let runs: Vec<_> = entry
-            .active
-            .iter()
-            .filter_map(|id| self.runs.get(id))
-            .map(|r| self.run_json(r, now))
-            .collect();
-        json!({
-            "definition": &*entry.definition,
-            "revision": entry.revision,
-            "created_ms": entry.created_ms,
-            "updated_ms": entry.updated_ms,
-            "paused": entry.paused,
-            "watermarks": entry.marks,
-            "waiting": entry.buffer.len(),
-            "runs": runs,
-            "last": entry.history.back(),
-        })
-    }
-
-    fn status_json(&self, now: u64) -> Value {
-        let workers: Vec<_> = self.workers.values().map(worker_json).collect();
-        json!({
-            "schedules": self.schedules.len(),
-            "runs": self.runs.len(),
-            "due": self.runs.values().filter(|r| r.state == RunState::Due).count(),
-            "workers": workers,
-            "budgets": self.budgets,
-            "paused": self.paused,
-            "counts": self.counts,
-            "unable": self.all_unable(),
-            "nominal_ms": self.nominal_ms,
-            "clocks": self.time.all_ahead(),
-            "judged_ahead": self.judged_ahead(now),
-            "journal": format!("{:016x}", self.journal),
-        })
+    fn status(&self, now: u64) -> OrchestratorStatus {
+        let enabled = self.schedules.iter().filter(|(_, entry)| entry.definition.enabled);
+        let unable = enabled.filter_map(|(id, e)| Some((id.clone(), self.unable(&e.definition)?)));
+        OrchestratorStatus {
+            schedules: self.schedules.len() as u64,
+            runs: self.runs.len() as u64,
+            due: self.runs.values().filter(|run| run.state == RunState::Due).count() as u64,
+            workers: self.workers.values().cloned().collect(),
+            budgets: self.budgets.clone(),
+            paused: self.paused.clone(),
+            counts: self.counts,
+            unable: unable.collect(),
+            nominal_ms: self.nominal_ms,
+            clocks: self.time.all_ahead(),
+            judged_ahead: self.judged_ahead(now),
+            journal: format!("{:016x}", self.journal),
+        }
     }
 
     /// Returns why no worker can do the runs of a schedule, for people; `None` when a worker
@@ -145,23 +260,30 @@ impl OrchestratorState {
         })
     }
 
-    fn all_unable(&self) -> BTreeMap<&str, String> {
-        let enabled = self.schedules.iter().filter(|(_, entry)| entry.definition.enabled);
-        enabled
-            .filter_map(|(id, entry)| Some((id.as_str(), self.unable(&entry.definition)?)))
-            .collect()
-    }
-
-    /// Returns a run that has not ended as JSON. If the run waits and no worker can do it, the
-    /// reason says so.
-    fn run_json(&self, run: &Run, now: u64) -> Value {
-        let mut told = run_json(run, now);
-        if run.state == RunState::Due
-            && let Some(why) = self.unable(&run.definition)
-        {
-            told["reason"] = json!(why);
+    fn run_info(&self, run: &Run, now: u64) -> RunInfo {
+        let unable = (run.state == RunState::Due).then(|| self.unable(&run.definition)).flatten();
+        let tasks = run.definition.tasks.iter().zip(&run.tasks);
+        let tasks =
+            tasks.zip(states(&run.definition, &run.tasks)).map(|((task, record), state)| {
+                TaskInfo { name: task.name().to_owned(), ended: record.ended, state }
+            });
+        RunInfo {
+            run: run.id,
+            schedule: run.schedule.clone(),
+            target: run.target.clone(),
+            tick_ms: run.tick_ms,
+            state: run.state,
+            reason: unable.unwrap_or_else(|| run.reason.clone()),
+            attempt: run.attempt,
+            token: run.token,
+            node: run.node.clone(),
+            key: run.key.clone(),
+            progress: run.progress,
+            started_ms: run.started_ms,
+            age_ms: now.saturating_sub(run.since),
+            remaining_ms: run.until.saturating_sub(now),
+            tasks: tasks.collect(),
         }
-        told
     }
 
     // ---- read by the node's own threads ---------------------------------------------------------
@@ -241,33 +363,4 @@ impl OrchestratorState {
     pub fn budgets(&self) -> &BTreeMap<String, RunBudget> {
         &self.budgets
     }
-}
-
-fn worker_json(w: &Worker) -> Value {
-    json!({
-        "node": w.name, "session": w.session.0, "kinds": w.kinds, "labels": w.labels, "version": w.version,
-        "capacity": w.capacity, "running": w.running,
-    })
-}
-
-/// Returns a run that has not ended as JSON.
-fn run_json(r: &Run, now: u64) -> Value {
-    let tasks = r.definition.tasks.iter().zip(&r.tasks).zip(states(&r.definition, &r.tasks));
-    json!({
-        "run": r.id,
-        "schedule": r.schedule,
-        "target": r.target,
-        "tick_ms": r.tick_ms,
-        "state": r.state,
-        "reason": r.reason,
-        "attempt": r.attempt,
-        "token": r.token.0,
-        "node": r.node,
-        "key": r.key,
-        "progress": f64::from(r.progress) / 1000.0,
-        "started_ms": r.started_ms,
-        "age_ms": now.saturating_sub(r.since),
-        "remaining_ms": r.until.saturating_sub(now),
-        "tasks": tasks.map(|((t, m), state)| json!({"name": t.name(), "ended": m.ended, "state": state})).collect::<Vec<_>>(),
-    })
 }

@@ -151,7 +151,6 @@ pub struct HistoryRecord {
     /// Number of the last attempt.
     pub attempt: u32,
     /// Token of the last attempt.
-    #[serde(serialize_with = "number")]
     pub token: Token,
     /// Name of the last worker.
     pub node: String,
@@ -166,10 +165,6 @@ pub struct HistoryRecord {
     pub tasks: BTreeMap<String, TaskState>,
 }
 
-fn number<S: serde::Serializer>(token: &Token, s: S) -> Result<S::Ok, S::Error> {
-    s.serialize_u64(token.0)
-}
-
 /// A pause, during which nothing is started.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, serde::Serialize)]
 pub struct Pause {
@@ -180,11 +175,12 @@ pub struct Pause {
 }
 
 /// A session that takes work.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, serde::Serialize)]
 pub struct Worker {
     /// Session of the worker.
     pub session: SessionId,
     /// Name of the session.
+    #[serde(rename = "node")]
     pub name: String,
     /// Kinds of tasks that the worker has handlers for, sorted.
     pub kinds: Vec<String>,
@@ -197,6 +193,7 @@ pub struct Worker {
     /// Number of runs that the worker has.
     pub running: u32,
     /// Time at which a worker of this name first joined, UTC ms.
+    #[serde(skip)]
     pub since_ms: i64,
 }
 

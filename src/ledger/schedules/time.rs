@@ -62,9 +62,9 @@ impl ClusterTime {
     }
 
     /// Returns how far each node's wall clock is ahead of the wall time, ms.
-    pub(super) fn all_ahead(&self) -> BTreeMap<&str, i64> {
+    pub(super) fn all_ahead(&self) -> BTreeMap<String, i64> {
         let offset = self.offset_ms.unwrap_or(0);
-        self.said.iter().map(|(name, said)| (name.as_str(), said.offset_ms - offset)).collect()
+        self.said.iter().map(|(name, said)| (name.clone(), said.offset_ms - offset)).collect()
     }
 
     /// Returns the median of the reported offsets. If two are in the middle, the one nearer to
@@ -305,7 +305,7 @@ impl OrchestratorState {
 
     /// Returns the schedules whose ticks have been judged further ahead than a clock may be,
     /// each with its last watermark, UTC ms.
-    pub(super) fn judged_ahead(&self, clock: u64) -> BTreeMap<&str, i64> {
+    pub(super) fn judged_ahead(&self, clock: u64) -> BTreeMap<String, i64> {
         let Some(present) = self.time.at(clock) else { return BTreeMap::new() };
         let last = |entry: &ScheduleEntry| {
             entry
@@ -317,7 +317,7 @@ impl OrchestratorState {
         };
         self.schedules
             .iter()
-            .filter_map(|(id, entry)| last(entry).map(|mark| (id.as_str(), mark)))
+            .filter_map(|(id, entry)| last(entry).map(|mark| (id.clone(), mark)))
             .collect()
     }
 }

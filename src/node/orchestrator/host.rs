@@ -9,8 +9,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
-use serde_json::{Value, json};
-
 use super::group_targets::group_targets;
 use super::phase::{GATE_LIMIT_NS, HostAnswer, POSTPONE_MS, RunEnd};
 use super::{HostGate, HostTopology, Orchestrator, OrchestratorCore};
@@ -100,15 +98,21 @@ impl ShardDirectory {
         self.heard.insert(id.to_owned());
     }
 
-    /// Returns as JSON, for each schedule, the number of its shards and the last failure.
-    pub(super) fn told(&self) -> Value {
-        let told = |known: &KnownShards| json!({"count": known.shards.as_ref().map(Vec::len), "failure": known.failure});
-        self.known
-            .iter()
-            .map(|(id, known)| (id.clone(), told(known)))
-            .collect::<serde_json::Map<_, _>>()
-            .into()
+    /// Returns the result of the last topology lookup of each schedule.
+    pub(super) fn status(&self) -> BTreeMap<String, TopologyStatus> {
+        let status = |known: &KnownShards| TopologyStatus {
+            count: known.shards.as_ref().map(Vec::len),
+            failure: known.failure.clone(),
+        };
+        self.known.iter().map(|(id, known)| (id.clone(), status(known))).collect()
     }
+}
+
+/// The number of shards that the topology has reported, and its last error.
+#[derive(serde::Serialize)]
+pub(super) struct TopologyStatus {
+    count: Option<usize>,
+    pub(super) failure: Option<String>,
 }
 
 /// Refuses shards that cannot be targets.

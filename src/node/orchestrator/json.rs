@@ -1,47 +1,28 @@
-//! JSON forms of options and queries, the same in every language.
+//! JSON forms of options, queries, status and health, the same in every language.
 
-use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
+use super::drive::ScheduleDriver;
 use super::{Orchestrator, OrchestratorOptions, RunNow};
+use crate::base::json::parse_options;
+use crate::base::sync::lock;
 use crate::base::{Error, Result};
-use crate::ledger::schedules::OrchQuery;
-use crate::node::options::json_object;
+use crate::engine::LedgerReader;
+use crate::ledger::schedules::{OrchQuery, STEP_MS};
 
 /// Longest ramp-up, ms: a day.
 const RAMP_UP_MAX_MS: u64 = 86_400_000;
 /// Largest offset of a wall clock, ms: a day.
 const OFFSET_MAX_MS: u64 = 86_400_000;
 
-/// JSON form of [`OrchestratorOptions`].
-#[derive(serde::Deserialize)]
-#[serde(deny_unknown_fields, default)]
-struct OrchestratorOptionsJson {
-    labels: BTreeMap<String, String>,
-    version: u32,
-    capacity: u32,
-    drive: bool,
-    ramp_up_ms: u64,
-    lock_only: bool,
-    wall_offset_ms: i64,
-}
-
-impl Default for OrchestratorOptionsJson {
-    fn default() -> OrchestratorOptionsJson {
-        let given = OrchestratorOptions::default();
-        let ramp_up_ms = given.ramp_up.as_millis() as u64;
-        OrchestratorOptionsJson {
-            labels: given.labels,
-            version: given.version,
-            capacity: given.capacity,
-            drive: given.drive,
-            ramp_up_ms,
-            lock_only: false,
-            wall_offset_ms: 0,
-        }
-    }
+pub(super) fn milliseconds<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> std::result::Result<Duration, D::Error> {
+    u64::deserialize(deserializer).map(Duration::from_millis)
 }
 
 impl OrchestratorOptions {
@@ -51,29 +32,14 @@ impl OrchestratorOptions {
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`] saying what is wrong.
     pub fn from_json(text: &str) -> Result<OrchestratorOptions> {
-        let given: OrchestratorOptionsJson = json_object("options", text)?;
-        if given.ramp_up_ms > RAMP_UP_MAX_MS {
-            return Err(Error::invalid(
-                "ramp_up_ms",
-                format_args!("{} is above {RAMP_UP_MAX_MS}", given.ramp_up_ms),
-            ));
+        let options: OrchestratorOptions = parse_options("options", text)?;
+        if options.ramp_up > Duration::from_millis(RAMP_UP_MAX_MS) {
+            return Err(Error::invalid("ramp_up_ms", format_args!("exceeds {RAMP_UP_MAX_MS}")));
         }
-        if given.wall_offset_ms.unsigned_abs() > OFFSET_MAX_MS {
-            return Err(Error::invalid(
-                "wall_offset_ms",
-                format_args!("{} is beyond {OFFSET_MAX_MS}", given.wall_offset_ms),
-            ));
+        if options.wall_offset_ms.unsigned_abs() > OFFSET_MAX_MS {
+            return Err(Error::invalid("wall_offset_ms", format_args!("exceeds {OFFSET_MAX_MS}")));
         }
-        Ok(OrchestratorOptions {
-            labels: given.labels,
-            version: given.version,
-            capacity: given.capacity,
-            drive: given.drive,
-            ramp_up: Duration::from_millis(given.ramp_up_ms),
-            lock_only: given.lock_only,
-            wall_offset_ms: given.wall_offset_ms,
-            ..OrchestratorOptions::default()
-        })
+        Ok(options)
     }
 }
 
@@ -84,7 +50,7 @@ impl RunNow {
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`] saying what is wrong.
     pub fn from_json(text: &str) -> Result<RunNow> {
-        json_object("how", text)
+        parse_options("how", text)
     }
 }
 
@@ -116,15 +82,106 @@ impl Orchestrator {
             "run" => OrchQuery::Run(number),
             "runs" => OrchQuery::Runs { limit },
             "next" => return Ok(json!(self.next_fires(name, None, limit as usize)?)),
-            "themis" => return self.get_themis(name),
-            "themis_list" => return self.list_themis(name),
+            "themis" => return Ok(json!(self.export_themis(&self.schedule(name)?)?)),
+            "themis_list" => return Ok(json!(self.list_themis(name)?)),
             "themis_job" => return self.themis_job(number),
-            "themis_jobs" => return self.themis_jobs(number != 0),
+            "themis_jobs" => return Ok(self.themis_jobs(number != 0)?.into()),
             "status" => return self.status(),
             "health" => return self.health(),
             "handlers" => return Ok(json!(self.handlers())),
             other => return Err(Error::invalid("what", format_args!("{other:?} is no question"))),
         };
-        self.ask(&query)
+        Ok(json!(self.ask(query)?))
+    }
+
+    /// Returns the status of this orchestrator and of all schedules, as JSON. It has the fields
+    /// of [`crate::ledger::schedules::OrchestratorStatus`], and:
+    /// - `node`, `drives` (whether this node gives out work), `running` (its number of
+    ///   attempts), `closed`.
+    /// - `figures`: this node's metrics. `start_lag`, `claim_latency` and `run_duration`, each
+    ///   with `_p50_ms` and `_p99_ms`, are quantiles of its times, rounded up to a class.
+    /// - `waiting`, on the node that gives out work: the number of starts that lack something,
+    ///   by what they lack (`room`, `start`, `budget NAME`).
+    /// - `shards`, on the node that gives out work: what the topology has said, by schedule.
+    /// - `warnings`: locks that are shorter than the runs that they are for.
+    /// - `weaker_modes`, and `zone_data` (the version of the time zone data).
+    ///
+    /// # Errors
+    /// The errors common to all calls.
+    pub fn status(&self) -> Result<Value> {
+        let shared = self.shared()?;
+        let mut status = json!(shared.engine().orchestrator_status()?);
+        let figures = lock(&shared.figures).clone();
+        status["node"] = json!(self.node());
+        let election = lock(&shared.election);
+        let driver = election.planner();
+        status["drives"] = json!(driver.is_some());
+        status["waiting"] = json!(driver.map(ScheduleDriver::waiting).unwrap_or_default());
+        drop(election);
+        status["running"] = json!(lock(&shared.runs).len());
+        for (name, times) in [
+            ("start_lag", &figures.lags),
+            ("claim_latency", &figures.claims),
+            ("run_duration", &figures.durations),
+        ] {
+            status[format!("{name}_p50_ms")] = json!(times.share_ms(0.5));
+            status[format!("{name}_p99_ms")] = json!(times.share_ms(0.99));
+        }
+        status["figures"] = json!(figures);
+        status["zone_data"] = json!(crate::orchestrator::calendar::zone_data());
+        status["shards"] = json!(lock(&shared.shards).status());
+        status["weaker_modes"] = json!(shared.weaker_modes());
+        status["warnings"] = json!(self.short_locks());
+        status["closed"] = json!(shared.closed.load(SeqCst));
+        Ok(status)
+    }
+
+    /// Returns the health of the schedules:
+    /// `{"status": "healthy" | "degraded" | "unhealthy", "reasons": [..], "running": 0}`.
+    ///
+    /// Unhealthy: there are schedules, but no worker has joined. Degraded: runs are stuck or
+    /// were lost, no worker can do a schedule's tasks, the topology fails, a clock is wrong, a
+    /// lock is too short for its runs, or a weaker mode is on.
+    ///
+    /// # Errors
+    /// The errors common to all calls.
+    pub fn health(&self) -> Result<Value> {
+        let shared = self.shared()?;
+        let status = shared.engine().orchestrator_status()?;
+        let no_workers = status.schedules > 0 && status.workers.is_empty();
+        let mut reasons = Vec::from_iter(no_workers.then(|| "no worker has joined".to_owned()));
+        let failures = [
+            (status.counts.stuck, "runs did not stop when told"),
+            (status.counts.lost, "attempts were lost with their worker"),
+        ];
+        reasons
+            .extend(failures.iter().filter(|(n, _)| *n > 0).map(|(n, why)| format!("{n} {why}")));
+        for (id, topology) in lock(&shared.shards).status() {
+            reasons.extend(topology.failure.map(|why| format!("shards of {id}: {why}")));
+        }
+        reasons.extend(status.unable.iter().map(|(id, why)| format!("schedule {id}: {why}")));
+        reasons.extend(self.short_locks());
+        for (node, ahead_ms) in status.clocks.into_iter().filter(|(_, ms)| ms.abs() > STEP_MS) {
+            let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
+            reasons.push(format!(
+                "the clock of {node} is {} s {direction} the time that the nodes agree on: set it \
+                 right",
+                ahead_ms.abs() / 1_000
+            ));
+        }
+        for (id, upto_ms) in status.judged_ahead {
+            let ahead_s = upto_ms.saturating_sub(shared.present_ms()) / 1_000;
+            reasons.push(format!(
+                "schedule {id} rests for {ahead_s} s: a clock was ahead, and its ticks up to then \
+                 were started or judged; reset it to have them started when they come"
+            ));
+        }
+        reasons.extend(shared.weaker_modes());
+        let health = match (no_workers, reasons.is_empty()) {
+            (true, _) => "unhealthy",
+            (false, false) => "degraded",
+            (false, true) => "healthy",
+        };
+        Ok(json!({"status": health, "reasons": reasons, "running": status.runs}))
     }
 }

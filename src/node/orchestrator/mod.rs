@@ -30,6 +30,8 @@ pub use context::{Stop, TaskContext, TaskResult};
 pub use host::ShardList;
 pub use verbs::RunNow;
 
+pub use crate::ledger::schedules::{RunScope, RunState};
+
 use self::clock_report::WallClockReport;
 use self::drive::ScheduleDriver;
 use self::host::ShardDirectory;
@@ -83,7 +85,8 @@ impl std::fmt::Debug for Handler {
 }
 
 /// Options of an orchestrator.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Deserialize)]
+#[serde(deny_unknown_fields, default)]
 pub struct OrchestratorOptions {
     /// Labels of this node, which schedules may ask for.
     pub labels: BTreeMap<String, String>,
@@ -96,8 +99,10 @@ pub struct OrchestratorOptions {
     /// Duration of the ramp-up, which begins when this node begins to give out work. Until its
     /// end the node starts at most [`OrchestratorOptions::ramp_starts`] runs a second and
     /// worker.
+    #[serde(rename = "ramp_up_ms", deserialize_with = "json::milliseconds")]
     pub ramp_up: Duration,
     /// Most starts a second and worker during the ramp-up.
+    #[serde(skip)]
     pub ramp_starts: u32,
     /// Weaker mode for a host that comes from ThemisDB. The orchestrator has schedules and ticks
     /// of its own, kept in memory. Only the lock of [`Orchestrator::set_distributed_lock`]

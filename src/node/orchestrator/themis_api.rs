@@ -3,13 +3,15 @@
 
 use std::collections::HashMap;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::Orchestrator;
 use crate::base::sync::lock;
-use crate::base::{Error, Result, Status};
-use crate::ledger::schedules::{OrchQuery, STEP_MS, Schedule};
-use crate::orchestrator::themis;
+use crate::base::{Error, Result, Status, json};
+use crate::engine::LedgerReader;
+use crate::ledger::schedules::{OrchQuery, OrchQueryResult, Schedule, ScheduleInfo};
+use crate::orchestrator::calendar::Calendar;
+use crate::orchestrator::themis::{self, ThemisSchedule};
 
 /// The interval of `max_schedule_changes_per_interval`, ms.
 const INTERVAL_MS: u64 = 60_000;
@@ -40,14 +42,10 @@ impl ChangeRateLimiter {
     }
 }
 
-fn parsed(name: &str, text: &str) -> Result<Value> {
-    serde_json::from_str(text).map_err(|e| Error::invalid(name, e))
-}
-
 impl Orchestrator {
     fn count_change(&self, id: &str, allowed: &Schedule) -> Result<()> {
         let shared = &self.0.shared;
-        lock(&shared.churn).count(id, themis::changes_allowed(allowed), shared.local_ms())
+        lock(&shared.churn).count(id, themis::changes_allowed(allowed).into(), shared.local_ms())
     }
 
     /// Writes a schedule given in ThemisDB's JSON form; [`themis`] says how its fields are
@@ -57,7 +55,7 @@ impl Orchestrator {
     /// As [`Orchestrator::put_json`]; [`Status::Limit`] for more changes on this node within a
     /// minute than the schedule allows.
     pub fn put_themis(&self, text: &str, expected: Option<u64>) -> Result<u64> {
-        let schedule = themis::from_json(&parsed("schedule", text)?)?;
+        let schedule = themis::from_json(&json::parse_object("schedule", text)?)?;
         self.count_change(&schedule.id, &schedule)?;
         self.put(&schedule, expected)
     }
@@ -68,8 +66,8 @@ impl Orchestrator {
     /// # Errors
     /// As [`Orchestrator::put_themis`]; [`Status::InvalidArgument`] when there is none.
     pub fn replace_themis(&self, id: &str, text: &str) -> Result<u64> {
-        let (old, revision) = self.definition(id)?;
-        let new = themis::replaced(&old, parsed("schedule", text)?)?;
+        let ScheduleInfo { definition: old, revision, .. } = self.schedule(id)?;
+        let new = themis::replaced(&old, &json::parse_object("schedule", text)?)?;
         self.count_change(id, &old)?;
         self.put(&new, Some(revision))
     }
@@ -80,129 +78,51 @@ impl Orchestrator {
     /// As [`Orchestrator::replace_themis`]; [`Status::Fenced`] when somebody else writes at the
     /// same time.
     pub fn patch_themis(&self, id: &str, patch: &str) -> Result<u64> {
-        let patch = parsed("patch", patch)?;
-        let (schedule, revision) = self.definition(id)?;
-        let new = themis::apply_patch(&schedule, &patch)?;
+        let patch = json::parse_object("patch", patch)?;
+        let ScheduleInfo { definition: schedule, revision, .. } = self.schedule(id)?;
+        let new = themis::apply_patch(&schedule, patch)?;
         self.count_change(id, &schedule)?;
         self.put(&new, Some(revision))
     }
 
-    /// Returns a schedule in ThemisDB's JSON form.
-    ///
-    /// # Errors
-    /// [`Status::InvalidArgument`] when there is none.
-    pub fn get_themis(&self, id: &str) -> Result<Value> {
-        let (schedule, _) = self.definition(id)?;
-        let told = self.ask(&OrchQuery::Schedule(id.to_owned()))?;
-        let next = self.next_fires(id, None, 1)?.first().copied();
-        Ok(themis::to_json(&schedule, &told, next))
+    /// Converts a schedule to ThemisDB's form.
+    pub(super) fn export_themis(&self, info: &ScheduleInfo) -> Result<ThemisSchedule> {
+        let next = Calendar::new(&info.definition)?.next(self.0.shared.present_ms());
+        Ok(ThemisSchedule::export(info, next))
     }
 
-    /// Returns the schedules of a tenant, or all for an empty name, in ThemisDB's JSON form and
-    /// sorted by id.
-    ///
-    /// # Errors
-    /// The errors common to all calls.
-    pub fn list_themis(&self, tenant: &str) -> Result<Value> {
-        let found = self.ask(&OrchQuery::Schedules { after: String::new(), limit: LIST_MAX })?;
-        let ids =
-            found.as_array().into_iter().flatten().filter_map(|s| s["definition"]["id"].as_str());
-        let entries = ids.map(|id| self.get_themis(id)).collect::<Result<Vec<_>>>()?;
-        Ok(entries.into_iter().filter(|e| tenant.is_empty() || e["tenant_id"] == tenant).collect())
+    /// Returns the schedules of a tenant, or all for an empty name, sorted by ID.
+    pub(super) fn list_themis(&self, tenant: &str) -> Result<Vec<ThemisSchedule>> {
+        let all = self.shared()?.engine().list_schedules("", LIST_MAX)?;
+        let mut all = all.iter().map(|s| self.export_themis(s)).collect::<Result<Vec<_>>>()?;
+        all.retain(|schedule| tenant.is_empty() || schedule.tenant_id == tenant);
+        Ok(all)
     }
 
-    /// Returns a run in ThemisDB's form of a job; null if there is none.
-    ///
-    /// # Errors
-    /// The errors common to all calls.
-    pub fn themis_job(&self, run: u64) -> Result<Value> {
-        Ok(themis::job(&self.ask(&OrchQuery::Run(run))?))
+    /// Returns a run as a ThemisDB job; null if it does not exist.
+    pub(super) fn themis_job(&self, run: u64) -> Result<Value> {
+        Ok(match self.ask(OrchQuery::Run(run))? {
+            OrchQueryResult::ActiveRun(run) => themis::active_job(&run),
+            OrchQueryResult::FinishedRun { schedule, record } => {
+                themis::finished_job(&schedule, &record)
+            }
+            _ => Value::Null,
+        })
     }
 
-    /// Returns runs in ThemisDB's form of jobs: first those that have not ended, then, unless
-    /// `active_only` is set, those in the histories.
-    ///
-    /// # Errors
-    /// The errors common to all calls.
-    pub fn themis_jobs(&self, active_only: bool) -> Result<Value> {
-        let mut jobs: Vec<Value> =
-            each(&self.ask(&OrchQuery::Runs { limit: LIST_MAX })?).map(themis::job).collect();
+    /// Returns the active runs as ThemisDB jobs, then the finished ones unless `active_only`.
+    pub(super) fn themis_jobs(&self, active_only: bool) -> Result<Vec<Value>> {
+        let ledger = self.shared()?.engine();
+        let mut jobs: Vec<_> =
+            ledger.active_runs(LIST_MAX)?.iter().map(themis::active_job).collect();
         if !active_only {
-            let schedules =
-                self.ask(&OrchQuery::Schedules { after: String::new(), limit: LIST_MAX })?;
-            for id in each(&schedules).filter_map(|s| s["definition"]["id"].as_str()) {
-                let lines =
-                    self.ask(&OrchQuery::History { schedule: id.to_owned(), limit: LIST_MAX })?;
-                jobs.extend(
-                    each(&lines).filter(|line| line["run"].as_u64().unwrap_or(0) != 0).map(
-                        |line| {
-                            let mut line = line.clone();
-                            line["schedule"] = json!(id);
-                            themis::job(&line)
-                        },
-                    ),
-                );
+            for ScheduleInfo { definition, .. } in ledger.list_schedules("", LIST_MAX)? {
+                let history = ledger.schedule_history(&definition.id, LIST_MAX)?;
+                // Skipped ticks have a history record but no run.
+                let runs = history.iter().filter(|record| record.run != 0);
+                jobs.extend(runs.map(|record| themis::finished_job(&definition.id, record)));
             }
         }
-        Ok(jobs.into())
+        Ok(jobs)
     }
-
-    /// Returns the health of the schedules:
-    /// `{"status": "healthy" | "degraded" | "unhealthy", "reasons": [..], "running": 0}`.
-    ///
-    /// Unhealthy: there are schedules, but no worker has joined. Degraded: runs are stuck or
-    /// were lost, no worker can do a schedule's tasks, the topology fails, a clock is wrong, a
-    /// lock is too short for its runs, or a weaker mode is on.
-    ///
-    /// # Errors
-    /// The errors common to all calls.
-    pub fn health(&self) -> Result<Value> {
-        let status = self.status()?;
-        let (mut reasons, mut word) = (Vec::new(), "healthy");
-        for (count, what) in [
-            ("stuck", "runs did not stop when told"),
-            ("lost", "attempts were lost with their worker"),
-        ] {
-            if let Some(n) = status["counts"][count].as_u64().filter(|n| *n > 0) {
-                reasons.push(format!("{n} {what}"));
-            }
-        }
-        for (id, told) in status["shards"].as_object().into_iter().flatten() {
-            reasons.extend(told["failure"].as_str().map(|why| format!("shards of {id}: {why}")));
-        }
-        for (id, why) in status["unable"].as_object().into_iter().flatten() {
-            reasons.push(format!("schedule {id}: {}", why.as_str().unwrap_or_default()));
-        }
-        reasons.extend(each(&status["warnings"]).filter_map(Value::as_str).map(str::to_owned));
-        for (node, ahead_ms) in status["clocks"].as_object().into_iter().flatten() {
-            if let Some(ahead_ms) = ahead_ms.as_i64().filter(|ms| ms.abs() > STEP_MS) {
-                let (s, word) =
-                    (ahead_ms.abs() / 1_000, if ahead_ms > 0 { "ahead of" } else { "behind" });
-                reasons.push(format!("the clock of {node} is {s} s {word} the time that the nodes agree on: set it right"));
-            }
-        }
-        for (id, upto_ms) in status["judged_ahead"].as_object().into_iter().flatten() {
-            let ahead_s =
-                upto_ms.as_i64().unwrap_or(0).saturating_sub(self.0.shared.present_ms()) / 1_000;
-            reasons.push(format!(
-                "schedule {id} rests for {ahead_s} s: a clock was ahead, and its ticks up to then were started or judged; \
-                 reset it to have them started when they come"
-            ));
-        }
-        reasons.extend(each(&status["weaker_modes"]).filter_map(Value::as_str).map(str::to_owned));
-        if !reasons.is_empty() {
-            word = "degraded";
-        }
-        if status["schedules"].as_u64().unwrap_or(0) > 0
-            && each(&status["workers"]).next().is_none()
-        {
-            reasons.insert(0, "no worker has joined".to_owned());
-            word = "unhealthy";
-        }
-        Ok(json!({"status": word, "reasons": reasons, "running": status["runs"]}))
-    }
-}
-
-fn each(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }

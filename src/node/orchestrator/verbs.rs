@@ -3,15 +3,12 @@
 use crate::base::sync::lock;
 use crate::engine::LedgerReader;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
 
-use serde_json::{Value, json};
-
-use super::drive::ScheduleDriver;
 use super::{Handler, Orchestrator, OrchestratorCore};
 use crate::base::{Error, Result, Status};
 use crate::ledger::schedules::{
-    self, OrchAnswer, OrchOp, OrchQuery, OrchestratorState, RunScope, Schedule, is_name,
+    self, OrchAnswer, OrchOp, OrchQuery, OrchQueryResult, OrchestratorState, RunScope, Schedule,
+    ScheduleInfo, is_name,
 };
 use crate::orchestrator::calendar::Calendar;
 use crate::orchestrator::{read, themis};
@@ -38,7 +35,7 @@ pub struct RunNow {
 
 impl OrchestratorCore {
     /// Returns the named weaker modes that are on.
-    fn weaker_modes(&self) -> Vec<String> {
+    pub(super) fn weaker_modes(&self) -> Vec<String> {
         let mut modes = Vec::new();
         if self.options.lock_only {
             modes.push(match &*lock(&self.locks) {
@@ -57,7 +54,7 @@ impl OrchestratorCore {
 }
 
 impl Orchestrator {
-    fn shared(&self) -> Result<&Arc<OrchestratorCore>> {
+    pub(super) fn shared(&self) -> Result<&Arc<OrchestratorCore>> {
         self.0.shared.check()?;
         Ok(&self.0.shared)
     }
@@ -179,7 +176,7 @@ impl Orchestrator {
     pub fn enable(&self, id: &str, enabled: bool) -> Result<()> {
         // Repeated when somebody else writes between the read and the write.
         loop {
-            let (mut schedule, revision) = self.definition(id)?;
+            let ScheduleInfo { definition: mut schedule, revision, .. } = self.schedule(id)?;
             if schedule.enabled == enabled {
                 return Ok(());
             }
@@ -191,26 +188,22 @@ impl Orchestrator {
         }
     }
 
-    /// Returns a schedule's definition and revision.
+    /// Returns a schedule and its current state.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] when there is none.
-    pub fn definition(&self, id: &str) -> Result<(Schedule, u64)> {
-        let answer = self.ask(&OrchQuery::Schedule(id.to_owned()))?;
-        let revision = answer["revision"].as_u64().ok_or_else(|| self.unknown(id))?;
-        let definition = serde_json::from_value(answer["definition"].clone());
-        Ok((
-            definition
-                .map_err(|e| Error::new(Status::Internal, format!("a stored schedule: {e}")))?,
-            revision,
-        ))
+    /// [`Status::InvalidArgument`] if it does not exist.
+    pub fn schedule(&self, id: &str) -> Result<ScheduleInfo> {
+        match self.ask(OrchQuery::Schedule(id.to_owned()))? {
+            OrchQueryResult::Schedule(info) => Ok(*info),
+            _ => Err(self.unknown(id)),
+        }
     }
 
-    /// Answers a query in JSON, see [`OrchQuery`].
+    /// Executes a query.
     ///
     /// # Errors
     /// The errors common to all calls.
-    pub fn ask(&self, query: &OrchQuery) -> Result<Value> {
+    pub fn ask(&self, query: OrchQuery) -> Result<OrchQueryResult> {
         self.shared()?.engine().ask(query)
     }
 
@@ -221,7 +214,7 @@ impl Orchestrator {
     pub fn run_now(&self, id: &str, how: &RunNow) -> Result<u64> {
         let shared = self.shared()?;
         if !how.target.is_empty()
-            && matches!(self.definition(id)?.0.scope, None | Some(RunScope::Singleton))
+            && matches!(self.schedule(id)?.definition.scope, None | Some(RunScope::Singleton))
         {
             let text = format_args!("the schedule {id:?} runs on any node, so it has no targets");
             return Err(Error::invalid("target", text));
@@ -248,7 +241,7 @@ impl Orchestrator {
     /// # Errors
     /// As [`Orchestrator::run_now`]; [`Status::InvalidArgument`] for more than 10 000 ticks.
     pub fn backfill(&self, id: &str, target: &str, from_ms: i64, to_ms: i64) -> Result<Vec<u64>> {
-        let calendar = Calendar::new(&self.definition(id)?.0)?;
+        let calendar = Calendar::new(&self.schedule(id)?.definition)?;
         let mut ticks = Vec::new();
         let mut at = from_ms.saturating_sub(1);
         while let Some(tick) = calendar.next(at).filter(|t| *t <= to_ms) {
@@ -341,8 +334,7 @@ impl Orchestrator {
     /// [`Status::InvalidArgument`] when there is none.
     pub fn next_fires(&self, id: &str, after_ms: Option<i64>, count: usize) -> Result<Vec<i64>> {
         let shared = self.shared()?;
-        let (schedule, _) = self.definition(id)?;
-        let calendar = Calendar::new(&schedule)?;
+        let calendar = Calendar::new(&self.schedule(id)?.definition)?;
         let mut at = after_ms.unwrap_or_else(|| shared.present_ms());
         let mut fires = Vec::new();
         while let Some(tick) = calendar.next(at).filter(|_| fires.len() < count.min(LIST_MAX)) {
@@ -352,51 +344,9 @@ impl Orchestrator {
         Ok(fires)
     }
 
-    /// Returns the status of this orchestrator and of all schedules, as JSON. It has the fields
-    /// of [`OrchQuery::Status`], and:
-    /// - `node`, `drives` (whether this node gives out work), `running` (its number of
-    ///   attempts), `closed`.
-    /// - `figures`: this node's metrics. `start_lag`, `claim_latency` and `run_duration`, each
-    ///   with `_p50_ms` and `_p99_ms`, are quantiles of its times, rounded up to a class.
-    /// - `waiting`, on the node that gives out work: the number of starts that lack something,
-    ///   by what they lack (`room`, `start`, `budget NAME`).
-    /// - `shards`, on the node that gives out work: what the topology has said, by schedule.
-    /// - `warnings`: locks that are shorter than the runs that they are for.
-    /// - `weaker_modes`, and `zone_data` (the version of the time zone data).
-    ///
-    /// # Errors
-    /// The errors common to all calls.
-    pub fn status(&self) -> Result<Value> {
-        let shared = self.shared()?;
-        let mut status = self.ask(&OrchQuery::Status)?;
-        let figures = lock(&shared.figures).clone();
-        status["node"] = json!(self.node());
-        let election = lock(&shared.election);
-        let driver = election.planner();
-        status["drives"] = json!(driver.is_some());
-        status["waiting"] = json!(driver.map(ScheduleDriver::waiting).unwrap_or_default());
-        drop(election);
-        status["running"] = json!(lock(&shared.runs).len());
-        for (name, times) in [
-            ("start_lag", &figures.lags),
-            ("claim_latency", &figures.claims),
-            ("run_duration", &figures.durations),
-        ] {
-            status[format!("{name}_p50_ms")] = json!(times.share_ms(0.5));
-            status[format!("{name}_p99_ms")] = json!(times.share_ms(0.99));
-        }
-        status["figures"] = json!(figures);
-        status["zone_data"] = json!(crate::orchestrator::calendar::zone_data());
-        status["shards"] = lock(&shared.shards).told();
-        status["weaker_modes"] = json!(shared.weaker_modes());
-        status["warnings"] = json!(self.short_locks());
-        status["closed"] = json!(shared.closed.load(SeqCst));
-        Ok(status)
-    }
-
     /// Returns a warning for each of ThemisDB's schedules whose lock may end before its runs do.
     /// A client has no copy of the ledger, and returns none.
-    fn short_locks(&self) -> Vec<String> {
+    pub(super) fn short_locks(&self) -> Vec<String> {
         let look = |state: &OrchestratorState, _| {
             state.changed_since(0).0.filter_map(themis::short_lock).collect()
         };

@@ -5,7 +5,7 @@ use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{CopyProgress, ShardCopy, ShardHost, ShardOptions, ShardRun, Shards};
+use super::{CopyProgress, ShardCommand, ShardCopy, ShardHost, ShardOptions, ShardRun, Shards};
 use crate::base::{Config, Result, SessionId, Status, Token};
 use crate::engine::LedgerReader;
 use crate::ledger::routes::{NodeState, RouteQuery, RouteQueryResult, RouteRow};
@@ -95,9 +95,16 @@ impl SmallCluster {
         let options = ShardOptions { office_ttl_ms: scaled_ms(30_000), ..ShardOptions::default() };
         let server = nodes["s"].shards(Some(Arc::new(IdleHost)), &options).unwrap();
         let router = nodes["r"].shards(None, &options).unwrap();
-        wait_until("the shards", || router.order(r#"{"define":16}"#).ok());
+        wait_until("the shards", || {
+            router.execute(ShardCommand::from_json(r#"{"define":16}"#).unwrap()).ok()
+        });
         wait_until("the group", || {
-            router.order(r#"{"group":"g","members":["s"],"shards":"0-15"}"#).ok()
+            router
+                .execute(
+                    ShardCommand::from_json(r#"{"group":"g","members":["s"],"shards":"0-15"}"#)
+                        .unwrap(),
+                )
+                .ok()
         });
         wait_until("its leader", || router.location(0).ok());
         let cluster = SmallCluster { nodes, server, router, address, gossip, _place: place };
@@ -215,7 +222,12 @@ fn a_leader_that_is_gone_for_its_peers_is_masked_until_it_is_elected_again() {
     drop(wait_until("its office, which is not concerned", || routes.enter(0).ok()));
 
     // Another group is led by the same node: it has answered the ledger since.
-    wait_until("the order", || cluster.router.order(r#"{"group":"h","members":["s"]}"#).ok());
+    wait_until("the order", || {
+        cluster
+            .router
+            .execute(ShardCommand::from_json(r#"{"group":"h","members":["s"]}"#).unwrap())
+            .ok()
+    });
     let after = wait_until("the end of the mask", || cluster.router.location(0).ok());
     assert_eq!(after, before);
 }
@@ -257,7 +269,9 @@ fn rows_arrive_although_their_news_are_lost_and_a_drain_stays() {
     cluster.server.0.core.lose_news().unwrap();
     peers.lose_news().unwrap();
     let known = || cluster.server.0.core.look(|state| state.view().table.rev).unwrap();
-    wait_until("the order", || cluster.router.order(r#"{"drain":"s"}"#).ok());
+    wait_until("the order", || {
+        cluster.router.execute(ShardCommand::from_json(r#"{"drain":"s"}"#).unwrap()).ok()
+    });
     let rev = cluster.router.0.core.look(|state| state.view().table.rev).unwrap();
     wait_until("the peers' revision", || peers.rev() >= rev);
     wait_until("the rows", || known() >= rev);

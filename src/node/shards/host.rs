@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::base::{Error, Result};
+use crate::base::{Error, Result, json};
 use crate::ledger::routes::ShardRun;
-use crate::node::options::{json_object, ttl_ms};
+use crate::node::options::ttl_ms;
 use crate::shards::{
     BalanceOptions, CopyProgress, DriverOptions, LoadWeights, NodeLoad, ShardCopy,
 };
@@ -191,7 +191,7 @@ impl ShardOptions {
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`] with the field at fault.
     pub fn from_json(text: &str) -> Result<ShardOptions> {
-        let options: ShardOptions = json_object("options", text)?;
+        let options: ShardOptions = json::parse_options("options", text)?;
         options.check()?;
         Ok(options)
     }

@@ -3,6 +3,7 @@
 
 mod answers;
 mod balance;
+mod command;
 mod core;
 mod hints;
 #[cfg(test)]
@@ -17,14 +18,14 @@ use std::sync::{Arc, Mutex, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+pub use self::command::{ShardCommand, ShardPlan};
+pub(crate) use self::command::{format_runs, parse_runs};
 pub use self::host::{ShardHost, ShardOptions};
 pub use self::reads::ReadTicket;
 pub use crate::ledger::routes::ShardRun;
 pub use crate::shards::{
     CopyProgress, LoadWeights, NodeLoad, ReadDecision, ReadLevel, ShardCopy, ShardLoad,
 };
-
-use serde_json::json;
 
 use self::answers::has_settled;
 use self::core::ShardsCore;
@@ -150,18 +151,19 @@ impl Shards {
         self.0.core.routes().ok_or_else(none)
     }
 
-    /// Carries out an order in JSON, such as `{"move":"0-4095","to":"g4"}`. `docs/shards.md` lists
-    /// them. Returns the number of the move that has begun; 0 if the order is done.
+    /// Executes a command. Returns the ID of the migration that it has started, or 0 if the command
+    /// is complete.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] for the order, [`Status::Unsafe`] with all that depends on what
     /// would be taken away, [`Status::Held`] with the move that is in the way,
     /// [`Status::Conflict`] if a row has changed since the order's `rev`.
-    pub fn order(&self, json: &str) -> Result<u64> {
+    pub fn execute(&self, command: ShardCommand) -> Result<u64> {
         check_may_block()?;
-        let (order, expected) = orders::parse(json)?;
         let core = &self.0.core;
-        let Some(order) = order else { return core.balance_now().map(|()| 0) };
+        let ShardCommand::Change { change: order, revision: expected } = command else {
+            return core.balance_now().map(|()| 0);
+        };
         let op = RouteOp::Order { order: order.clone(), expected };
         match core.execute(SessionId(0), op)? {
             RouteOutcome::Moving { id } => Ok(id),
@@ -192,41 +194,34 @@ impl Shards {
         }
     }
 
-    /// Tries an order without carrying it out. The answer in JSON has all that forbids it
-    /// (`forbidden`), the orders that the rebalancer would give after it (`orders`), and explanations
-    /// (`notes`). Without an order it has the orders that the rebalancer would give now.
+    /// Performs a dry run of a command. Without one, returns what the rebalancer would do now.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for the order, and the errors common to all calls.
-    pub fn plan(&self, json: &str) -> Result<String> {
+    /// [`Status::InvalidArgument`] if the command names a node or group that does not exist, and
+    /// the errors common to all calls.
+    pub fn plan(&self, command: Option<ShardCommand>) -> Result<ShardPlan> {
         check_may_block()?;
-        let order = match json {
-            "" => None,
-            _ => Some(orders::parse(json)?.0.unwrap_or(RouteOrder::Balance(true))),
-        };
+        let change = command.map(|command| match command {
+            ShardCommand::Change { change, .. } => change,
+            ShardCommand::Rebalance => RouteOrder::Balance(true),
+        });
         let core = &self.0.core;
-        let (plan, forbidden) = match (core.dry_run(order.as_ref())?, order) {
-            (Ok((plan, _)), _) => (plan, Vec::new()),
-            (Err(why), order) => {
-                let mut texts =
-                    order.clone().map_or(Ok(Vec::new()), |order| self.objections(why, order))?;
-                if texts.is_empty() {
-                    let refused = core.look(|state| {
-                        orders::refused(why, order.as_ref(), state.view().table, &[])
-                    });
-                    let refused = refused?;
-                    // The order itself is wrong: it names a node or a group that does not exist.
-                    if refused.status() == Status::InvalidArgument {
-                        return Err(refused);
-                    }
-                    texts.push(refused.message().to_owned());
-                }
-                (BalancePlan::default(), texts)
+        let why = match core.dry_run(change.as_ref())? {
+            Ok((BalancePlan { orders: changes, notes, .. }, _)) => {
+                return Ok(ShardPlan { rejections: Vec::new(), changes, notes });
             }
+            Err(why) => why,
         };
-        let orders: Vec<_> = plan.orders.iter().map(orders::to_json).collect();
-        let answer = json!({"forbidden": forbidden, "orders": orders, "notes": plan.notes});
-        Ok(answer.to_string())
+        let mut rejections = change.clone().map_or(Ok(Vec::new()), |c| self.objections(why, c))?;
+        if rejections.is_empty() {
+            let error =
+                core.look(|state| orders::refused(why, change.as_ref(), state.view().table, &[]))?;
+            if error.status() == Status::InvalidArgument {
+                return Err(error);
+            }
+            rejections.push(error.message().to_owned());
+        }
+        Ok(ShardPlan { rejections, ..ShardPlan::default() })
     }
 
     /// Waits until a move has ended, as this node sees it.
@@ -288,13 +283,14 @@ impl Shards {
 
     /// Answers a question in JSON: `ranges`, `route` (of the shard `number`), `groups`, `nodes`,
     /// `moves`, `why` something does not go on (`name` is a group or a node, `number` a move), or the
-    /// `plan` as [`Shards::plan`] answers (`name` is the order).
+    /// `plan` of [`Shards::plan`] (`name` is the command in JSON, or empty).
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] for the question, and the errors common to all calls.
     pub fn ask(&self, what: &str, name: &str, number: u64) -> Result<String> {
         if what == "plan" {
-            return self.plan(name);
+            let command = (!name.is_empty()).then(|| ShardCommand::from_json(name)).transpose()?;
+            return Ok(self.plan(command)?.to_json().to_string());
         }
         self.0.core.look(|state| state.view().answer(what, name, number))?.map(|v| v.to_string())
     }

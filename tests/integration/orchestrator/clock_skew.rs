@@ -116,7 +116,7 @@ fn the_clock_of_a_node_that_has_left_counts_no_more() {
         workers.run(SECOND);
         put(&workers, json!({"every_ms": 1_000}));
         workers.run(5 * SECOND);
-        let ask = |query: OrchQuery| workers.all[1].ask(&query).unwrap();
+        let ask = |query: OrchQuery| json!(workers.all[1].ask(query).unwrap());
         assert_eq!(
             ask(OrchQuery::Status)["clocks"],
             json!({"w0": 0, "w1": -offset}),
@@ -229,11 +229,12 @@ impl Old {
     }
 
     fn marks(&self) -> Value {
-        self.ledger.orch(|state| state.ask(&OrchQuery::Schedule("s".to_owned()), self.now))["watermarks"].clone()
+        let query = OrchQuery::Schedule("s".to_owned());
+        self.ledger.orch(|state| json!(state.ask(&query, self.now)))["watermarks"].clone()
     }
 
     fn status(&self) -> Value {
-        self.ledger.orch(|state| state.ask(&OrchQuery::Status, self.now))
+        self.ledger.orch(|state| json!(state.ask(&OrchQuery::Status, self.now)))
     }
 }
 

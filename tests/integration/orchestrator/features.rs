@@ -1,7 +1,6 @@
 //! The features of the orchestrator, each through the node's interface, in virtual time.
 
 use serde_json::{Value, json};
-use tenure::ledger::schedules::OrchQuery;
 use tenure::node::Simulation;
 use tenure::node::orchestrator::{RunNow, Stop, TaskContext};
 
@@ -46,15 +45,12 @@ fn ticks(done: &[(String, u64, u64)], unit: u64) -> Vec<u64> {
 }
 
 fn history(sim: &Simulation, id: &str) -> Vec<Value> {
-    let lines = sim
-        .orchestrator()
-        .ask(&OrchQuery::History { schedule: id.to_owned(), limit: 1000 })
-        .unwrap();
+    let lines = sim.orchestrator().ask_about("history", id, 1000).unwrap();
     lines.as_array().unwrap().clone()
 }
 
 fn state(sim: &Simulation, run: u64) -> String {
-    sim.orchestrator().ask(&OrchQuery::Run(run)).unwrap()["state"].as_str().unwrap().to_owned()
+    sim.orchestrator().ask_about("run", "", run).unwrap()["state"].as_str().unwrap().to_owned()
 }
 
 #[test]
@@ -263,7 +259,7 @@ fn as_many_tasks_at_once_as_the_width_and_those_that_need_a_failed_one_are_skipp
             if done.len() == 1 {
                 // While it goes on it says what has become of each.
                 running.extend(sim.next_task(sim.now_ms()));
-                let tasks = sim.orchestrator().ask(&OrchQuery::Run(run)).unwrap()["tasks"].clone();
+                let tasks = sim.orchestrator().ask_about("run", "", run).unwrap()["tasks"].clone();
                 let states: Vec<&str> = tasks
                     .as_array()
                     .unwrap()
@@ -413,7 +409,7 @@ fn a_window_that_closes_on_a_deaf_handler_leaves_it_stuck_after_the_grace() {
     assert!(task.save_checkpoint(b"late").is_err() && task.check().is_err());
     // The defaults that are promised.
     put(&sim, "plain", json!({}));
-    let (plain, _) = sim.orchestrator().definition("plain").unwrap();
+    let plain = sim.orchestrator().schedule("plain").unwrap().definition;
     assert_eq!(
         (plain.lease_ms, plain.grace_ms, plain.jitter_ms, plain.lost_retries()),
         (15_000, 30_000, 0, 0)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 use tenure::base::Status;
-use tenure::ledger::schedules::{OrchQuery, RunScope, Schedule, Task};
+use tenure::ledger::schedules::{RunScope, Schedule, Task};
 use tenure::node::Simulation;
 use tenure::node::orchestrator::{RunNow, Stop};
 
@@ -42,10 +42,7 @@ fn work(sim: &Simulation, until: u64) -> BTreeMap<i64, u32> {
 }
 
 fn history(sim: &Simulation, id: &str) -> Vec<(i64, String, String, u64)> {
-    let lines = sim
-        .orchestrator()
-        .ask(&OrchQuery::History { schedule: id.to_owned(), limit: 1000 })
-        .unwrap();
+    let lines = sim.orchestrator().ask_about("history", id, 1000).unwrap();
     let line = |l: &serde_json::Value| {
         let text = |k: &str| l[k].as_str().unwrap().to_owned();
         (
@@ -179,7 +176,7 @@ fn a_failing_task_is_tried_again_and_then_stops_what_needs_it() {
         [("a", 1), ("a", 2), ("a", 3), ("c", 1)]
     );
     assert!(second - first >= 1000 && third - second >= 2000, "{seen:?}");
-    let line = sim.orchestrator().ask(&OrchQuery::Run(run)).unwrap();
+    let line = sim.orchestrator().ask_about("run", "", run).unwrap();
     assert_eq!(
         (line["state"].as_str(), line["reason"].as_str()),
         (Some("failed"), Some("a: disk full"))
@@ -200,13 +197,13 @@ fn a_cancel_reaches_the_handler_and_a_deaf_one_is_stuck() {
     assert_eq!(task.stop(), Stop::Cancelled);
     task.finish(Err("stopped".into()));
     sim.next_task(sim.now_ms() + 10);
-    assert_eq!(sim.orchestrator().ask(&OrchQuery::Run(run)).unwrap()["state"], "cancelled");
+    assert_eq!(sim.orchestrator().ask_about("run", "", run).unwrap()["state"], "cancelled");
 
     let run = sim.orchestrator().run_now("s", &RunNow::default()).unwrap();
     let task = sim.next_task(sim.now_ms() + MINUTE).unwrap();
     sim.orchestrator().cancel(run, "by hand").unwrap();
     assert!(sim.next_task(sim.now_ms() + 6_000).is_none());
-    assert_eq!(sim.orchestrator().ask(&OrchQuery::Run(run)).unwrap()["state"], "stuck");
+    assert_eq!(sim.orchestrator().ask_about("run", "", run).unwrap()["state"], "stuck");
     // What it does from now on is refused.
     assert_eq!(task.save_checkpoint(b"x").unwrap_err().status(), Status::Fenced);
     assert_eq!(sim.orchestrator().status().unwrap()["counts"]["stuck"], 1);
@@ -224,14 +221,14 @@ fn a_run_outlives_its_lease_by_renewals_and_its_time_limit_ends_it() {
     task.progress(0.5);
     assert!(sim.next_task(sim.now_ms() + 60_000).is_none());
     task.check().unwrap();
-    assert_eq!(sim.orchestrator().ask(&OrchQuery::Run(run)).unwrap()["progress"], 0.5);
+    assert_eq!(sim.orchestrator().ask_about("run", "", run).unwrap()["progress"], 0.5);
     // Every third of 15 s, and once before it begins.
     assert_eq!(sim.orchestrator().status().unwrap()["counts"]["renewals"], 13);
     assert!(sim.next_task(sim.now_ms() + 61_000).is_none());
     assert_eq!(task.stop(), Stop::TimedOut);
     task.finish(Err("out of time".into()));
     sim.next_task(sim.now_ms() + 10);
-    assert_eq!(sim.orchestrator().ask(&OrchQuery::Run(run)).unwrap()["state"], "timed_out");
+    assert_eq!(sim.orchestrator().ask_about("run", "", run).unwrap()["state"], "timed_out");
 }
 
 #[test]

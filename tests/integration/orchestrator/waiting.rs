@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tenure::ledger::schedules::OrchQuery;
 use tenure::node::Simulation;
 use tenure::node::orchestrator::{RunNow, Stop, TaskContext};
 
@@ -250,10 +249,7 @@ fn a_tick_that_meets_a_run_is_judged_at_once_whatever_its_budget() {
         put(&sim, "s", json!({"every_ms": MINUTE, "budgets": {"disk": 1}, "overlap": overlap}));
         let first = sim.next_task(START + MINUTE).unwrap();
         quiet(&sim, 2 * MINUTE + 1);
-        let lines = sim
-            .orchestrator()
-            .ask(&OrchQuery::History { schedule: "s".to_owned(), limit: 9 })
-            .unwrap();
+        let lines = sim.orchestrator().ask_about("history", "s", 9).unwrap();
         let skipped = lines.as_array().unwrap().iter().filter(|l| l["reason"] == "overlap").count();
         assert_eq!(skipped, 2 - left, "{overlap}: {lines}");
         // Its own run has the budget: no tick waits for it that is over.
@@ -273,9 +269,8 @@ fn nothing_is_asked_again_while_nothing_changes() {
         put(&sim, &format!("s{n:03}"), json!({"budgets": {"disk": 1}}));
         ask(&sim, &format!("s{n:03}"));
     }
-    let version = |sim: &Simulation| {
-        sim.orchestrator().ask(&OrchQuery::Status).unwrap()["counts"]["claimed"].clone()
-    };
+    let version =
+        |sim: &Simulation| sim.orchestrator().status().unwrap()["counts"]["claimed"].clone();
     let (before, claimed) = (proposals(&sim), version(&sim));
     quiet(&sim, 10 * MINUTE);
     assert_eq!((proposals(&sim), version(&sim)), (before, claimed));
@@ -355,8 +350,7 @@ fn a_window_that_closes_on_what_waits_ends_its_tick() {
         json!({"cron": "0 1 * * *", "budgets": {"disk": 1}, "windows": [{"from_min": 60, "to_min": 120}]}),
     );
     quiet(&sim, 121 * MINUTE);
-    let skipped =
-        sim.orchestrator().ask(&OrchQuery::History { schedule: "s".to_owned(), limit: 9 }).unwrap();
+    let skipped = sim.orchestrator().ask_about("history", "s", 9).unwrap();
     assert_eq!(
         (skipped[0]["state"].as_str(), skipped[0]["reason"].as_str()),
         (Some("skipped"), Some("window"))

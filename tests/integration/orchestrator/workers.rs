@@ -6,7 +6,6 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tenure::base::rng::SeededRng;
 use tenure::base::{Clock, Config, VirtualClock};
-use tenure::ledger::schedules::OrchQuery;
 use tenure::node::orchestrator::{Handler, Orchestrator, OrchestratorOptions, RunNow, TaskContext};
 use tenure::node::{Env, Node};
 
@@ -78,7 +77,7 @@ impl Workers {
     /// A run, as each of them tells of it.
     pub fn told(&self, run: u64) -> Value {
         let mut told: Vec<Value> =
-            self.all.iter().map(|o| o.ask(&OrchQuery::Run(run)).unwrap()).collect();
+            self.all.iter().map(|o| o.ask_about("run", "", run).unwrap()).collect();
         told.dedup();
         assert_eq!(told.len(), 1, "{told:?}");
         told.remove(0)
@@ -97,8 +96,7 @@ impl Workers {
     }
 
     pub fn history(&self, id: &str) -> Vec<Value> {
-        let lines =
-            self.all[0].ask(&OrchQuery::History { schedule: id.to_owned(), limit: 100 }).unwrap();
+        let lines = self.all[0].ask_about("history", id, 100).unwrap();
         lines.as_array().unwrap().clone()
     }
 }

@@ -8,8 +8,8 @@ use serde_json::Value;
 use tenure::base::Result;
 use tenure::node::Node;
 use tenure::node::shards::{
-    CopyProgress, LoadWeights, NodeLoad, ShardCopy, ShardHost, ShardLoad, ShardOptions, ShardRun,
-    Shards,
+    CopyProgress, LoadWeights, NodeLoad, ShardCommand, ShardCopy, ShardHost, ShardLoad,
+    ShardOptions, ShardRun, Shards,
 };
 
 use crate::real_time::{stall_tolerant, unique_address};
@@ -83,7 +83,7 @@ impl Cluster {
         let member = Node::open(&config).unwrap();
         member.wait_ready(*LIMIT).unwrap();
         let operator = member.shards(None, &ShardOptions::default()).unwrap();
-        operator.order(r#"{"define":16}"#).unwrap();
+        operator.execute(ShardCommand::from_json(r#"{"define":16}"#).unwrap()).unwrap();
         // A busy machine may stall a server for longer than an ordinary lease.
         let options = ShardOptions { office_ttl_ms: scaled_ms(30_000), ..options };
         Cluster { address, options, operator, _member: member }
@@ -102,7 +102,9 @@ impl Cluster {
     }
 
     fn order(&self, order: &str) {
-        wait_until(order, || self.operator.order(order).is_ok());
+        wait_until(order, || {
+            self.operator.execute(ShardCommand::from_json(order).unwrap()).is_ok()
+        });
     }
 
     fn rows(&self, what: &str) -> Vec<Value> {
@@ -135,9 +137,10 @@ fn members_of_nodes_that_leave_or_die_go_to_others() {
     });
 
     let plan: Value =
-        serde_json::from_str(&cluster.operator.plan(r#"{"leave":["s2"]}"#).unwrap()).unwrap();
+        serde_json::from_str(&cluster.operator.ask("plan", r#"{"leave":["s2"]}"#, 0).unwrap())
+            .unwrap();
     assert_eq!(plan["orders"].as_array().unwrap().len(), 2, "{plan}");
-    let plan = cluster.operator.plan(r#"{"leave":["s2","s3"]}"#).unwrap();
+    let plan = cluster.operator.ask("plan", r#"{"leave":["s2","s3"]}"#, 0).unwrap();
     assert!(plan.contains("group g1 needs 2 members"), "{plan}");
     assert_eq!(cluster.groups("s2"), 2, "nothing has begun");
 

@@ -6,7 +6,9 @@ use std::time::Duration;
 use tenure::base::{Result, Status};
 use tenure::gate::{RouteDenial, Verdict};
 use tenure::node::Node;
-use tenure::node::shards::{CopyProgress, ShardCopy, ShardHost, ShardOptions, ShardRun, Shards};
+use tenure::node::shards::{
+    CopyProgress, ShardCommand, ShardCopy, ShardHost, ShardOptions, ShardRun, Shards,
+};
 
 use crate::real_time::stall_tolerant;
 use crate::waiting::{LIMIT, scaled_ms, wait_until};
@@ -79,12 +81,17 @@ fn a_lone_node_keeps_two_groups_and_moves_shards_between_them() {
     let (node, shards) = open(&host);
     let routes = shards.routes().unwrap();
     assert!(matches!(routes.enter(3), Err(RouteDenial::Unknown)));
-    shards.order(r#"{"define":16}"#).unwrap();
+    shards.execute(ShardCommand::from_json(r#"{"define":16}"#).unwrap()).unwrap();
     assert_eq!(shards.location(3).unwrap_err().status(), Status::Unavailable);
     wait_until("the node is registered", || {
-        shards.order(r#"{"group":"g1","members":["n1"],"shards":"0-15"}"#).ok()
+        shards
+            .execute(
+                ShardCommand::from_json(r#"{"group":"g1","members":["n1"],"shards":"0-15"}"#)
+                    .unwrap(),
+            )
+            .ok()
     });
-    shards.order(r#"{"group":"g2","members":["n1"]}"#).unwrap();
+    shards.execute(ShardCommand::from_json(r#"{"group":"g2","members":["n1"]}"#).unwrap()).unwrap();
     let permit = wait_until("the group has a leader", || routes.enter(3).ok());
     assert!(permit.epoch() > 0);
     permit.also(4).unwrap();
@@ -98,7 +105,9 @@ fn a_lone_node_keeps_two_groups_and_moves_shards_between_them() {
     // A write that is in flight is waited for, and then the shard is the other group's.
     let before = routes.enter(3).unwrap();
     let old = before.epoch();
-    let id = shards.order(r#"{"move":"0-7","to":"g2","pause_ms":20000}"#).unwrap();
+    let id = shards
+        .execute(ShardCommand::from_json(r#"{"move":"0-7","to":"g2","pause_ms":20000}"#).unwrap())
+        .unwrap();
     wait_until("the shard is fenced", || matches!(routes.enter(3), Err(RouteDenial::Frozen)));
     assert_eq!(routes.enter(8).unwrap().finish(), Verdict::Held, "the other shards go on");
     assert_eq!(before.finish(), Verdict::Held);
@@ -119,9 +128,10 @@ fn a_lone_node_keeps_two_groups_and_moves_shards_between_them() {
 fn orders_that_cannot_be_carried_out_say_why() {
     let host = Arc::new(LoneHost::default());
     let (node, shards) = open(&host);
-    let refused = |order: &str| shards.order(order).unwrap_err();
+    let refused =
+        |order: &str| shards.execute(ShardCommand::from_json(order).unwrap()).unwrap_err();
     assert!(refused(r#"{"define":0}"#).message().contains("1..=1048576"));
-    shards.order(r#"{"define":16}"#).unwrap();
+    shards.execute(ShardCommand::from_json(r#"{"define":16}"#).unwrap()).unwrap();
     assert_eq!(refused(r#"{"define":17}"#).status(), Status::Misuse);
     assert!(refused(r#"{"move":"0-16","to":"g1"}"#).message().contains("group"));
     assert!(refused(r#"{"drain":"x"}"#).message().contains("there is none called x"));

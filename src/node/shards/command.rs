@@ -1,0 +1,289 @@
+//! Shard commands and their dry runs, with the JSON forms that C and Python use.
+
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::base::json::{self, JsonObject};
+use crate::base::{Error, Result};
+use crate::ledger::routes::{GroupOrder, RouteOrder, ShardRun};
+
+/// A command for [`super::Shards::execute`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ShardCommand {
+    /// Changes the routing table.
+    Change {
+        /// The change.
+        change: RouteOrder,
+        /// If set, the command fails if a row that it names has changed since this revision.
+        revision: Option<u64>,
+    },
+    /// Runs the rebalancer once.
+    Rebalance,
+}
+
+/// Result of a dry run.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ShardPlan {
+    /// Reasons for which the command would be rejected; empty if it would be accepted.
+    pub rejections: Vec<String>,
+    /// Changes that the rebalancer would make after the command.
+    pub changes: Vec<RouteOrder>,
+    /// Explanations for operators.
+    pub notes: Vec<String>,
+}
+
+impl From<RouteOrder> for ShardCommand {
+    fn from(change: RouteOrder) -> ShardCommand {
+        ShardCommand::Change { change, revision: None }
+    }
+}
+
+/// The field that selects each command, and the other fields that it accepts besides `rev`. The
+/// first match wins, so a field that is also an argument comes after the commands that take it.
+const COMMANDS: [(&str, &[&str]); 15] = [
+    ("define", &[]),
+    ("dissolve", &[]),
+    ("move", &["to", "pause_ms"]),
+    ("member", &["group", "replaces"]),
+    ("replaces", &["group"]),
+    ("lead", &["group"]),
+    ("drain", &[]),
+    ("undrain", &[]),
+    ("leave", &[]),
+    ("abort", &[]),
+    ("accept_loss", &["node"]),
+    ("balance", &[]),
+    ("assign", &["to"]),
+    ("confirm", &[]),
+    ("group", &["members", "size", "min_in_sync", "durable", "shards"]),
+];
+
+impl ShardCommand {
+    /// Parses a command such as `{"move":"0-4095","to":"g4"}`. `docs/shards.md` lists them.
+    ///
+    /// # Errors
+    /// [`crate::base::Status::InvalidArgument`] naming the field that is missing, mistyped,
+    /// duplicated, or not part of the command.
+    pub fn from_json(text: &str) -> Result<ShardCommand> {
+        let object = &json::parse_object("order", text)?;
+        let name = command_name(object)?;
+        let revision = field(object, "rev")?;
+        let string = |name: &str| field::<String>(object, name);
+        let optional = |name: &str| field::<Option<String>>(object, name);
+        let number = |name: &str| field::<Option<u32>>(object, name).map(|n| n.unwrap_or(0));
+        let change = match name {
+            "define" => RouteOrder::Define(field(object, name)?),
+            "dissolve" => RouteOrder::Dissolve(string(name)?),
+            "move" => RouteOrder::Move {
+                runs: parse_runs(&string(name)?)?,
+                to: string("to")?,
+                budget_ms: number("pause_ms")?,
+            },
+            "member" | "replaces" => RouteOrder::Member {
+                group: string("group")?,
+                node: optional("member")?.unwrap_or_default(),
+                replaces: optional("replaces")?.unwrap_or_default(),
+            },
+            "lead" => RouteOrder::Lead { group: string("group")?, node: string(name)? },
+            "drain" => RouteOrder::Drain(string(name)?),
+            "undrain" => RouteOrder::Undrain(string(name)?),
+            "leave" => RouteOrder::Leave(field(object, name)?),
+            "abort" => RouteOrder::Abort(field(object, name)?),
+            "accept_loss" => RouteOrder::AcceptLoss { group: string(name)?, node: string("node")? },
+            "balance" => match (string(name)?.as_str(), revision) {
+                ("on", _) => RouteOrder::Balance(true),
+                ("off", _) => RouteOrder::Balance(false),
+                ("now", None) => return Ok(ShardCommand::Rebalance),
+                ("now", Some(_)) => return Err(Error::invalid("rev", "not valid with \"now\"")),
+                _ => return Err(Error::invalid(name, "expected \"on\", \"off\" or \"now\"")),
+            },
+            "assign" => RouteOrder::Assign { runs: parse_runs(&string(name)?)?, to: string("to")? },
+            "confirm" if field(object, name)? => RouteOrder::Confirm,
+            "confirm" => return Err(Error::invalid(name, "expected true")),
+            _ => RouteOrder::Group(GroupOrder {
+                name: string(name)?,
+                members: field(object, "members")?,
+                size: number("size")?,
+                min_in_sync: number("min_in_sync")?,
+                durable: field::<Option<bool>>(object, "durable")?.unwrap_or(true),
+                runs: optional("shards")?.as_deref().map_or(Ok(Vec::new()), parse_runs)?,
+            }),
+        };
+        Ok(ShardCommand::Change { change, revision })
+    }
+}
+
+/// Returns the command that an object selects, after checking that all its fields belong to it.
+fn command_name(object: &JsonObject) -> Result<&'static str> {
+    let mut fields = object.keys().map(String::as_str);
+    let Some((name, arguments)) = COMMANDS.into_iter().find(|(name, _)| object.contains_key(*name))
+    else {
+        let (found, expected) = (Vec::from_iter(fields), COMMANDS.map(|(name, _)| name).join(", "));
+        let cause = format_args!("no command among {found:?}; expected one of {expected}");
+        return Err(Error::invalid("order", cause));
+    };
+    let accepted = [&[name][..], arguments, &["rev"]].concat();
+    if let Some(extra) = fields.find(|field| !accepted.contains(field)) {
+        let cause = format_args!("not a field of the command `{name}`; it accepts {accepted:?}");
+        return Err(Error::invalid(extra, cause));
+    }
+    Ok(name)
+}
+
+/// Returns a field of an object. It may be absent if `T` is an `Option`.
+fn field<T: DeserializeOwned>(object: &JsonObject, name: &str) -> Result<T> {
+    match object.get(name) {
+        Some(value) => T::deserialize(value).map_err(|cause| Error::invalid(name, cause)),
+        None => T::deserialize(Value::Null).map_err(|_| Error::invalid(name, "is required")),
+    }
+}
+
+impl ShardPlan {
+    pub(super) fn to_json(&self) -> Value {
+        let changes: Vec<Value> = self.changes.iter().map(change_to_json).collect();
+        json!({"forbidden": self.rejections, "orders": changes, "notes": self.notes})
+    }
+}
+
+/// Returns a change that the rebalancer makes, in the form that [`ShardCommand::from_json`] reads.
+fn change_to_json(change: &RouteOrder) -> Value {
+    match change {
+        RouteOrder::Move { runs, to, .. } => json!({"move": format_runs(runs), "to": to}),
+        RouteOrder::Member { group, node, replaces } => {
+            let fields = [("group", group), ("member", node), ("replaces", replaces)].into_iter();
+            fields.filter(|(_, name)| !name.is_empty()).map(|(key, name)| (key, &**name)).collect()
+        }
+        RouteOrder::Lead { group, node } => json!({"lead": node, "group": group}),
+        RouteOrder::Abort(id) => json!({"abort": id}),
+        other => json!(format!("{other:?}")),
+    }
+}
+
+/// Formats shards as `0-4095,5000`.
+pub(crate) fn format_runs(runs: &[ShardRun]) -> String {
+    let format = |run: &ShardRun| match run.first == run.last {
+        true => run.first.to_string(),
+        false => format!("{}-{}", run.first, run.last),
+    };
+    runs.iter().map(format).collect::<Vec<_>>().join(",")
+}
+
+/// Reads shards such as `0-4095,5000`, in any order.
+pub(crate) fn parse_runs(text: &str) -> Result<Vec<ShardRun>> {
+    let number = |part: &str| -> Result<u32> {
+        let wrong = |_| Error::invalid("shards", format_args!("{part:?} is no number"));
+        part.trim().parse().map_err(wrong)
+    };
+    let mut runs = Vec::new();
+    for part in text.split(',').filter(|part| !part.trim().is_empty()) {
+        let (first, last) = part.split_once('-').unwrap_or((part, part));
+        let run = ShardRun { first: number(first)?, last: number(last)? };
+        if run.first > run.last {
+            return Err(Error::invalid("shards", format_args!("{part:?} ends before it begins")));
+        }
+        runs.push(run);
+    }
+    runs.sort_unstable();
+    if runs.is_empty() {
+        return Err(Error::invalid("shards", "none given, such as 0-4095,5000"));
+    }
+    let mut joined: Vec<ShardRun> = Vec::new();
+    for run in runs {
+        match joined.last_mut() {
+            Some(last) if run.first <= last.last.saturating_add(1) => {
+                last.last = last.last.max(run.last);
+            }
+            _ => joined.push(run),
+        }
+    }
+    Ok(joined)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, clippy::panic)]
+mod tests {
+    use super::*;
+
+    /// One example for each entry of [`COMMANDS`], with all its fields.
+    const EXAMPLES: [&str; COMMANDS.len()] = [
+        r#"{"define":16}"#,
+        r#"{"dissolve":"g1"}"#,
+        r#"{"move":"0-4,7","to":"g2","pause_ms":5}"#,
+        r#"{"member":"n4","group":"g1","replaces":"n2"}"#,
+        r#"{"replaces":"n2","group":"g1"}"#,
+        r#"{"lead":"n2","group":"g1"}"#,
+        r#"{"drain":"n1"}"#,
+        r#"{"undrain":"n1"}"#,
+        r#"{"leave":["n1"]}"#,
+        r#"{"abort":17}"#,
+        r#"{"accept_loss":"g1","node":"n1"}"#,
+        r#"{"balance":"on"}"#,
+        r#"{"assign":"1","to":"g1"}"#,
+        r#"{"confirm":true}"#,
+        r#"{"group":"g1","members":["n1"],"size":2,"min_in_sync":1,"durable":false,"shards":"1"}"#,
+    ];
+
+    #[test]
+    fn runs_are_sorted_and_joined() {
+        let run = |first, last| ShardRun { first, last };
+        assert_eq!(parse_runs("7, 0-2,3-4,9-9").unwrap(), [run(0, 4), run(7, 7), run(9, 9)]);
+        assert!(["4-3", "x", " "].into_iter().all(|text| parse_runs(text).is_err()));
+    }
+
+    #[test]
+    fn planned_changes_round_trip() {
+        for text in [
+            r#"{"move":"0-4,7","to":"g2"}"#,
+            r#"{"group":"g1","member":"n4","replaces":"n2"}"#,
+            r#"{"group":"g1","replaces":"n2"}"#,
+            r#"{"group":"g1","lead":"n2"}"#,
+            r#"{"abort":17}"#,
+        ] {
+            let Ok(ShardCommand::Change { change, .. }) = ShardCommand::from_json(text) else {
+                panic!("{text}");
+            };
+            assert_eq!(change_to_json(&change).to_string(), text);
+        }
+    }
+
+    #[test]
+    fn adding_a_field_of_another_command_is_never_ignored() {
+        let examples = EXAMPLES.map(|text| json::parse_object("order", text).unwrap());
+        let parse = |object: &JsonObject| ShardCommand::from_json(&json!(object).to_string());
+        for example in &examples {
+            let command = parse(example).unwrap();
+            let others = examples.iter().flatten().filter(|(key, _)| !example.contains_key(*key));
+            for (key, value) in others {
+                let mut extended = example.clone();
+                extended.insert(key.clone(), value.clone());
+                match parse(&extended) {
+                    Ok(other) => assert!(key == "member" && other != command, "{extended:?}"),
+                    Err(error) => assert!(error.message().contains(key), "{key}: {error}"),
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn revision_is_optional() {
+        let expected = ShardCommand::Change { change: RouteOrder::Abort(1), revision: Some(7) };
+        assert_eq!(ShardCommand::from_json(r#"{"abort":1,"rev":7}"#).unwrap(), expected);
+        let rebalance = ShardCommand::from_json(r#"{"balance":"now"}"#);
+        assert_eq!(rebalance.unwrap(), ShardCommand::Rebalance);
+    }
+
+    #[test]
+    fn errors_name_the_field() {
+        for (text, expected) in [
+            (r#"{"moove":"1","to":"g"}"#, "moove"),
+            (r#"{"group":"g","leed":"n"}"#, "leed: "),
+            (r#"{"move":"1"}"#, "to: is required"),
+            (r#"{"define":"16"}"#, "define: invalid type"),
+            (r#"{"balance":"now","rev":7}"#, "rev: "),
+            (r#"{"confirm":false}"#, "confirm: "),
+        ] {
+            let error = ShardCommand::from_json(text).unwrap_err();
+            assert!(error.message().contains(expected), "{text}: {error}");
+        }
+    }
+}
