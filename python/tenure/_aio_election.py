@@ -9,20 +9,19 @@ from collections.abc import Awaitable, Callable, Coroutine
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
+from tenure._aio_grant import Grant
+from tenure._aio_locks import Locks
 from tenure._aio_watch import Leaders
 from tenure._bound import Bound
 from tenure._election import AGAIN_S, NOT_ELECTED, OUT_OF_OFFICE
 from tenure._log import say
 from tenure._sigterm import at_sigterm
-from tenure._types import Duration, Key, Leader
+from tenure._types import DEFAULT_TTL, Duration, Key, Leader
 from tenure._waiting import LOOK_S
 from tenure.errors import ClosedError, Error, MisuseError
 
 if TYPE_CHECKING:
     from typing_extensions import Self
-
-    from tenure._aio_grant import Grant
-    from tenure._aio_locks import Locks
 
 
 class Leadership(Bound):
@@ -166,6 +165,14 @@ class Election(Bound):
         leading, self._leading = self._leading, None
         if leading is not None:
             await leading.__aexit__(kind, error, trace)
+
+
+class LocksAndElections(Locks):
+    """Base class of nodes and sessions: adds elections, which are built on locks."""
+
+    def election(self, name: Key, ttl: Duration = DEFAULT_TTL, value: Key = b"") -> Election:
+        """Returns the election of this name. See :meth:`tenure.Node.election`."""
+        return Election(self, name, ttl, value)
 
 
 async def _poll_signals() -> None:

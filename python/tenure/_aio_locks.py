@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable
 from types import TracebackType
 from typing import TYPE_CHECKING, TypeVar
 
-from tenure._aio_election import Election
 from tenure._aio_grant import Grant, Grants, Request
 from tenure._aio_watch import Watch
 from tenure._bound import Bound
@@ -154,10 +153,6 @@ class Locks(Bound):
         See :meth:`tenure.Node.watch`.
         """
         return Watch(self._sync._node._open.watch_locks(key, False))
-
-    def election(self, name: Key, ttl: Duration = DEFAULT_TTL, value: Key = b"") -> Election:
-        """Returns the election of this name. See :meth:`tenure.Node.election`."""
-        return Election(self, name, ttl, value)
 
     async def revoke(
         self,

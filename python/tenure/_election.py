@@ -14,10 +14,11 @@ from tenure import _waiting
 from tenure._bound import Bound
 from tenure._core import releasing, releasing_held
 from tenure._grant import Grant
+from tenure._locks import Locks
 from tenure._log import say
 from tenure._sigterm import at_sigterm
 from tenure._threads import Flag, now
-from tenure._types import Duration, Key, Leader
+from tenure._types import DEFAULT_TTL, Duration, Key, Leader
 from tenure._watch import Leaders
 from tenure.errors import (
     ClosedError,
@@ -32,7 +33,6 @@ from tenure.errors import (
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-    from tenure._locks import Locks
     from tenure._types import LockOptions
 
 OUT_OF_OFFICE = (ClosedError, ExpiredError, FencedError, NotHolderError)
@@ -246,6 +246,17 @@ class Election(Bound):
         leadership, self._held = self._held, None
         if leadership is not None:
             leadership.__exit__(kind, error, trace)
+
+
+class LocksAndElections(Locks):
+    """Base class of nodes and sessions: adds elections, which are built on locks."""
+
+    def election(self, name: Key, ttl: Duration = DEFAULT_TTL, value: Key = b"") -> Election:
+        """Returns the election of this name, see :class:`tenure.Election`.
+
+        ``value`` is what a leader proclaims until it calls ``proclaim()``.
+        """
+        return Election(self, name, ttl, value)
 
 
 def _rest(ended: Callable[[], bool]) -> None:

@@ -2,23 +2,98 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import sys
 import warnings
 from collections.abc import Callable
 from datetime import timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING
 
+from tenure import _core
 from tenure._bound import Bound, public_name
 from tenure._core import releasing
 from tenure._inbox import inbox
+from tenure._log import say
 from tenure._threads import Flag
 from tenure._types import Duration, Key
 from tenure.errors import Error, NotHolderError, UnavailableError
 
-if TYPE_CHECKING:
-    from tenure._locks import Locks
+_MAX_RECENT_LOSSES = 4096
+"""Number of losses whose reasons are kept for grants that nothing watches yet."""
+
+
+class BaseNode(Bound):
+    """The state of a :class:`tenure.Node` that its sessions and grants use."""
+
+    _open: _core.Node
+    _losses: LossTracker
+    _closed: bool
+    _process: int
+    """ID of the process that opened the node."""
+    _waits: bool
+    """True if calls may block, so that asyncio code must make them on another thread."""
+
+
+class GrantOwner(Bound):
+    """A node or session that holds grants. Its grants keep it alive."""
+
+    _core: _core.Session
+    _node: BaseNode
+    _closed: bool
+
+
+class LossTracker:
+    """Delivers a node's loss events to the :class:`Lost` objects that wait for them.
+
+    Only the inbox thread changes its state, so it needs no lock.
+    """
+
+    def __init__(self) -> None:
+        self._watchers: dict[int, list[Lost]] = {}
+        self._recent: dict[int, str] = {}
+        self._closed = False
+
+    def watch(self, token: int, lost: Lost) -> str | None:
+        """Registers ``lost``. Returns the reason if the loss is already known."""
+        inbox().post(lambda: self._add(token, lost))
+        return self._recent.get(token)
+
+    def _add(self, token: int, lost: Lost) -> None:
+        reason = self._recent.get(token) or ("closed" if self._closed else None)
+        if reason is not None:
+            lost._set(reason)
+        elif not lost._released:
+            self._watchers.setdefault(token, []).append(lost)
+
+    def unwatch(self, token: int, lost: Lost) -> None:
+        """Unregisters ``lost``."""
+        inbox().post(lambda: self._remove(token, lost))
+
+    def _remove(self, token: int, lost: Lost) -> None:
+        watchers = [other for other in self._watchers.pop(token, ()) if other is not lost]
+        if watchers:
+            self._watchers[token] = watchers
+
+    def report(self, token: int, reason: str) -> None:
+        """Reports the loss of a grant. Call it on the inbox thread."""
+        self._recent[token] = reason
+        if len(self._recent) > _MAX_RECENT_LOSSES:
+            del self._recent[next(iter(self._recent))]
+        for lost in self._watchers.pop(token, ()):
+            try:
+                lost._set(reason)
+            except BaseException as error:
+                # A callback may fail, or even call sys.exit(). The others must still run.
+                say(logging.ERROR, "a callback of a loss failed", error=error)
+
+    def close(self) -> None:
+        """Reports every watched grant as lost. Call it on the inbox thread."""
+        self._closed = True
+        watchers, self._watchers = self._watchers, {}
+        for waiting in watchers.values():
+            for lost in waiting:
+                lost._set("closed")
 
 
 class Lost(Bound):
@@ -29,7 +104,7 @@ class Lost(Bound):
     it needs no answer from the cluster. A grant that was released is not lost.
     """
 
-    def __init__(self, owner: Locks, key: Key, token: int) -> None:
+    def __init__(self, owner: GrantOwner, key: Key, token: int) -> None:
         self._owner = owner
         self._key = key
         self._token = token
@@ -44,7 +119,7 @@ class Lost(Bound):
         """Returns whether the grant is lost, even if the reason is not known yet. Never waits."""
         if self._told.is_set() or self._owner._node._process != os.getpid():
             return True
-        return not self._released and self._owner._remaining(self._key, self._token) <= 0
+        return not self._released and self._owner._core.remaining(self._key, self._token) <= 0
 
     __bool__ = is_set
 
@@ -102,7 +177,7 @@ class Lost(Bound):
             return
         self._watching = True
         node = self._owner._node
-        reason = node._watch_loss(self._token, self)
+        reason = node._losses.watch(self._token, self)
         self._watched = True
         if reason is not None:
             self._set(reason)
@@ -118,7 +193,7 @@ class Lost(Bound):
             except Error:
                 inbox().forget(tag)
                 self._set(
-                    self._owner._core.loss(self._token) or ("closed" if node.closed else "expired")
+                    self._owner._core.loss(self._token) or ("closed" if node._closed else "expired")
                 )
 
     def _set(self, reason: str) -> None:
@@ -138,7 +213,7 @@ class Lost(Bound):
         self._released = True
         self._callbacks.clear()
         if self._watching:
-            self._owner._node._unwatch_loss(self._token, self)
+            self._owner._node._losses.unwatch(self._token, self)
 
 
 class BaseGrant(Bound):
@@ -146,7 +221,7 @@ class BaseGrant(Bound):
 
     __slots__ = ("__weakref__", "_key", "_lost", "_owner", "_released", "_token", "_ttl")
 
-    def __init__(self, owner: Locks, key: Key, token: int, ttl: Duration) -> None:
+    def __init__(self, owner: GrantOwner, key: Key, token: int, ttl: Duration) -> None:
         self._owner = owner
         self._key = key
         self._token = token
@@ -176,7 +251,7 @@ class BaseGrant(Bound):
         grant that the node renews this asks nobody. For ``renew="manual"`` it may ask the
         ledger, which in a cluster can take as long as a read.
         """
-        return 0.0 if self._released else self._owner._remaining(self._key, self._token)
+        return 0.0 if self._released else self._owner._core.remaining(self._key, self._token)
 
     @property
     def held(self) -> bool:

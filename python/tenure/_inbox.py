@@ -20,18 +20,12 @@ import sys
 import threading
 import weakref
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from tenure import _core, _log
 from tenure._log import say
 from tenure._threads import Flag, native, start
-from tenure._types import InboxItem
-from tenure.errors import ClosedError
-
-if TYPE_CHECKING:
-    from tenure.errors import Error
-    from tenure.node import Node
-    from tenure.orchestrator import Orchestrator
+from tenure.errors import ClosedError, Error
 
 Answer = Callable[["_core.Claim | None", "Error | None"], None]
 """Function that is called with the answer to a request, on the inbox's thread.
@@ -115,7 +109,7 @@ class Inbox:
         finally:
             self._ended[name].set()
 
-    def know(self, number: int, listener: Node | Orchestrator | Bell | Host) -> None:
+    def know(self, number: int, listener: object) -> None:
         """Delivers items with ``number`` to this object from now on, as long as it lives."""
         known = self._known
         known[number] = weakref.ref(listener, lambda _: known.pop(number, None))
@@ -194,7 +188,7 @@ class Inbox:
         known = self._known.get(number)
         return None if known is None else known()
 
-    def _deliver(self, item: InboxItem) -> None:
+    def _deliver(self, item: _core._InboxItem) -> None:
         if item[0] == "done":
             _, tag, claim, error = item
             answer = self._answers.pop(tag, None)

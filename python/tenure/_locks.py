@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING
 from tenure import _waiting
 from tenure._bound import Bound
 from tenure._core import releasing_held
-from tenure._election import Election
-from tenure._grant import Grant, Grants
+from tenure._grant import Grant, GrantOwner, Grants
 from tenure._threads import greenlets
 from tenure._types import (
     DEFAULT_TTL,
@@ -27,17 +26,11 @@ from tenure.errors import MisuseError
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-    from tenure import _core
     from tenure._types import LockOptions
-    from tenure.node import Node
 
 
-class Locks(Bound):
+class Locks(GrantOwner):
     """Methods that nodes and sessions have in common."""
-
-    _core: _core.Session
-    _node: Node
-    _closed: bool
 
     def try_acquire(
         self, key: Key, ttl: Duration = DEFAULT_TTL, **options: Unpack[LockOptions]
@@ -154,13 +147,6 @@ class Locks(Bound):
         """Watches the holder of the lock: ``for state in node.watch("k"): ...``."""
         return Watch(self._node._open.watch_locks(key, False))
 
-    def election(self, name: Key, ttl: Duration = DEFAULT_TTL, value: Key = b"") -> Election:
-        """Returns the election of this name, see :class:`tenure.Election`.
-
-        ``value`` is what a leader proclaims until it calls ``proclaim()``.
-        """
-        return Election(self, name, ttl, value)
-
     def revoke(
         self,
         key: Key,
@@ -211,9 +197,6 @@ class Locks(Bound):
         or until the lease expires.
         """
         return self._core.force_release(key, delay)
-
-    def _remaining(self, key: Key, token: int) -> float:
-        return self._core.remaining(key, token)
 
 
 class LockContext(Bound):

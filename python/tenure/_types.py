@@ -4,12 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Literal, TypedDict, Union
-
-from tenure.errors import Error
-
-if TYPE_CHECKING:
-    from tenure import _core
+from typing import Any, Literal, TypedDict, Union
 
 Key = Union[str, bytes]
 """Name of a lock, 1 to 1024 bytes.
@@ -28,22 +23,6 @@ GateMode = Literal["disabled", "log-only", "block-write"]
 PeerState = Literal["alive", "suspect", "dead", "left"]
 GossipKeyChange = Literal["install", "use", "remove", "rotate"]
 WriteClass = Literal["client", "replication", "bootstrap", "deferrable"]
-
-InboxItem = Union[
-    tuple[Literal["done"], int, Union["_core.Claim", None], Union[Error, None]],
-    tuple[Literal["event"], int, dict[str, Any]],
-    tuple[Literal["ready"], int],
-    tuple[Literal["task"], int, "_core.Task"],
-    tuple[Literal["question"], int, "_core.Question"],
-]
-"""Item that the core hands to the Python side, by its first field:
-
-- ``done``: answer to a request (tag, granted locks, error)
-- ``event``: event of a node (node, fields)
-- ``ready``: a watch has a new state (tag)
-- ``task``: task to run (orchestrator, task)
-- ``question``: question of an orchestrator to the host (tag, question)
-"""
 
 
 class LockOptions(TypedDict, total=False):

@@ -17,11 +17,10 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from tenure import node as _sync
 from tenure._aio_catalog import Catalog, CatalogChange, plain
-from tenure._aio_election import Election, Leadership
+from tenure._aio_election import Election, Leadership, LocksAndElections
 from tenure._aio_gate import Gate
 from tenure._aio_grant import Grant, Grants, Lost, on_loop
 from tenure._aio_granter import Granter, open_granter
-from tenure._aio_locks import Locks
 from tenure._aio_orchestrator import Orchestrator, Task
 from tenure._aio_shards import Host, Shards
 from tenure._aio_watch import Leaders, PeerWatch, Watch
@@ -91,7 +90,7 @@ __all__ = [
 ]
 
 
-class Session(Locks):
+class Session(LocksAndElections):
     """A further session of a node. An async context manager that closes the session.
 
     See :class:`tenure.Session`.
@@ -122,7 +121,7 @@ class Session(Locks):
         await self.close()
 
 
-class Node(Locks):
+class Node(LocksAndElections):
     """A node of this process. An async context manager that closes the node.
 
     ``async with Node(...)`` and ``await Node(...)`` open the node on another thread, because

@@ -22,7 +22,6 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from tenure._locks import Locks
 from tenure._types import Event, Key
 from tenure.errors import Error, InvalidArgumentError, LockTimeout, NotHolderError
 from tenure.node import Node, Session
@@ -47,9 +46,9 @@ class Failure(AssertionError):
 class Parties:
     """Three sessions or nodes that compete for one set of locks."""
 
-    a: Locks
-    b: Locks
-    c: Locks
+    a: Node | Session
+    b: Node | Session
+    c: Node | Session
     capabilities: Capabilities = field(
         default_factory=lambda: Capabilities(fencing=True, renew=True, linearizable_reads=True)
     )
@@ -57,11 +56,11 @@ class Parties:
     """Ttl of grants that are meant to expire, in seconds. Not below the service's shortest ttl."""
 
     @property
-    def all(self) -> tuple[Locks, Locks, Locks]:
+    def all(self) -> tuple[Node | Session, ...]:
         """The three competitors."""
         return (self.a, self.b, self.c)
 
-    def name(self, party: Locks) -> str:
+    def name(self, party: Node | Session) -> str:
         """Returns the name under which others see a competitor as a holder."""
         return party.name if isinstance(party, Session) else party._node.node_id
 
@@ -326,7 +325,7 @@ def one_holder_at_a_time(p: Parties, key: str) -> None:
     inside, entered, wrong = [0], [0], [0]
     tokens: list[int] = []
 
-    def work(party: Locks) -> None:
+    def work(party: Node | Session) -> None:
         for _ in range(8):
             with party.lock(key, timeout=PATIENCE) as grant:
                 inside[0] += 1
@@ -355,7 +354,7 @@ def one_of_many_attempts_succeeds(p: Parties, key: str) -> None:
         name, start, won = f"{key}/{turn}", threading.Barrier(6), list[object]()
 
         def attempt(
-            party: Locks,
+            party: Node | Session,
             name: str = name,
             start: threading.Barrier = start,
             won: list[object] = won,

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any, overload
 
 from tenure import _core
 from tenure._core import releasing
-from tenure._grant import Lost
+from tenure._election import LocksAndElections
+from tenure._grant import BaseNode, LossTracker
 from tenure._inbox import inbox
-from tenure._locks import Locks
 from tenure._log import say
 from tenure._once import JobTick, moment, tick_ms
 from tenure._settings import members, milliseconds, settings
@@ -54,9 +54,6 @@ if TYPE_CHECKING:
     from tenure._options import GateOptions, NodeOptions
     from tenure.shards import ShardOptions
 
-_TOLD_MAX = 4096
-"""Most losses whose reasons are remembered for grants that no program code watches yet."""
-
 
 class PeerCalls:
     """Calls a function of the host for each change of a peer, on the inbox's thread."""
@@ -76,12 +73,14 @@ class PeerCalls:
                     say(logging.ERROR, "a callback of a peer failed", error=error)
 
 
-class Session(Locks):
+class Session(LocksAndElections):
     """A further session of a node. Its locks are held in its own name and end with the session.
 
     A context manager that closes the session. A session that is collected as garbage is closed
     too; its grants keep it alive.
     """
+
+    _node: Node
 
     def __init__(self, node: Node, core: _core.Session) -> None:
         self._node = node
@@ -128,7 +127,7 @@ class Session(Locks):
         return f"<tenure.Session {self.name!r}>"
 
 
-class Node(Locks):
+class Node(LocksAndElections, BaseNode):
     """A node of this process. A context manager that closes the node.
 
     Without arguments the node lives in memory. With ``data_dir`` it is durable. With ``listen``
@@ -156,6 +155,8 @@ class Node(Locks):
     ``DataForeignError``, ``DataLockedError`` or ``DataVersionError`` naming the file.
     """
 
+    _node: Node
+
     def __init__(
         self, *, lock_service: LockService | None = None, **options: Unpack[NodeOptions]
     ) -> None:
@@ -173,14 +174,10 @@ class Node(Locks):
             if self._runner is not None:
                 self._runner.close()
             raise
-        # True if calls may take long: asyncio code must then make them on another thread.
         self._waits = self._open.waits
         self._core = self._open.session()
         self._node = self
-        # Only the inbox's thread changes these two tables.
-        self._losses: dict[int, list[Lost]] = {}
-        self._told: dict[int, str] = {}
-        self._losses_ended = False
+        self._losses = LossTracker()
         self._listeners: list[Callable[[Event], object]] = []
         self._peer_calls: list[PeerCalls] = []
         self._closed = False
@@ -581,9 +578,9 @@ class Node(Locks):
         if self._runner is not None:
             self._runner.close()
         if inbox().delivering():
-            self._end_losses()
+            self._losses.close()
         else:
-            inbox().post(self._end_losses)
+            inbox().post(self._losses.close)
             inbox().flush(1.0)
         self._listeners.clear()
         self._peer_calls.clear()
@@ -613,49 +610,10 @@ class Node(Locks):
         except ForkedError:
             return "<tenure.Node of the parent process>"
 
-    def _watch_loss(self, token: int, lost: Lost) -> str | None:
-        """Registers ``lost`` to be told of the loss.
-
-        Returns the reason if the loss is known already.
-        """
-        inbox().post(lambda: self._add_loss(token, lost))
-        return self._told.get(token)
-
-    def _add_loss(self, token: int, lost: Lost) -> None:
-        reason = self._told.get(token) or ("closed" if self._losses_ended else None)
-        if reason is not None:
-            lost._set(reason)
-        elif not lost._released:
-            self._losses.setdefault(token, []).append(lost)
-
-    def _unwatch_loss(self, token: int, lost: Lost) -> None:
-        inbox().post(lambda: self._remove_loss(token, lost))
-
-    def _remove_loss(self, token: int, lost: Lost) -> None:
-        watchers = [other for other in self._losses.pop(token, ()) if other is not lost]
-        if watchers:
-            self._losses[token] = watchers
-
-    def _end_losses(self) -> None:
-        self._losses_ended = True
-        losses, self._losses = self._losses, {}
-        for watchers in losses.values():
-            for lost in watchers:
-                lost._set("closed")
-
     def _deliver(self, fields: dict[str, Any]) -> None:
         event = Event(**fields)
         if event.kind == "lost" and event.token is not None:
-            reason = event.reason or "expired"
-            self._told[event.token] = reason
-            if len(self._told) > _TOLD_MAX:
-                del self._told[next(iter(self._told))]
-            for lost in self._losses.pop(event.token, ()):
-                try:
-                    lost._set(reason)
-                except BaseException as error:
-                    # A callback may fail, or even call sys.exit(). The others must still be told.
-                    say(logging.ERROR, "a callback of a loss failed", error=error)
+            self._losses.report(event.token, event.reason or "expired")
         for listener in self._listeners.copy():
             try:
                 listener(event)

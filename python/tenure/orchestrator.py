@@ -28,10 +28,11 @@ import logging
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, TypeVar, Union, cast
+from typing import TYPE_CHECKING, Any, TypeVar, Union
 
 from tenure import _core
 from tenure._bound import Bound
+from tenure._grant import BaseNode
 from tenure._inbox import inbox
 from tenure._log import say
 from tenure._schedule import EPOCH, instant
@@ -45,7 +46,6 @@ if TYPE_CHECKING:
 
     from tenure._schedule import ScheduleFields
     from tenure._types import Duration
-    from tenure.node import Node
     from tenure.plug import LockService
 
 TaskHandler = Callable[["Task"], Any]
@@ -481,7 +481,7 @@ class Orchestrator(Bound):
         """
         self._core.reset(schedule_id)
 
-    def set_distributed_lock(self, lock: LockService | Node | None) -> None:
+    def set_distributed_lock(self, lock: LockService | BaseNode | None) -> None:
         """Sets the lock that is taken around each run on this node.
 
         ``lock`` is a :class:`tenure.LockService`, a node whose own locks are used, or ``None``.
@@ -489,11 +489,10 @@ class Orchestrator(Bound):
         is still started once in the cluster, except by an orchestrator made with ``lock_only``.
         """
         runner, self._runner = self._runner, None
-        node = getattr(lock, "_open", None)
-        if lock is None or isinstance(node, _core.Node):
-            self._core.set_lock(None, node)
+        if lock is None or isinstance(lock, BaseNode):
+            self._core.set_lock(None, None if lock is None else lock._open.session())
         else:
-            self._runner = Runner(cast("LockService", lock))
+            self._runner = Runner(lock)
             self._core.set_lock(self._runner.plug, None)
         if runner is not None:
             runner.close()
@@ -636,7 +635,7 @@ class Simulation(Bound):
         self._orchestrator.close()
 
 
-def make(node: Any, labels: Mapping[str, str] | None, **options: Any) -> Orchestrator:
+def make(node: BaseNode, labels: Mapping[str, str] | None, **options: Any) -> Orchestrator:
     """Creates the orchestrator of a node, for ``Node.orchestrator``."""
     number = inbox().number()
     text = json.dumps({"labels": dict(labels or {}), **options})

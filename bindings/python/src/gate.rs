@@ -12,6 +12,7 @@ use tenure::node;
 use crate::args;
 use crate::errors::{guard, invalid, raise, raise_because};
 use crate::fork_safe::ForkSafe;
+use crate::json::to_json;
 
 /// A gate of a node.
 #[pyclass(frozen, module = "tenure._core")]
@@ -205,7 +206,7 @@ impl Gate {
     /// The gate's state and counts, as JSON.
     fn status(&self, py: Python<'_>) -> PyResult<String> {
         let gate = self.inner.get(py)?;
-        crate::json(py, &gate.status())
+        to_json(py, &gate.status())
     }
 
     /// Closes the gate for good.

@@ -22,7 +22,7 @@ use tenure::node::Event;
 use tenure::node::orchestrator::TaskContext;
 
 use crate::claim::UnclaimedGrants;
-use crate::orchestrator::Question;
+use crate::question::Question;
 
 /// Most log records that wait. Further ones are dropped and counted.
 const LOGS_MAX: usize = 10_000;

@@ -14,10 +14,12 @@ mod gate;
 mod granter;
 mod host_calls;
 mod inbox;
+mod json;
 mod log;
 mod node;
 mod orchestrator;
 mod plug;
+mod question;
 mod recovery;
 mod session;
 mod shards;
@@ -28,18 +30,12 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
-use serde::Serialize;
 use tenure::base::config::SETTINGS;
-use tenure::base::{Error, Status, process};
+use tenure::base::process;
 
 use crate::args::HostText;
 use crate::errors::raise;
 use crate::inbox::{InboxItem, OperationOutcome};
-
-fn json(py: Python<'_>, value: &impl Serialize) -> PyResult<String> {
-    serde_json::to_string(value)
-        .map_err(|e| raise(py, &Error::new(Status::Internal, e.to_string())))
-}
 
 /// The core with its Python-facing types.
 #[pymodule(gil_used = false)]
@@ -59,9 +55,11 @@ mod _core {
     #[pymodule_export]
     use super::node::Node;
     #[pymodule_export]
-    use super::orchestrator::{Orchestrator, Question, Simulation, Task, due_tick};
+    use super::orchestrator::{Orchestrator, Simulation, Task, due_tick};
     #[pymodule_export]
     use super::plug::Plug;
+    #[pymodule_export]
+    use super::question::Question;
     #[pymodule_export]
     use super::recovery::{inspect_member, recover_member};
     #[pymodule_export]

@@ -1,6 +1,5 @@
 //! Nodes, and the fields of their listings and events.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
@@ -9,7 +8,6 @@ use pyo3::types::{PyBytes, PyDict};
 use tenure::base::{Config, Status};
 use tenure::node::{self, Event, GossipKeyChange};
 use tenure::ops::{self, OpsRequest};
-use tenure::plug::LockService;
 
 use crate::args;
 use crate::catalog::{Catalog, CatalogPlug, CheckPlug};
@@ -18,6 +16,7 @@ use crate::fork_safe::ForkSafe;
 use crate::gate::Gate;
 use crate::granter::{Granter, PromiseFields, promise_fields};
 use crate::inbox::{self, InboxItem};
+use crate::json::to_json;
 use crate::orchestrator::Orchestrator;
 use crate::plug::Plug;
 use crate::session::{HolderFields, Session, holder_fields};
@@ -54,11 +53,6 @@ fn config(py: Python<'_>, settings: &Bound<'_, PyDict>) -> PyResult<Config> {
 }
 
 impl Node {
-    /// The node's locks as a lock service, for the runs of an orchestrator.
-    pub fn lock_service(&self, py: Python<'_>) -> PyResult<Arc<dyn LockService>> {
-        Ok(self.inner.get(py)?.session().lock_service())
-    }
-
     fn call<T: Send>(
         &self,
         py: Python<'_>,
@@ -132,14 +126,14 @@ impl Node {
     /// The members of the cluster, as JSON.
     fn members(&self, py: Python<'_>) -> PyResult<String> {
         let members = self.call(py, |n| n.members())?;
-        crate::json(py, &members)
+        to_json(py, &members)
     }
 
     /// Answers of the members, each asked by itself, as JSON. For clients.
     fn survey(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<String> {
         let timeout = args::duration("timeout", timeout)?;
         let surveyed = self.call(py, |n| n.survey(timeout))?;
-        crate::json(py, &surveyed)
+        to_json(py, &surveyed)
     }
 
     /// The latest events of the cluster, as JSON. Of the ledger's events those after the number
@@ -147,13 +141,13 @@ impl Node {
     fn events(&self, py: Python<'_>, after: u64, timeout: &Bound<'_, PyAny>) -> PyResult<String> {
         let timeout = args::duration("timeout", timeout)?;
         let events = self.call(py, |n| Ok(ops::events::events(n, after, timeout)))?;
-        crate::json(py, &events)
+        to_json(py, &events)
     }
 
     /// The offices for which gates campaign, as JSON.
     fn gates(&self, py: Python<'_>) -> PyResult<String> {
         let offices = self.call(py, |n| n.gate_offices())?;
-        crate::json(py, &offices)
+        to_json(py, &offices)
     }
 
     /// Has the holder of an office hand it over: office, new holder, epoch, seconds of refusals.
@@ -204,7 +198,7 @@ impl Node {
     /// The use that each client makes of the cluster, as JSON.
     fn client_usage(&self, py: Python<'_>) -> PyResult<String> {
         let usage = self.call(py, |n| n.client_usage())?;
-        crate::json(py, &usage)
+        to_json(py, &usage)
     }
 
     /// Opens another session.
@@ -336,7 +330,7 @@ impl Node {
     /// The peers, as JSON.
     fn peers(&self, py: Python<'_>) -> PyResult<String> {
         let peers = self.call(py, |n| n.peers())?;
-        crate::json(py, &peers)
+        to_json(py, &peers)
     }
 
     /// Watches the peers.
@@ -383,7 +377,7 @@ impl Node {
     fn status(&self, py: Python<'_>) -> PyResult<String> {
         let node = self.inner.get(py)?;
         let status = py.detach(|| node.status());
-        crate::json(py, &status)
+        to_json(py, &status)
     }
 
     /// Answers an HTTP request: status, headers, body.

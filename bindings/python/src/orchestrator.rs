@@ -1,14 +1,13 @@
 //! The orchestrator, its tasks, and its simulation in virtual time.
 
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use tenure::base::Result;
 use tenure::ledger::schedules::Schedule;
 use tenure::node::orchestrator::{
-    Handler, HostTopology, Orchestrator as Core, OrchestratorOptions, RunNow, ShardList,
-    TaskContext,
+    Handler, HostTopology, Orchestrator as Core, OrchestratorOptions, RunNow, TaskContext,
 };
 use tenure::node::{self, Simulation as CoreSimulation};
 use tenure::orchestrator::calendar::Calendar;
@@ -17,8 +16,9 @@ use crate::args::{self, HostText};
 use crate::errors::{guard, raise};
 use crate::fork_safe::ForkSafe;
 use crate::inbox::{self, InboxItem};
-use crate::node::Node;
 use crate::plug::Plug;
+use crate::question::{HostAnswer, Question};
+use crate::session::Session;
 
 /// The tick of a timetable that is due at `at_ms`, UTC ms: of a cron expression, or for an empty
 /// one of a period. `None` if there is none.
@@ -101,28 +101,32 @@ impl Orchestrator {
         self.call(py, |o| o.patch_themis(schedule, patch))
     }
 
-    /// Sets the lock that is taken around each run: a lock service, a node's locks, or none.
-    fn set_lock(&self, py: Python<'_>, plug: Option<&Plug>, node: Option<&Node>) -> PyResult<()> {
-        let own = node.map(|node| node.lock_service(py)).transpose()?;
+    /// Sets the lock that is taken around each run: a lock service, a session's locks, or none.
+    fn set_lock(
+        &self,
+        py: Python<'_>,
+        plug: Option<&Plug>,
+        session: Option<&Session>,
+    ) -> PyResult<()> {
+        let own = session.map(|session| session.lock_service(py)).transpose()?;
         let service = plug.map(Plug::service).or(own);
         self.call(py, |o| o.set_distributed_lock(service))
     }
 
     /// Adds a gate for runs. Its questions arrive in the inbox under this tag.
     fn add_gate(&self, py: Python<'_>, tag: u64) -> PyResult<()> {
-        let ask =
-            move |schedule: &Schedule, target: &str| match Question::ask(tag, &schedule.id, target)
-            {
-                Some(HostAnswer::Gate(said)) => said,
-                _ => Some("a gate went away without an answer".to_owned()),
-            };
+        let ask = move |schedule: &Schedule, target: &str| match ask_host(tag, &schedule.id, target)
+        {
+            Some(HostAnswer::Gate(said)) => said,
+            _ => Some("a gate went away without an answer".to_owned()),
+        };
         self.call(py, |o| o.add_gate(Arc::new(ask)))
     }
 
     /// Sets the topology, or none. Its questions arrive in the inbox under this tag.
     fn set_topology(&self, py: Python<'_>, tag: Option<u64>) -> PyResult<()> {
         let topology = tag.map(|tag| {
-            let ask = move |schedule: &Schedule| match Question::ask(tag, &schedule.id, "") {
+            let ask = move |schedule: &Schedule| match ask_host(tag, &schedule.id, "") {
                 Some(HostAnswer::Shards(said)) => said,
                 _ => Err("the topology went away without an answer".to_owned()),
             };
@@ -344,52 +348,12 @@ impl Task {
     }
 }
 
-/// Answer of the host to a question.
-pub enum HostAnswer {
-    /// Reason for which a run may not begin; `None` if it may.
-    Gate(Option<String>),
-    Shards(std::result::Result<ShardList, String>),
-}
-
-/// A question of the orchestrator to its host. A native thread waits for the answer, or until
-/// the question is dropped.
-#[pyclass(frozen, module = "tenure._core")]
-pub struct Question {
-    #[pyo3(get)]
-    schedule: String,
-    #[pyo3(get)]
-    target: String,
-    answer: mpsc::SyncSender<HostAnswer>,
-}
-
-impl Question {
-    fn ask(tag: u64, schedule: &str, target: &str) -> Option<HostAnswer> {
-        let (answer, told) = mpsc::sync_channel(1);
-        let question =
-            Question { schedule: schedule.to_owned(), target: target.to_owned(), answer };
-        inbox::push(InboxItem::Question { tag, question });
-        // This thread may wait for ever. The orchestrator goes on without the answer after 5 s.
-        told.recv().ok()
-    }
-}
-
-#[pymethods]
-impl Question {
-    /// Answers a gate's question: `None` when the run may begin, else the reason why not. Only
-    /// the first answer counts.
-    fn gate(&self, why: Option<HostText>) {
-        let _ = self.answer.try_send(HostAnswer::Gate(why.map(|why| why.0)));
-    }
-
-    /// Answers a topology's question.
-    fn shards(&self, shards: ShardList) {
-        let _ = self.answer.try_send(HostAnswer::Shards(Ok(shards)));
-    }
-
-    /// Answers a topology's question: the shards are not known.
-    fn failed(&self, why: HostText) {
-        let _ = self.answer.try_send(HostAnswer::Shards(Err(why.0)));
-    }
+/// Sends a question to Python through the inbox and waits for the answer.
+fn ask_host(tag: u64, schedule: &str, target: &str) -> Option<HostAnswer> {
+    let (question, answer) = Question::new(schedule, target);
+    inbox::push(InboxItem::Question { tag, question });
+    // This thread may wait for ever. The orchestrator goes on without the answer after 5 s.
+    answer.recv().ok()
 }
 
 /// A node and its orchestrator in virtual time.

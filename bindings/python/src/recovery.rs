@@ -7,13 +7,13 @@ use tenure::base::interrupt;
 use tenure::node::{inspect_survivor, recover_survivor};
 
 use crate::errors::guard;
-use crate::json;
+use crate::json::to_json;
 
 /// Contents of a stopped member's data directory, as JSON.
 #[pyfunction]
 pub fn inspect_member(py: Python<'_>, data_dir: PathBuf) -> PyResult<String> {
     let report = guard(py, |_| (), || py.detach(|| inspect_survivor(&data_dir)))?;
-    json(py, &report)
+    to_json(py, &report)
 }
 
 /// Makes a stopped member the only one of its cluster. Returns what it knows then, as JSON.
@@ -27,5 +27,5 @@ pub fn recover_member(
     let recover =
         || recover_survivor(&data_dir, tokens_above, others_may_run, &mut interrupt::sleep);
     let recovered = guard(py, |_| (), || py.detach(recover))?;
-    json(py, &recovered)
+    to_json(py, &recovered)
 }

@@ -8,6 +8,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 use tenure::base::{Error, Key, Result, Status, Token};
 use tenure::node::{self, LockMode, LockOptions};
+use tenure::plug::LockService;
 
 use crate::args;
 use crate::claim::{UnclaimedGrants, give};
@@ -34,6 +35,11 @@ pub struct Session {
 impl Session {
     pub fn new(inner: node::Session, node: node::Node, waits: bool) -> Session {
         Session { inner: ForkSafe::new(inner), node: ForkSafe::new(node), waits }
+    }
+
+    /// The session's locks as a lock service, for the runs of an orchestrator.
+    pub fn lock_service(&self, py: Python<'_>) -> PyResult<Arc<dyn LockService>> {
+        Ok(self.inner.get(py)?.lock_service())
     }
 
     /// Runs a call of the core. If the call may take long, other Python threads run meanwhile. A

@@ -6,6 +6,7 @@ use tenure::base::Error;
 
 use crate::errors::guard;
 use crate::fork_safe::ForkSafe;
+use crate::json::to_json;
 
 /// Statements of one operator.
 #[pyclass(frozen, module = "tenure._core")]
@@ -37,6 +38,6 @@ impl Statements {
         let statements = self.0.get(py)?;
         let execute = || statements.execute(statement).map_err(Error::from);
         let result = guard(py, |why| statements.poison_node(why), || py.detach(execute))?;
-        crate::json(py, &result.to_json())
+        to_json(py, &result.to_json())
     }
 }
