@@ -10,8 +10,10 @@ use sqlparser::ast::{
     FunctionArgExpr, FunctionArguments, InTarget, Subscript, UnaryOperator,
 };
 
+use super::from::Scope;
 use super::functions;
-use super::select::{Scope, Translator, expect_form, is_column, list, named_expression};
+use super::names::named_expression;
+use super::select::{Translator, expect_form, is_column, list};
 use super::syntax::{builtin, identifier, parameter_number};
 use super::types::{input, integer_range, is_oid, is_string};
 use crate::error::{Result, SqlError, unsupported};

@@ -12,7 +12,7 @@
 //! | file | purpose |
 //! |---|---|
 //! | `syntax` | statement splitting and parsing, with limits |
-//! | `select`, `expression`, `functions` | the translator |
+//! | `select`, `from`, `expression`, `functions`, `names` | the translator |
 //! | `types` | text input and output of values |
 //! | `catalog` | the relations, and the contents of `pg_catalog` |
 //! | `execute` | runs a [`Plan`] in SQLite |
@@ -20,7 +20,9 @@
 mod catalog;
 mod execute;
 mod expression;
+mod from;
 mod functions;
+mod names;
 mod select;
 pub mod syntax;
 #[cfg(test)]

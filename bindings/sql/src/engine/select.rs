@@ -15,11 +15,12 @@ use rusqlite::types::Value;
 use sqlparser::ast::{
     self, BinaryOperator, Expr, GroupByExpr, JoinConstraint, JoinOperator, LimitClause, OrderBy,
     OrderByExpr, OrderByKind, OrderBySort, Query, Select, SelectItem,
-    SelectItemQualifiedWildcardKind, SetExpr, TableFactor, Visit, Visitor, WindowType,
+    SelectItemQualifiedWildcardKind, SetExpr, Visit, Visitor, WindowType,
 };
 
-use super::expression::{Operand, cast_type, positional};
-use super::syntax::{self, builtin, identifier, path};
+use super::from::{Field, Scope};
+use super::names::{implied_name, named_expression};
+use super::syntax::{self, identifier, path};
 use super::{Column, Context, Interrupt, Plan, Scan, catalog};
 use crate::error::{Result, SqlError, UNSUPPORTED, unsupported};
 
@@ -53,13 +54,13 @@ impl Plan {
 }
 
 pub(super) struct Translator<'a> {
-    context: &'a Context,
+    pub context: &'a Context,
     pub interrupt: &'a Interrupt,
     pub parameters: Vec<Option<Type>>,
     pub constants: Vec<Value>,
-    scan: Option<Scan>,
+    pub scan: Option<Scan>,
     /// Number of `FROM` items so far, from which their SQLite aliases are generated.
-    sources: usize,
+    pub sources: usize,
     pub depth: usize,
 }
 
@@ -67,49 +68,7 @@ pub(super) struct Translator<'a> {
 pub(super) struct Rows {
     pub sql: String,
     pub columns: Vec<Column>,
-    is_empty: bool,
-}
-
-/// A column and the SQLite expression that computes it.
-type Field = (Column, String);
-
-/// A `FROM` item.
-struct Source {
-    /// The schema, unless the item has an alias, and the name.
-    path: Vec<String>,
-    fields: Vec<Field>,
-    sql: String,
-    is_empty: bool,
-}
-
-/// The `FROM` items that an expression can refer to.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Scope<'a> {
-    sources: &'a [Source],
-    outer: Option<&'a Scope<'a>>,
-}
-
-impl<'a> Scope<'a> {
-    fn fields(self, qualifier: &[String]) -> impl Iterator<Item = &'a Field> {
-        let sources = self.sources.iter().filter(|source| source.path.ends_with(qualifier));
-        sources.flat_map(|source| &source.fields)
-    }
-
-    pub(super) fn column(self, path: &[String]) -> Result<Operand> {
-        let (qualifier, name) = path.split_at(path.len().saturating_sub(1));
-        let mut found = self.fields(qualifier).filter(|(column, _)| name.contains(&column.name));
-        // A qualifier hides outer items of the same name even if it lacks the column.
-        let is_hidden = !qualifier.is_empty() && self.fields(qualifier).next().is_some();
-        match (found.next(), found.next(), self.outer) {
-            (Some((column, sql)), None, _) => Ok(Operand::Typed(sql.clone(), column.ty.clone())),
-            (Some(_), ..) => unsupported(format!("the ambiguous name {}", path.join("."))),
-            (None, ..) if self.fields(path).next().is_some() => {
-                unsupported("a whole-row reference")
-            }
-            (None, _, Some(outer)) if !is_hidden => outer.column(path),
-            _ => Err(SqlError::new("42703", format!("cannot find column {}", path.join(".")))),
-        }
-    }
+    pub is_empty: bool,
 }
 
 /// Rejects a node unless it prints as `form`, which the caller builds from the parts it translates.
@@ -276,129 +235,6 @@ impl Translator<'_> {
         Ok(Rows { sql, columns: fields.into_iter().map(|field| field.0).collect(), is_empty: true })
     }
 
-    fn source(
-        &mut self,
-        factor: &TableFactor,
-        outer: Option<&Scope<'_>>,
-        is_first: bool,
-    ) -> Result<Source> {
-        self.sources += 1;
-        let id = format!("t{}", self.sources);
-        let (mut source, alias, form) = match factor {
-            TableFactor::Table { name, alias, args: None, .. } => {
-                (self.relation(&path(name)?, &id)?, alias, name.to_string())
-            }
-            // In any other position, the arguments could refer to the preceding items.
-            TableFactor::Table { name, alias, args: Some(call), .. } if is_first => {
-                let function = builtin(name)?;
-                let (sql, ty) = self.set_function(&function, &positional(&call.args)?, outer)?;
-                let column =
-                    alias.as_ref().map_or(Ok(function.clone()), |a| identifier(&a.name))?;
-                let rows =
-                    Rows { sql, columns: vec![Column { name: column, ty }], is_empty: false };
-                (derived(rows, vec![function], &id), alias, format!("{name}({})", list(&call.args)))
-            }
-            TableFactor::Derived { subquery, alias: alias @ Some(_), .. } => {
-                let rows = self.query(subquery, outer)?;
-                (derived(rows, Vec::new(), &id), alias, format!("({subquery})"))
-            }
-            _ => return unsupported(factor),
-        };
-        if self.scan.is_some() && (self.sources > 1 || outer.is_some()) {
-            return unsupported("a join or subquery with a cluster table");
-        }
-        expect_form(factor, alias.iter().fold(form, |form, alias| format!("{form} {alias}")))?;
-        if let Some(alias) = alias {
-            source.path = vec![identifier(&alias.name)?];
-            match (&alias.columns[..], &mut source.fields[..]) {
-                ([], _) => {}
-                ([name], [(column, _)]) if name.data_type.is_none() => {
-                    column.name = identifier(&name.name)?;
-                }
-                _ => return unsupported(alias),
-            }
-        }
-        Ok(source)
-    }
-
-    fn relation(&mut self, path: &[String], id: &str) -> Result<Source> {
-        let (schema, name) = match path {
-            [name] if name == "only" => return unsupported("ONLY"),
-            [name] => (None, name),
-            [schema, name] => (Some(schema.as_str()), name),
-            _ => return unsupported("a reference to another database"),
-        };
-        let visible = catalog::search_path(self.context, true);
-        let found = catalog::find(schema, name);
-        let Some(relation) = found.filter(|r| schema.is_some() || visible.contains(&r.schema))
-        else {
-            if name.starts_with("pg_") || schema == Some("information_schema") {
-                return unsupported(format!("the relation {name}"));
-            }
-            return Err(SqlError::new("42P01", format!("cannot find relation {}", path.join("."))));
-        };
-        if let Some(table) = relation.table {
-            self.scan = Some(Scan { table, pattern: None, limit: None });
-        }
-        let fields = relation.columns.iter().map(|(name, ty, _)| {
-            (Column { name: (*name).to_owned(), ty: ty.clone() }, format!("{id}.\"{name}\""))
-        });
-        Ok(Source {
-            path: vec![relation.schema.to_owned(), relation.name.to_owned()],
-            fields: fields.collect(),
-            sql: format!("\"{}\" AS {id}", relation.name),
-            is_empty: relation.is_empty,
-        })
-    }
-
-    fn set_function(
-        &mut self,
-        name: &str,
-        arguments: &[&Expr],
-        outer: Option<&Scope<'_>>,
-    ) -> Result<(String, Type)> {
-        let scope = outer.copied().unwrap_or_default();
-        match (name, arguments) {
-            ("unnest", [array]) => {
-                let array = self.expect(array, &Type::TEXT_ARRAY, scope)?;
-                Ok((format!("SELECT value AS c0 FROM json_each({array})"), Type::TEXT))
-            }
-            ("generate_series", &[start, stop]) => match self.unify([start, stop], scope)? {
-                (bounds, ty @ (Type::INT4 | Type::INT8)) => {
-                    let (start, stop) = (&bounds[0], &bounds[1]);
-                    let sql = format!(
-                        "WITH RECURSIVE series(c0) AS (SELECT {start} WHERE {start} <= {stop} \
-                         UNION ALL SELECT c0 + 1 FROM series WHERE c0 < {stop}) \
-                         SELECT c0 FROM series"
-                    );
-                    Ok((sql, ty))
-                }
-                (_, ty) => unsupported(format!("a series of {ty}")),
-            },
-            _ => unsupported(format!("the function {name}")),
-        }
-    }
-
-    /// Translates the condition that joins the last item in `scope` to those before it.
-    fn join_condition(&mut self, on: &JoinConstraint, scope: Scope<'_>) -> Result<String> {
-        match on {
-            JoinConstraint::None => Ok(String::new()),
-            JoinConstraint::On(on) => Ok(format!(" ON {}", self.expect(on, &Type::BOOL, scope)?)),
-            JoinConstraint::Using(names) if names.len() == 1 => {
-                let (name, (left, right)) =
-                    (path(&names[0])?, scope.sources.split_at(scope.sources.len() - 1));
-                let side = |sources| Scope { sources, outer: None }.column(&name);
-                match (side(left)?, side(right)?) {
-                    (Operand::Typed(left, a), Operand::Typed(right, b)) if a == b => {
-                        Ok(format!(" ON {left} = {right}"))
-                    }
-                    _ => unsupported("USING with different types"),
-                }
-            }
-            _ => unsupported("this kind of join"),
-        }
-    }
-
     fn project(&mut self, item: &SelectItem, scope: Scope<'_>, out: &mut Vec<Field>) -> Result<()> {
         let wildcard = match item {
             SelectItem::Wildcard(_) => Some((Vec::new(), "*".to_owned())),
@@ -512,12 +348,6 @@ fn select_list(fields: &[Field]) -> String {
     format!("SELECT {}", list(&items.collect::<Vec<_>>()))
 }
 
-fn derived(rows: Rows, path: Vec<String>, id: &str) -> Source {
-    let fields = rows.columns.into_iter().zip(0..).map(|(c, index)| (c, format!("{id}.c{index}")));
-    let sql = format!("({}) AS {id}", rows.sql);
-    Source { path, fields: fields.collect(), sql, is_empty: rows.is_empty }
-}
-
 pub(super) fn is_column(expr: &Expr) -> bool {
     matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_))
 }
@@ -548,47 +378,6 @@ fn output_column(key: &Expr, fields: &[Field]) -> Result<Option<usize>> {
         }
         _ => Ok(None),
     }
-}
-
-pub(super) fn named_expression(item: &SelectItem) -> Result<(&Expr, String)> {
-    match item {
-        SelectItem::ExprWithAlias { expr, alias } => Ok((expr, identifier(alias)?)),
-        SelectItem::UnnamedExpr(expr) => {
-            Ok((expr, implied_name(expr).unwrap_or_else(|| fallback_name(expr))))
-        }
-        _ => unsupported(item),
-    }
-}
-
-/// Together with [`fallback_name`], names a column as PostgreSQL's `FigureColname` does.
-fn implied_name(expr: &Expr) -> Option<String> {
-    match expr {
-        Expr::Identifier(name) => identifier(name).ok(),
-        Expr::CompoundIdentifier(path) => identifier(path.last()?).ok(),
-        Expr::Function(function) => path(&function.name).ok()?.pop(),
-        Expr::Nested(inner)
-        | Expr::Cast { expr: inner, .. }
-        | Expr::Collate { expr: inner, .. }
-        | Expr::CompoundFieldAccess { root: inner, .. }
-        | Expr::Case { else_result: Some(inner), .. } => implied_name(inner),
-        Expr::Exists { negated: false, .. } => Some("exists".to_owned()),
-        Expr::Subquery(query) => {
-            Some(named_expression(query.body.as_select()?.projection.first()?).ok()?.1)
-        }
-        _ => None,
-    }
-}
-
-fn fallback_name(expr: &Expr) -> String {
-    let name = match expr {
-        Expr::Nested(inner) | Expr::Collate { expr: inner, .. } => Some(fallback_name(inner)),
-        Expr::Cast { data_type, .. } | Expr::TypedString(ast::TypedString { data_type, .. }) => {
-            cast_type(data_type).ok().map(|ty| ty.name().to_owned())
-        }
-        Expr::Case { .. } => Some("case".to_owned()),
-        _ => None,
-    };
-    name.unwrap_or_else(|| "?column?".to_owned())
 }
 
 /// Returns whether a `SELECT` may aggregate its whole input, which yields a row even from none.
