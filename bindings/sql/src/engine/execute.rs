@@ -125,6 +125,7 @@ fn collect(mut statement: Statement<'_>, max_bytes: usize) -> Result<Vec<Row>> {
 
 struct Database {
     connection: Connection,
+    interrupt: Interrupt,
     /// The first error that a function raised.
     failure: Arc<OnceLock<SqlError>>,
 }
@@ -137,7 +138,7 @@ impl Database {
         connection.execute_batch("PRAGMA temp_store = MEMORY; BEGIN")?;
         let progress = interrupt.clone();
         connection.progress_handler(PROGRESS_INTERVAL, Some(move || progress.check().is_err()))?;
-        let db = Database { connection, failure: Arc::default() };
+        let db = Database { connection, interrupt: interrupt.clone(), failure: Arc::default() };
 
         let Context { user, database, settings } = context.clone();
         db.define("current_user", move |_| Ok(user.clone().into()))?;
@@ -172,8 +173,8 @@ impl Database {
                 (pattern, _) => unsupported(format!("the regular expression {pattern:?}")),
             }
         })?;
-        let interrupt = interrupt.clone();
-        db.define("matches", move |arguments| interrupt.check().and_then(|()| matches(arguments)))?;
+        db.define("matches", matches)?;
+        db.define("replace_all", replace_all)?;
         Ok(db)
     }
 
@@ -183,12 +184,13 @@ impl Database {
         name: &str,
         body: impl Fn(&Arguments<'_>) -> Result<Value> + Send + 'static,
     ) -> Result<()> {
-        let failure = Arc::clone(&self.failure);
+        let (failure, interrupt) = (Arc::clone(&self.failure), self.interrupt.clone());
         let function = move |arguments: &mut Arguments<'_>| {
             if (0..arguments.len()).any(|index| arguments.get_raw(index) == ValueRef::Null) {
                 return Ok(Value::Null);
             }
-            body(arguments).map_err(|error| {
+            // A few slow calls can take longer than the progress handler's whole interval.
+            interrupt.check().and_then(|()| body(arguments)).map_err(|error| {
                 rusqlite::Error::UserFunctionError(failure.get_or_init(|| error).code.into())
             })
         };
@@ -226,6 +228,19 @@ fn like_regex(pattern: &str, escape: &str, folds_case: bool) -> Result<Value> {
         };
     }
     Ok((regex + "$").into())
+}
+
+/// SQLite's `replace` takes quadratic time and cannot be interrupted.
+fn replace_all(arguments: &Arguments<'_>) -> Result<Value> {
+    let (text, from, to): (String, String, String) =
+        (arguments.get(0)?, arguments.get(1)?, arguments.get(2)?);
+    if from.is_empty() {
+        return Ok(text.into());
+    }
+    if text.matches(&from).count().saturating_mul(to.len()) > MAX_VALUE_BYTES as usize {
+        return Err(SqlError::new("54000", "cannot replace text: the result is too long"));
+    }
+    Ok(text.replace(&from, &to).into())
 }
 
 fn matches(arguments: &Arguments<'_>) -> Result<Value> {

@@ -18,11 +18,7 @@ pub(super) fn find(name: &str, arity: usize) -> Option<(Vec<Type>, Type, &'stati
         ("current_setting", 1) => (vec![Type::TEXT], Type::TEXT, "current_setting($1)"),
         // Connection pools call this to reset a session, which never holds advisory locks.
         ("pg_advisory_unlock_all", 0) => (vec![], Type::VOID, "''"),
-        ("replace", 3) => (
-            vec![Type::TEXT, Type::TEXT, Type::TEXT],
-            Type::TEXT,
-            "iif($3 IS NULL, NULL, replace($1, $2, $3))",
-        ),
+        ("replace", 3) => (vec![Type::TEXT; 3], Type::TEXT, "replace_all($1, $2, $3)"),
         ("array_length" | "array_upper", 2) => (
             vec![Type::ANYARRAY, Type::INT4],
             Type::INT4,

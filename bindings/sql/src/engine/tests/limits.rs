@@ -57,10 +57,19 @@ fn result_size_and_match_cost_are_bounded() {
 }
 
 #[test]
+fn replace_takes_linear_time_and_bounded_memory() {
+    let repeat = |times| format!("replace('{}', 'a', '{}')", "a".repeat(2_000), "a".repeat(times));
+    // A naive search compares 4 * 10^12 bytes, which exceeds the test runner's timeout.
+    let query = format!("SELECT replace({}, {} || 'b', '') IS NULL", repeat(2_000), repeat(1_000));
+    assert_eq!(code(&query), "00000");
+    assert_eq!(code(&format!("SELECT {} IS NULL", repeat(500_000))), "54000");
+}
+
+#[test]
 fn deep_queries_do_not_overflow_the_stack() {
     with_connection_stack(|| {
         assert_eq!(code(&format!("SELECT {}1{}", "(".repeat(500), ")".repeat(500))), "54001");
-        let nested = format!("SELECT {}'a'{}", "replace('a', 'b', ".repeat(20), ")".repeat(20));
+        let nested = format!("SELECT {}'a'{}", "to_regtype(".repeat(20), ")::text".repeat(20));
         assert_eq!(code(&nested), "54001");
         for (start, link, tokens) in [
             ("SELECT 1", " + 1", 1),
