@@ -5,6 +5,11 @@
 PGDATABASE=template1 exec psql -XAtq -F ' ' -v ON_ERROR_STOP=1 <<'SQL'
 SET search_path = pg_catalog;
 SELECT 'aggregates', string_agg(DISTINCT proname, ' ') FROM pg_proc WHERE prokind = 'a';
+SELECT 'reserved', string_agg(word, ' ' ORDER BY word) FROM pg_get_keywords()
+  WHERE catcode IN ('R', 'T');
+-- pg_settings omits a few.
+SELECT 'settings', string_agg(lower(name), ' ' ORDER BY name),
+  'is_superuser role seed session_authorization' FROM pg_settings;
 -- Each column is NAME:TYPE, followed by ! if it is NOT NULL.
 SELECT 'relation', relname, oid, (SELECT string_agg(attname || ':' || atttypid
     || CASE WHEN attnotnull THEN '!' ELSE '' END, ' ' ORDER BY attnum)

@@ -57,8 +57,16 @@ pub(super) fn find(schema: Option<&str>, name: &str) -> Option<&'static Relation
     RELATIONS.iter().find(|r| r.name == name && schema.is_none_or(|schema| schema == r.schema))
 }
 
+fn is_listed(prefix: &str, word: &str) -> bool {
+    lines(prefix).any(|words| words.split(' ').any(|known| known.eq_ignore_ascii_case(word)))
+}
+
 pub(super) fn is_aggregate(function: &str) -> bool {
-    lines("aggregates ").any(|names| names.split(' ').any(|name| name == function))
+    is_listed("aggregates ", function)
+}
+
+pub(super) fn is_reserved(word: &str) -> bool {
+    is_listed("reserved ", word)
 }
 
 /// Returns the schemas in `search_path` that exist, like `current_schemas()`.

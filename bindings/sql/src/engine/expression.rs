@@ -14,7 +14,7 @@ use super::from::Scope;
 use super::functions;
 use super::names::named_expression;
 use super::select::{Translator, expect_form, is_column, list};
-use super::syntax::{builtin, identifier, parameter_number};
+use super::syntax::{builtin, identifier, is_keyword, parameter_number};
 use super::types::{input, integer_range, is_oid, is_string};
 use crate::error::{Result, SqlError, unsupported};
 
@@ -90,7 +90,7 @@ impl Translator<'_> {
             Expr::Identifier(name) if name.to_string().eq_ignore_ascii_case("current_schema") => {
                 self.call("current_schema", &[], scope)
             }
-            Expr::Identifier(name) => scope.column(&[identifier(name)?]),
+            Expr::Identifier(name) if !is_keyword(name) => scope.column(&[identifier(name)?]),
             Expr::CompoundIdentifier(path) => {
                 scope.column(&path.iter().map(identifier).collect::<Result<Vec<_>>>()?)
             }
@@ -119,7 +119,7 @@ impl Translator<'_> {
                 let text = self.expect(unambiguous(text)?, &Type::TEXT, scope)?;
                 let pattern = self.expect(unambiguous(pattern)?, &Type::TEXT, scope)?;
                 let escape = match escape_char {
-                    Some(escape) => self.expect(escape, &Type::TEXT, Scope::default())?,
+                    Some(escape) => self.expect(escape, &Type::TEXT, scope)?,
                     None => r"'\'".to_owned(),
                 };
                 let folds = matches!(expr, Expr::ILike { .. });
@@ -273,6 +273,12 @@ impl Translator<'_> {
             }
             _ => preferred.into_iter().find(|ty| types.contains(ty)).unwrap_or(Type::TEXT),
         };
+        // PostgreSQL may compare the first operand with each other one in a different type.
+        if let [first, _, _, ..] = &operands[..]
+            && first.ty().map_or(ty != Type::TEXT, |first| ty == Type::FLOAT8 && first != ty)
+        {
+            return unsupported("a comparison with values of different types");
+        }
         let sql = operands.into_iter().map(|operand| self.coerce(operand, &ty));
         Ok((sql.collect::<Result<_>>()?, ty))
     }

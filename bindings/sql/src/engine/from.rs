@@ -5,9 +5,11 @@ use sqlparser::ast::{Expr, JoinConstraint, TableFactor};
 
 use super::expression::{Operand, positional};
 use super::select::{Rows, Translator, expect_form, list};
-use super::syntax::{builtin, identifier, path};
+use super::syntax::{builtin, identifier, is_keyword, path};
 use super::{Column, Scan, catalog};
 use crate::error::{Result, SqlError, unsupported};
+
+const SYSTEM_COLUMNS: [&str; 6] = ["cmax", "cmin", "ctid", "tableoid", "xmax", "xmin"];
 
 /// A column and the SQLite expression that computes it.
 pub(super) type Field = (Column, String);
@@ -46,6 +48,9 @@ impl<'a> Scope<'a> {
                 unsupported("a whole-row reference")
             }
             (None, _, Some(outer)) if !is_hidden => outer.column(path),
+            _ if path.len() > 3 || SYSTEM_COLUMNS.contains(&name.concat().as_str()) => {
+                unsupported(format!("the column {}", path.join(".")))
+            }
             _ => Err(SqlError::new("42703", format!("cannot find column {}", path.join(".")))),
         }
     }
@@ -61,6 +66,9 @@ impl Translator<'_> {
         self.sources += 1;
         let id = format!("t{}", self.sources);
         let (mut source, alias, form) = match factor {
+            TableFactor::Table { name, .. } if name.0[0].as_ident().is_some_and(is_keyword) => {
+                return unsupported(factor);
+            }
             TableFactor::Table { name, alias, args: None, .. } => {
                 (self.relation(&path(name)?, &id)?, alias, name.to_string())
             }
@@ -87,6 +95,7 @@ impl Translator<'_> {
         if let Some(alias) = alias {
             source.path = vec![identifier(&alias.name)?];
             match (&alias.columns[..], &mut source.fields[..]) {
+                _ if is_keyword(&alias.name) => return unsupported(alias),
                 ([], _) => {}
                 ([name], [(column, _)]) if name.data_type.is_none() => {
                     column.name = identifier(&name.name)?;
@@ -99,7 +108,6 @@ impl Translator<'_> {
 
     fn relation(&mut self, path: &[String], id: &str) -> Result<Source> {
         let (schema, name) = match path {
-            [name] if name == "only" => return unsupported("ONLY"),
             [name] => (None, name),
             [schema, name] => (Some(schema.as_str()), name),
             _ => return unsupported("a reference to another database"),

@@ -20,7 +20,7 @@ use sqlparser::ast::{
 
 use super::from::{Field, Scope};
 use super::names::{implied_name, named_expression};
-use super::syntax::{self, identifier, path};
+use super::syntax::{self, identifier, is_keyword, path};
 use super::{Column, Context, Interrupt, Plan, Scan, catalog};
 use crate::error::{Result, SqlError, UNSUPPORTED, unsupported};
 
@@ -104,8 +104,8 @@ impl Translator<'_> {
         expect_form(query, form)?;
 
         let mut rows = self.body(&query.body, order, outer)?;
-        let limit = self.row_count(limit.as_ref())?;
-        let offset = self.row_count(offset.as_ref().map(|offset| &offset.value))?;
+        let limit = self.row_count(limit.as_ref(), outer)?;
+        let offset = self.row_count(offset.as_ref().map(|offset| &offset.value), outer)?;
         rows.sql += &format!(" LIMIT coalesce({limit}, -1) OFFSET coalesce({offset}, 0)");
         if let (Some(scan), SetExpr::Select(select), []) = (&mut self.scan, &*query.body, order)
             && select.selection.is_none()
@@ -116,9 +116,9 @@ impl Translator<'_> {
         Ok(rows)
     }
 
-    fn row_count(&mut self, count: Option<&Expr>) -> Result<String> {
+    fn row_count(&mut self, count: Option<&Expr>, outer: Option<&Scope<'_>>) -> Result<String> {
         let Some(count) = count else { return Ok("NULL".to_owned()) };
-        let count = self.expect(count, &Type::INT8, Scope::default())?;
+        let count = self.expect(count, &Type::INT8, outer.copied().unwrap_or_default())?;
         Ok(format!("in_range({count}, 0, {})", i64::MAX))
     }
 
@@ -132,7 +132,9 @@ impl Translator<'_> {
             SetExpr::Select(select) => self.select(select, order, outer),
             SetExpr::SetOperation { left, op, right, .. } => {
                 let (left, right) = (self.body(left, &[], outer)?, self.body(right, &[], outer)?);
-                if left.is_empty && right.is_empty { Ok(left) } else { unsupported(op) }
+                let types = |rows: &Rows| Vec::from_iter(rows.columns.iter().map(|c| c.ty.oid()));
+                let is_empty = left.is_empty && right.is_empty;
+                if is_empty && types(&left) == types(&right) { Ok(left) } else { unsupported(op) }
             }
             _ => unsupported(body),
         }
@@ -162,7 +164,11 @@ impl Translator<'_> {
                 use JoinOperator::{CrossJoin, Inner, Join, Left, LeftOuter};
                 joins.push(match &join.join_operator {
                     CrossJoin(on @ JoinConstraint::None) => ("JOIN", on, first),
-                    Join(JoinConstraint::None) => return unsupported(join),
+                    Join(on) | Inner(on) | Left(on) | LeftOuter(on)
+                        if *on == JoinConstraint::None =>
+                    {
+                        return unsupported(join);
+                    }
                     Join(on) | Inner(on) => ("JOIN", on, first),
                     Left(on) | LeftOuter(on) => ("LEFT JOIN", on, first),
                     _ => return unsupported(join),
@@ -179,7 +185,9 @@ impl Translator<'_> {
             return unsupported("* with USING or NATURAL");
         }
         let mut inner = sources.iter().zip(&joins).filter(|(_, join)| join.0 == "JOIN");
-        if inner.any(|(source, _)| source.is_empty) && !aggregates_all_rows(select, groups, order) {
+        if inner.any(|(source, _)| source.is_empty)
+            && !aggregates_all_rows(select, groups, order, scope)
+        {
             return self.empty_select(select, scope);
         }
         if !groups.is_empty() {
@@ -238,7 +246,9 @@ impl Translator<'_> {
     fn project(&mut self, item: &SelectItem, scope: Scope<'_>, out: &mut Vec<Field>) -> Result<()> {
         let wildcard = match item {
             SelectItem::Wildcard(_) => Some((Vec::new(), "*".to_owned())),
-            SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(name), _) => {
+            SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(name), _)
+                if name.0.len() <= 2 =>
+            {
                 Some((path(name)?, format!("{name}.*")))
             }
             _ => None,
@@ -360,7 +370,7 @@ fn is_count(item: &SelectItem) -> bool {
 fn output_column(key: &Expr, fields: &[Field]) -> Result<Option<usize>> {
     match key {
         Expr::Nested(inner) => output_column(inner, fields),
-        Expr::Identifier(name) => {
+        Expr::Identifier(name) if !is_keyword(name) => {
             let name = identifier(name)?;
             let named = || fields.iter().enumerate().filter(|(_, field)| field.0.name == name);
             match named().next() {
@@ -381,12 +391,18 @@ fn output_column(key: &Expr, fields: &[Field]) -> Result<Option<usize>> {
 }
 
 /// Returns whether a `SELECT` may aggregate its whole input, which yields a row even from none.
-fn aggregates_all_rows(select: &Select, groups: &[Expr], order: &[OrderByExpr]) -> bool {
+fn aggregates_all_rows(
+    select: &Select,
+    groups: &[Expr],
+    order: &[OrderByExpr],
+    scope: Scope<'_>,
+) -> bool {
     if !groups.is_empty() {
         // Anything but a column may be a grouping set.
         return !groups.iter().all(is_column);
     }
-    let mut finder = AggregateFinder { subqueries: 0 };
+    let has_attname = !scope.column(&["attname".to_owned()]).is_err_and(|e| e.code == "42703");
+    let mut finder = AggregateFinder { subqueries: 0, has_attname };
     select.projection.visit(&mut finder).is_break()
         || order.iter().any(|key| key.visit(&mut finder).is_break())
 }
@@ -395,6 +411,8 @@ fn aggregates_all_rows(select: &Select, groups: &[Expr], order: &[OrderByExpr]) 
 /// if it only uses outer columns. The exception is the call in psql's query for publications.
 struct AggregateFinder {
     subqueries: usize,
+    /// Whether the argument of that call could be an outer column.
+    has_attname: bool,
 }
 
 impl Visitor for AggregateFinder {
@@ -413,8 +431,8 @@ impl Visitor for AggregateFinder {
     fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
         let is_aggregate = matches!(expr, Expr::Function(_))
             && implied_name(expr).is_some_and(|name| catalog::is_aggregate(&name));
-        if is_aggregate && (self.subqueries == 0 || expr.to_string() != "string_agg(attname, ', ')")
-        {
+        let may_be_outer = self.subqueries == 0 || self.has_attname;
+        if is_aggregate && (may_be_outer || expr.to_string() != "string_agg(attname, ', ')") {
             ControlFlow::Break(())
         } else {
             ControlFlow::Continue(())

@@ -7,7 +7,7 @@ use sqlparser::dialect::{Dialect, PostgreSqlDialect, Precedence};
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::{Location, Token, TokenWithSpan, Tokenizer};
 
-use super::Interrupt;
+use super::{Interrupt, catalog};
 use crate::error::{Result, SqlError, UNSUPPORTED, unsupported};
 
 /// Stack size in bytes that suffices to parse, print and drop any tree within the token limits.
@@ -160,6 +160,11 @@ pub(super) fn identifier(ident: &Ident) -> Result<String> {
         (Some('"'), 1..=MAX_NAME_BYTES) => Ok(ident.value.clone()),
         _ => unsupported(format!("the name {ident}")),
     }
+}
+
+/// Returns whether sqlparser took a reserved word, such as `current_role`, for a name.
+pub(super) fn is_keyword(ident: &Ident) -> bool {
+    ident.quote_style.is_none() && catalog::is_reserved(&ident.value)
 }
 
 pub(super) fn path(name: &ObjectName) -> Result<Vec<String>> {

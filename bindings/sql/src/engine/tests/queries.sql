@@ -82,6 +82,12 @@ SELECT obj_description('tenure.locks'::regclass, 'pg_class'), col_description('l
 
 SELECT n FROM generate_series(1, 3) n WHERE EXISTS (SELECT 1 FROM generate_series(2, n) m) ORDER BY n DESC
 
+SELECT replace('abab', 'ab', 'é'), replace('aaa', 'aa', ''), replace('a', '', 'b'), replace('a', '', NULL)
+
+SELECT key AS current_schema FROM locks ORDER BY current_schema, token DESC
+
+SELECT key LIKE 'jobs_%' ESCAPE CASE WHEN token = 21 THEN 'j' ELSE '_' END FROM locks ORDER BY token
+
 -- Catalog queries, as psql and JDBC send them.
 
 SELECT n.nspname as "Schema",
@@ -301,6 +307,38 @@ SELECT NULL AS TABLE_CAT, n.nspname AS TABLE_SCHEM, c.relname AS TABLE_NAME,  CA
 SELECT * FROM (SELECT n.nspname,c.relname,a.attname,a.atttypid,a.attnotnull OR (t.typtype = 'd' AND t.typnotnull) AS attnotnull,a.atttypmod,a.attlen,t.typtypmod,row_number() OVER (PARTITION BY a.attrelid ORDER BY a.attnum) AS attnum, nullif(a.attidentity, '') as attidentity,nullif(a.attgenerated, '') as attgenerated,pg_catalog.pg_get_expr(def.adbin, def.adrelid) AS adsrc,dsc.description,t.typbasetype,t.typtype  FROM pg_catalog.pg_namespace n  JOIN pg_catalog.pg_class c ON (c.relnamespace = n.oid)  JOIN pg_catalog.pg_attribute a ON (a.attrelid=c.oid)  JOIN pg_catalog.pg_type t ON (a.atttypid = t.oid)  LEFT JOIN pg_catalog.pg_attrdef def ON (a.attrelid=def.adrelid AND a.attnum = def.adnum)  LEFT JOIN pg_catalog.pg_description dsc ON (c.oid=dsc.objoid AND a.attnum = dsc.objsubid)  LEFT JOIN pg_catalog.pg_class dc ON (dc.oid=dsc.classoid AND dc.relname='pg_class')  LEFT JOIN pg_catalog.pg_namespace dn ON (dc.relnamespace=dn.oid AND dn.nspname='pg_catalog')  WHERE c.relkind in ('r','p','v','f','m') and a.attnum > 0 AND NOT a.attisdropped  AND n.nspname LIKE 'tenure' AND c.relname LIKE 'locks') c WHERE true  AND attname LIKE '%' ORDER BY nspname,c.relname,attnum
 
 -- Queries that may be rejected, but must not return a different result.
+
+SELECT key AS current_role FROM locks ORDER BY current_role, token DESC
+
+SELECT current_role FROM (SELECT 1 AS current_role) x
+
+SELECT * FROM current_user
+
+SELECT key FROM locks user
+
+SELECT current_user()
+
+SELECT WHERE true
+
+SELECT ctid FROM locks
+
+SELECT postgres.tenure.locks.key FROM locks
+
+SELECT postgres.tenure.locks.* FROM locks
+
+SELECT (SELECT 1 LIMIT n) FROM generate_series(0, 1) n
+
+SELECT '1' IN ('01', token) FROM locks
+
+SELECT 9007199254740993 IN (9007199254740992, progress) FROM runs
+
+SELECT CASE 9007199254740993::int8 WHEN 9007199254740992 THEN 1 WHEN 0::float8 THEN 2 END
+
+SELECT 1 FROM pg_am a LEFT JOIN pg_namespace b
+
+SELECT (SELECT string_agg(attname, ', ')) FROM pg_attribute, pg_enum
+
+SELECT 1 FROM pg_enum UNION SELECT 1::int8 FROM pg_enum
 
 SELECT sum(indrelid::int) FROM pg_index WHERE indrelid = 0
 
