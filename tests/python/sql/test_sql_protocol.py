@@ -82,6 +82,20 @@ def test_show_is_select(connection):
         "WITH l AS (SELECT 1) SELECT * FROM l",
         "CREATE TABLE t (a int)",
         "COPY tenure.locks TO STDOUT",
+        "CREATE UNLOGGED TABLE t (a int)",
+        "DROP INDEX CONCURRENTLY i",
+        "SET ROLE ada",
+        "SET work_mem = '1MB'",
+        "SET TIME ZONE 'Europe/Berlin'",
+        "RESET ROLE",
+        "SHOW ALL",
+        "SHOW work_mem",
+        "ABORT",
+        "COMMIT AND CHAIN",
+        "DISCARD PLANS",
+        "MOVE NEXT FROM c",
+        "CLOSE c",
+        "REVOKE SELECT ON t FROM ada",
     ],
 )
 def test_other_sql_points_to_the_views(connection, query):
@@ -133,8 +147,21 @@ def test_errors_have_a_code(connection):
     assert code(run, "SELECT * FROM tenure.loks") == "42P01"
     assert code(run, "SELEKT 1") == "42601"
     assert code(run, "SET tenure.read_consistency = 'linear'") == "22023"
+    assert code(run, "SET tenure.read_consistence = 'eventual'") == "42704"
+    assert code(run, "ABORT MIGRATION") == "42601"
     assert code(run, "DELETE FROM tenure.locks") == "0A000"
     assert code(run, "RELEASE LOCK a") == "42501"
+
+
+def test_deallocate_and_close_behave_as_in_postgresql(connection):
+    run = connection.execute
+    connection.pgconn.prepare(b"one", b"SELECT 1")
+    assert code(run, 'DEALLOCATE "ONE"') == "26000"
+    assert code(run, "DEALLOCATE") == "0A000"
+    run("DEALLOCATE PREPARE ONE")
+    assert code(run, "DEALLOCATE one") == "26000"
+    assert run("DEALLOCATE ALL").statusmessage == "DEALLOCATE ALL"
+    assert run("CLOSE ALL").statusmessage == "CLOSE CURSOR ALL"
 
 
 def test_cancel_frees_the_worker(server):

@@ -69,6 +69,11 @@ pub(super) fn is_reserved(word: &str) -> bool {
     is_listed("reserved ", word)
 }
 
+/// Returns whether PostgreSQL has a configuration parameter of this name.
+pub fn is_setting(name: &str) -> bool {
+    is_listed("settings ", name)
+}
+
 /// Returns the schemas in `search_path` that exist, like `current_schemas()`.
 pub(super) fn search_path(context: &Context, include_implicit: bool) -> Vec<&'static str> {
     let mut schemas = Vec::new();

@@ -40,6 +40,8 @@ use tenure::admin::Table;
 
 use crate::error::{Result, SqlError};
 
+pub use catalog::is_setting;
+
 pub type Row = Vec<Value>;
 
 /// A result column.

@@ -376,11 +376,21 @@ impl<'s> Session<'s> {
                 return Ok(("SELECT", rows));
             }
             Statement::Command(text, _) => return self.command(text),
-            Statement::Deallocate(name) => {
-                self.prepared.retain(|known, _| name.as_ref().is_some_and(|name| name != known));
+            Statement::Deallocate(Some(name)) => {
+                self.statement(name)?;
+                self.prepared.remove(name);
                 "DEALLOCATE"
             }
-            Statement::NoOp(tag) => tag,
+            Statement::Deallocate(None) => {
+                self.prepared.retain(|name, _| name.is_empty());
+                // JDBC and PgBouncer clear their statement caches when they see this tag.
+                "DEALLOCATE ALL"
+            }
+            Statement::CloseAll => {
+                self.portals.clear();
+                "CLOSE CURSOR ALL"
+            }
+            Statement::Unlisten => "UNLISTEN",
             Statement::Empty => "",
         };
         Ok((tag, Vec::new()))

@@ -3,16 +3,20 @@
 use pgwire::api::Type;
 use tenure::admin::{SqlState, Statements};
 
-use crate::engine::{Column, Context, Interrupt, Plan, types};
-use crate::error::{Result, unsupported};
+use crate::engine::{Column, Context, Interrupt, Plan, is_setting, types};
+use crate::error::{Result, SqlError, UNSUPPORTED, unsupported};
 
-/// PostgreSQL commands that have no Tenure counterpart.
-const OTHER_COMMANDS: &str = "ANALYZE CALL CHECKPOINT CLUSTER COMMENT COPY DECLARE DELETE DO \
-    EXECUTE EXPLAIN FETCH GRANT IMPORT INSERT LISTEN LOAD LOCK MERGE NOTIFY PREPARE REASSIGN \
-    REFRESH REINDEX SECURITY TABLE TRUNCATE UPDATE VACUUM VALUES WITH";
-/// Second words that identify PostgreSQL's form of a command, such as `CREATE`, that Tenure has.
-const OTHER_OBJECTS: &str = "ALL DATABASE EXTENSION FUNCTION MATERIALIZED OR ROLE SCHEMA SELECT \
-    SEQUENCE SYSTEM TABLE TEMP TEMPORARY TRIGGER TYPE UNIQUE USER VIEW";
+/// PostgreSQL commands of which Tenure has no form, or only some of PostgreSQL's forms.
+const COMMANDS: &str = "ANALYSE ANALYZE BEGIN CALL CHECKPOINT CLOSE CLUSTER COMMENT COMMIT COPY \
+    DEALLOCATE DECLARE DELETE DISCARD DO END EXECUTE EXPLAIN FETCH GRANT IMPORT INSERT LISTEN LOAD \
+    LOCK MERGE NOTIFY PREPARE REASSIGN REFRESH REINDEX ROLLBACK SECURITY START TABLE TRUNCATE \
+    UPDATE VACUUM VALUES WITH";
+/// The words that can follow `CREATE`, `ALTER` or `DROP` in PostgreSQL.
+const OBJECTS: &str = "ACCESS AGGREGATE CAST COLLATION CONSTRAINT CONVERSION DATABASE DEFAULT \
+    DOMAIN EVENT EXTENSION FOREIGN FUNCTION GLOBAL GROUP INDEX LANGUAGE LARGE LOCAL MATERIALIZED \
+    OPERATOR OR OWNED POLICY PROCEDURAL PROCEDURE PUBLICATION RECURSIVE ROLE ROUTINE RULE SCHEMA \
+    SEQUENCE SERVER STATISTICS SUBSCRIPTION SYSTEM TABLE TABLESPACE TEMP TEMPORARY TEXT TRANSFORM \
+    TRIGGER TRUSTED TYPE UNIQUE UNLOGGED USER VIEW";
 
 #[derive(Debug)]
 pub enum Statement {
@@ -22,13 +26,30 @@ pub enum Statement {
     Command(String, Vec<Column>),
     /// Removes one prepared statement, or all.
     Deallocate(Option<String>),
-    /// A command with which connection pools reset state that no session has; holds its tag.
-    NoOp(&'static str),
+    CloseAll,
+    /// Connection pools send this to reset a session, which never listens.
+    Unlisten,
 }
 
 /// Returns the first word of a statement in uppercase.
 pub fn verb(text: &str) -> String {
     text.chars().take_while(char::is_ascii_alphabetic).collect::<String>().to_ascii_uppercase()
+}
+
+/// Returns whether a statement that Tenure's parser rejects may be valid in PostgreSQL.
+fn may_be_postgresql(text: &str) -> bool {
+    let is_in = |list: &str, word: &str| list.split(' ').any(|known| known == word);
+    let words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
+    let object = words.filter(|word| !word.is_empty()).nth(1).unwrap_or_default().to_uppercase();
+    match (verb(text).as_str(), object.as_str()) {
+        ("ABORT", "MIGRATION") | ("MOVE", "SHARD" | "SHARDS") | ("REVOKE", "LOCK") => false,
+        ("ABORT" | "MOVE" | "REVOKE", _) | ("SHOW", "ALL" | "SESSION") => true,
+        ("SHOW", name) => is_setting(name),
+        ("SET" | "RESET", _) => !text.to_ascii_lowercase().contains("tenure."),
+        ("CREATE", "INDEX") => text.contains('('),
+        ("CREATE" | "ALTER" | "DROP", object) => is_in(OBJECTS, object),
+        (command, _) => is_in(COMMANDS, command),
+    }
 }
 
 impl Statement {
@@ -40,27 +61,32 @@ impl Statement {
         context: &Context,
         interrupt: &Interrupt,
     ) -> Result<Statement> {
-        let is_in = |list: &str, word: &str| list.split(' ').any(|known| known == word);
-        let mut words = text.split_ascii_whitespace().skip(1);
-        Ok(match verb(text).as_str() {
-            "" if text.is_empty() => Statement::Empty,
-            "" if text.starts_with('(') => return unsupported("a query in parentheses"),
-            "SELECT" => Statement::Query(Plan::new(text, parameter_oids, context, interrupt)?),
-            "DEALLOCATE" => {
-                let name = words.find(|word| !word.eq_ignore_ascii_case("prepare"));
-                let name = name.filter(|name| !name.eq_ignore_ascii_case("all"));
-                Statement::Deallocate(name.map(|name| name.trim_matches('"').to_owned()))
+        let words: Vec<&str> = text.split_ascii_whitespace().skip(1).take(3).collect();
+        let is_all = |word: &str| word.eq_ignore_ascii_case("all");
+        let deallocate = |name: &str| match name.strip_prefix('"') {
+            Some(quoted) => Statement::Deallocate(Some(quoted.trim_end_matches('"').to_owned())),
+            None => Statement::Deallocate((!is_all(name)).then(|| name.to_ascii_lowercase())),
+        };
+        Ok(match (verb(text).as_str(), &words[..]) {
+            ("", _) if text.is_empty() => Statement::Empty,
+            ("", _) if text.starts_with('(') => return unsupported("a query in parentheses"),
+            ("SELECT", _) => Statement::Query(Plan::new(text, parameter_oids, context, interrupt)?),
+            ("DEALLOCATE", [name]) => deallocate(name),
+            ("DEALLOCATE", [word, name]) if word.eq_ignore_ascii_case("prepare") => {
+                deallocate(name)
             }
-            "CLOSE" => Statement::NoOp("CLOSE CURSOR"),
-            "UNLISTEN" => Statement::NoOp("UNLISTEN"),
-            command if is_in(OTHER_COMMANDS, command) => return unsupported(command),
+            ("CLOSE", [name]) if is_all(name) => Statement::CloseAll,
+            ("UNLISTEN", _) => Statement::Unlisten,
             _ => {
-                let object = verb(words.next().unwrap_or_default());
-                let is_other =
-                    is_in(OTHER_OBJECTS, &object) || object == "INDEX" && text.contains('(');
                 let columns = match statements.describe(text) {
-                    Err(error) if is_other && error.sqlstate == SqlState::SyntaxError => {
-                        return unsupported(text);
+                    Err(error) if may_be_postgresql(text) => {
+                        return match error.sqlstate {
+                            // This message names the supported values.
+                            SqlState::InvalidParameterValue => {
+                                Err(SqlError::new(UNSUPPORTED, error.error.message()))
+                            }
+                            _ => unsupported(text),
+                        };
                     }
                     columns => columns?.iter().map(|column| Column {
                         name: column.name.to_owned(),
