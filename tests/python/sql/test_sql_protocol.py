@@ -269,6 +269,24 @@ def test_definitions_of_a_block_happen_together(cluster, tmp_path):
             assert code(bob.execute, "DRAIN NODE nobody") != "42501"
 
 
+def test_ddl_in_one_query_string_is_atomic(cluster, tmp_path):
+    users = tmp_path / "users"
+    users.write_text(user("ada", "owner"))
+    users.chmod(0o600)
+    create, names = "CREATE COLLECTION a AS 'a'", "SELECT name FROM tenure.objects"
+    with SqlServer(cluster, "--users", users) as server, server.connect(user="ada") as ada:
+        ada.execute(f"{create}; ROLLBACK")
+        assert code(ada.execute, f"{create}; SELEKT 1") == "42601"
+        assert code(ada.execute, f"{create}; SELEKT 1; COMMIT") == "42601"
+        assert code(ada.execute, f"{create}; BEGIN; ROLLBACK") == "0A000"
+        assert code(ada.execute, f"BEGIN; COMMIT; {create}; SELEKT 1") == "42601"
+        assert ada.execute(names).fetchall() == []
+        ada.execute(f"{create}; COMMIT; BEGIN; DROP COLLECTION a; ROLLBACK")
+        assert ada.execute(names).fetchall() == [("a",)]
+        ada.execute("SELECT 1; DROP COLLECTION a")
+        assert ada.execute(names).fetchall() == []
+
+
 def test_scram_and_tls(cluster, tmp_path):
     authority = Authority(tmp_path / "certs")
     files = authority.issue("server")

@@ -26,7 +26,7 @@ use super::startup::Login;
 use super::statement::{Statement, verb};
 use super::values;
 use crate::engine::{Context, Interrupt, Row, syntax, types};
-use crate::error::{Result, SqlError};
+use crate::error::{Result, SqlError, unsupported};
 
 /// Default and upper bound of `statement_timeout`.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -241,17 +241,25 @@ impl<'s> Session<'s> {
             .map(Arc::new)
     }
 
-    /// Executes the statements of a `Query` message. DDL among them commits atomically.
+    /// Executes the statements of a `Query` message. If there are several, the first DDL statement
+    /// outside a block opens one, which lasts until `COMMIT`, `ROLLBACK` or the end of the message.
     fn simple_query(&mut self, text: &str) -> Outcome {
         let texts = self.split(text)?;
         if texts.is_empty() {
             return self.send(Backend::EmptyQueryResponse(EmptyQueryResponse::new()));
         }
-        let is_implicit = self.statements.block().is_none() && are_definitions(&texts);
-        if is_implicit {
-            self.command("BEGIN")?;
-        }
-        let outcome = texts.into_iter().try_for_each(|text| {
+        let mut is_implicit = false;
+        let outcome = texts.iter().try_for_each(|text| {
+            let is_in_block = self.statements.block().is_some();
+            is_implicit &= is_in_block;
+            match verb(text).as_str() {
+                "CREATE" | "ALTER" | "DROP" if texts.len() > 1 && !is_in_block => {
+                    self.command("BEGIN")?;
+                    is_implicit = true;
+                }
+                "BEGIN" | "START" if is_implicit => unsupported("BEGIN after DDL in one query")?,
+                _ => {}
+            }
             let statement = self.prepare(text, &[])?;
             if !statement.parameters().is_empty() {
                 let message = "cannot execute statement: a simple query has no parameters";
@@ -264,7 +272,7 @@ impl<'s> Session<'s> {
             let mut portal = Portal { statement, parameters: Vec::new(), fields, result: None };
             self.fetch(&mut portal, usize::MAX)
         });
-        if is_implicit {
+        if is_implicit && self.statements.block().is_some() {
             self.command(if outcome.is_ok() { "COMMIT" } else { "ROLLBACK" })?;
         }
         outcome
@@ -420,13 +428,6 @@ fn no_portal(name: &str) -> SqlError {
     SqlError::new("34000", format!("cannot find portal {name:?}"))
 }
 
-/// Returns whether a text has several statements, with definitions among them and no block.
-fn are_definitions(texts: &[&str]) -> bool {
-    let begins = |verbs: &[&str]| texts.iter().any(|text| verbs.contains(&verb(text).as_str()));
-    let blocks = ["BEGIN", "START", "COMMIT", "END", "ROLLBACK", "SAVEPOINT", "DISCARD"];
-    texts.len() > 1 && begins(&["CREATE", "ALTER", "DROP"]) && !begins(&blocks)
-}
-
 /// Sets what a client wants from the beginning. Values of PostgreSQL's own parameters are wishes:
 /// the client is told which ones it has.
 fn set_at_start(statements: &Statements, parameters: BTreeMap<String, String>) -> Result<()> {
@@ -472,7 +473,7 @@ fn options(text: &str) -> Vec<(String, String)> {
 
 #[cfg(test)]
 mod tests {
-    use super::{are_definitions, options};
+    use super::options;
 
     #[test]
     fn options_of_the_command_line_are_parameters() {
@@ -487,13 +488,5 @@ mod tests {
                 pair("statement_timeout", "5s")
             ]
         );
-    }
-
-    #[test]
-    fn definitions_of_one_text_are_one_block() {
-        assert!(are_definitions(&["create collection a as 'b'", "SELECT 1"]));
-        assert!(!are_definitions(&["CREATE COLLECTION a AS 'b'"]));
-        assert!(!are_definitions(&["BEGIN", "DROP COLLECTION a", "COMMIT"]));
-        assert!(!are_definitions(&["SHOW LOCKS", "SHOW MEMBERS"]));
     }
 }
