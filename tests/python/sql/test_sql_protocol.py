@@ -164,6 +164,46 @@ def test_deallocate_and_close_behave_as_in_postgresql(connection):
     assert run("CLOSE ALL").statusmessage == "CLOSE CURSOR ALL"
 
 
+def code_in(result) -> bytes | None:
+    """Returns the SQLSTATE of a libpq result."""
+    return result.error_field(psycopg.pq.DiagnosticField.SQLSTATE)
+
+
+def test_unnamed_statement_does_not_outlive_its_replacement(connection):
+    link = connection.pgconn
+    for replace in (lambda: link.prepare(b"", b"SELEKT 2"), lambda: link.exec_(b"SELECT 2")):
+        link.prepare(b"", b"SELECT 1")
+        replace()
+        assert code_in(link.exec_prepared(b"", [])) == b"26000"
+
+
+def test_failed_block_rejects_session_commands(connection):
+    link = connection.pgconn
+    link.exec_(b"BEGIN; SELEKT 1")
+    assert code_in(link.exec_(b"CLOSE ALL")) == b"25P02"
+    assert code_in(link.exec_(b"ROLLBACK")) is None
+
+
+def test_memory_of_prepared_statements_is_bounded(connection):
+    link = connection.pgconn
+    codes = [code_in(link.prepare(b"s%d" % n, b"SELECT $20000")) for n in range(40)]
+    assert (codes[0], codes[-1]) == (None, b"54000")
+    link.exec_(b"DEALLOCATE ALL")
+    assert code_in(link.prepare(b"s", b"SELECT 1")) is None
+
+
+def test_infinite_and_bc_timestamps_are_rejected(connection):
+    for microseconds in (2**63 - 1, -(2**63), -(10**17)):
+        value = microseconds.to_bytes(8, "big", signed=True)
+        result = connection.pgconn.exec_params(b"SELECT $1::timestamptz", [value], None, [1], 1)
+        assert code_in(result) == b"0A000"
+
+
+def test_zero_byte_in_a_setting_does_not_corrupt_the_protocol(connection):
+    connection.execute("SET application_name = x'610062'")
+    assert connection.info.parameter_status("application_name") == r"a\0b"
+
+
 def test_cancel_frees_the_worker(server):
     """More queries than may run at once are cancelled, and the next one is served."""
     with ThreadPoolExecutor(6) as pool:

@@ -56,6 +56,8 @@ pub struct Column {
 pub struct Plan {
     pub columns: Vec<Column>,
     pub parameters: Vec<Type>,
+    /// Approximate memory use in bytes.
+    pub size: usize,
     sql: String,
     /// Values of the literals, which are bound after the parameters.
     constants: Vec<Value>,

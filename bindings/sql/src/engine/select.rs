@@ -48,8 +48,11 @@ impl Plan {
             Translator { context, interrupt, parameters, constants, scan, sources: 0, depth: 0 };
         let Rows { sql, columns, .. } = translator.query(&query, None)?;
         let Translator { parameters, constants, scan, .. } = translator;
-        let parameters = parameters.into_iter().map(|ty| ty.unwrap_or(Type::TEXT)).collect();
-        Ok(Plan { columns, parameters, sql, constants, scan })
+        let parameters: Vec<_> =
+            parameters.into_iter().map(|ty| ty.unwrap_or(Type::TEXT)).collect();
+        let size =
+            text.len() + sql.len() + 64 * (columns.len() + parameters.len() + constants.len());
+        Ok(Plan { columns, parameters, size, sql, constants, scan })
     }
 }
 

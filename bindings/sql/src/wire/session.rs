@@ -34,6 +34,8 @@ const IDLE_IN_TRANSACTION_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_MESSAGE_BYTES: usize = 4 << 20;
 const MAX_RESULT_BYTES: usize = 256 << 20;
 const MAX_STATEMENTS: usize = 1_000;
+/// Limit on the memory of one session's prepared statements.
+const MAX_PREPARED_BYTES: usize = 32 << 20;
 const MAX_PORTALS: usize = 16;
 /// Tokenizing a longer text takes enough memory to count against the limit on concurrent queries.
 const SHORT_TEXT_BYTES: usize = 16 << 10;
@@ -202,7 +204,8 @@ impl<'s> Session<'s> {
 
     fn ready(&mut self) -> io::Result<()> {
         for (name, reported) in REPORTED.iter().zip(&mut self.reported) {
-            let value = (self.context.settings)(name).unwrap_or_default();
+            // A zero byte would end the field early.
+            let value = (self.context.settings)(name).unwrap_or_default().replace('\0', "\\0");
             if reported.replace(value.clone()).is_none_or(|old| old != value) {
                 let status = ParameterStatus::new((*name).to_owned(), value);
                 self.channel.send(Backend::ParameterStatus(status))?;
@@ -244,6 +247,8 @@ impl<'s> Session<'s> {
     /// Executes the statements of a `Query` message. If there are several, the first DDL statement
     /// outside a block opens one, which lasts until `COMMIT`, `ROLLBACK` or the end of the message.
     fn simple_query(&mut self, text: &str) -> Outcome {
+        self.prepared.remove("");
+        self.portals.remove("");
         let texts = self.split(text)?;
         if texts.is_empty() {
             return self.send(Backend::EmptyQueryResponse(EmptyQueryResponse::new()));
@@ -280,12 +285,17 @@ impl<'s> Session<'s> {
 
     fn parse(&mut self, parse: Parse) -> Outcome {
         let name = parse.name.unwrap_or_default();
+        if name.is_empty() {
+            // If parsing fails, a later `Bind` must not find the previous statement.
+            self.prepared.remove("");
+        }
         let rejected =
             |code, cause| SqlError::new(code, format!("cannot prepare {name:?}: {cause}"));
-        if !name.is_empty() && self.prepared.contains_key(&name) {
+        if self.prepared.contains_key(&name) {
             return Err(rejected("42P05", "the statement already exists").into());
         }
-        if self.prepared.len() >= MAX_STATEMENTS {
+        let bytes: usize = self.prepared.iter().map(|(name, s)| name.len() + s.size()).sum();
+        if self.prepared.len() >= MAX_STATEMENTS || bytes >= MAX_PREPARED_BYTES {
             return Err(rejected("54000", "too many prepared statements; DEALLOCATE some").into());
         }
         let statement = match self.split(&parse.query)?[..] {
@@ -342,6 +352,13 @@ impl<'s> Session<'s> {
     fn fetch(&mut self, portal: &mut Portal, max_rows: usize) -> Outcome {
         if let Statement::Empty = *portal.statement {
             return self.send(Backend::EmptyQueryResponse(EmptyQueryResponse::new()));
+        }
+        // `Statements` decides which of its own commands may run in a failed block.
+        let is_new_command =
+            matches!(*portal.statement, Statement::Command(..)) && portal.result.is_none();
+        if !is_new_command && self.statements.block().is_some_and(|stage| stage != BlockStage::Open)
+        {
+            return Ok(self.statements.begin_query().map_err(SqlError::from)?);
         }
         let (tag, rows) = match &mut portal.result {
             Some(result) => result,

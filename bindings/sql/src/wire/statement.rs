@@ -98,6 +98,15 @@ impl Statement {
         })
     }
 
+    /// Returns the approximate memory use in bytes.
+    pub fn size(&self) -> usize {
+        match self {
+            Statement::Query(plan) => plan.size,
+            Statement::Command(text, _) | Statement::Deallocate(Some(text)) => text.len(),
+            _ => 0,
+        }
+    }
+
     pub fn columns(&self) -> &[Column] {
         match self {
             Statement::Query(plan) => &plan.columns,

@@ -11,6 +11,8 @@ use crate::error::{Result, SqlError, unsupported};
 
 /// Binary timestamps count microseconds from 2000-01-01.
 const POSTGRESQL_EPOCH_US: i64 = 946_684_800_000_000;
+const YEAR_1_US: i64 = -63_082_281_600_000_000;
+const YEAR_10000_US: i64 = 252_455_616_000_000_000;
 
 /// Expands the format codes of a `Bind` message, where one code applies to all values.
 pub fn formats(codes: &[i16], count: usize) -> Result<Vec<FieldFormat>> {
@@ -57,9 +59,10 @@ pub fn decode(bytes: &[u8], ty: &Type, format: FieldFormat) -> Result<Value> {
         Type::INT8 => i64::from_be_bytes(fixed(bytes)?).into(),
         Type::OID => u32::from_be_bytes(fixed(bytes)?).into(),
         Type::FLOAT8 => types::input(&f64::from_be_bytes(fixed(bytes)?).to_string(), ty)?,
-        Type::TIMESTAMPTZ => {
-            i64::from_be_bytes(fixed(bytes)?).saturating_add(POSTGRESQL_EPOCH_US).into()
-        }
+        Type::TIMESTAMPTZ => match i64::from_be_bytes(fixed(bytes)?) {
+            us @ YEAR_1_US..YEAR_10000_US => (us + POSTGRESQL_EPOCH_US).into(),
+            _ => return unsupported("a timestamp outside the years 1 to 9999"),
+        },
         _ => return unsupported(format!("a binary parameter of type {ty}")),
     })
 }
