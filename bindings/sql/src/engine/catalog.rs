@@ -57,21 +57,9 @@ pub(super) fn find(schema: Option<&str>, name: &str) -> Option<&'static Relation
     RELATIONS.iter().find(|r| r.name == name && schema.is_none_or(|schema| schema == r.schema))
 }
 
-fn is_listed(prefix: &str, word: &str) -> bool {
-    lines(prefix).any(|words| words.split(' ').any(|known| known.eq_ignore_ascii_case(word)))
-}
-
-pub(super) fn is_aggregate(function: &str) -> bool {
-    is_listed("aggregates ", function)
-}
-
-pub(super) fn is_reserved(word: &str) -> bool {
-    is_listed("reserved ", word)
-}
-
-/// Returns whether PostgreSQL has a configuration parameter of this name.
-pub fn is_setting(name: &str) -> bool {
-    is_listed("settings ", name)
+/// Looks up a word among PostgreSQL's `aggregates`, `reserved` words or `settings`.
+pub fn is_listed(list: &str, word: &str) -> bool {
+    lines(list).any(|words| words.split_whitespace().any(|known| known.eq_ignore_ascii_case(word)))
 }
 
 /// Returns the schemas in `search_path` that exist, like `current_schemas()`.

@@ -349,9 +349,7 @@ impl Translator<'_> {
     ) -> Result<Operand> {
         let conditions = branches.iter().map(|branch| &branch.condition);
         let (subject, conditions) = match operand {
-            Some(Expr::Value(_)) => {
-                return unsupported("CASE on a constant");
-            }
+            Some(Expr::Value(_)) => return unsupported("CASE on a constant"),
             Some(operand) => {
                 let (mut sql, _) = self.unify([operand].into_iter().chain(conditions), scope)?;
                 (sql.remove(0), sql)

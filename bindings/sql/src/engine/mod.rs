@@ -40,7 +40,7 @@ use tenure::admin::Table;
 
 use crate::error::{Result, SqlError};
 
-pub use catalog::is_setting;
+pub use catalog::is_listed;
 
 pub type Row = Vec<Value>;
 

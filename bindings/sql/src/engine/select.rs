@@ -167,13 +167,10 @@ impl Translator<'_> {
                 use JoinOperator::{CrossJoin, Inner, Join, Left, LeftOuter};
                 joins.push(match &join.join_operator {
                     CrossJoin(on @ JoinConstraint::None) => ("JOIN", on, first),
-                    Join(on) | Inner(on) | Left(on) | LeftOuter(on)
-                        if *on == JoinConstraint::None =>
-                    {
-                        return unsupported(join);
+                    Join(on) | Inner(on) if *on != JoinConstraint::None => ("JOIN", on, first),
+                    Left(on) | LeftOuter(on) if *on != JoinConstraint::None => {
+                        ("LEFT JOIN", on, first)
                     }
-                    Join(on) | Inner(on) => ("JOIN", on, first),
-                    Left(on) | LeftOuter(on) => ("LEFT JOIN", on, first),
                     _ => return unsupported(join),
                 });
                 sources.push(self.source(&join.relation, outer, false)?);
@@ -249,14 +246,12 @@ impl Translator<'_> {
     fn project(&mut self, item: &SelectItem, scope: Scope<'_>, out: &mut Vec<Field>) -> Result<()> {
         let wildcard = match item {
             SelectItem::Wildcard(_) => Some((Vec::new(), "*".to_owned())),
-            SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(name), _)
-                if name.0.len() <= 2 =>
-            {
+            SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(name), _) => {
                 Some((path(name)?, format!("{name}.*")))
             }
             _ => None,
         };
-        if let Some((qualifier, form)) = wildcard {
+        if let Some((qualifier, form)) = wildcard.filter(|(qualifier, _)| qualifier.len() <= 2) {
             expect_form(item, form)?;
             if scope.fields(&qualifier).next().is_none() {
                 return Err(SqlError::new("42P01", format!("cannot expand {item}: no such table")));
@@ -433,7 +428,7 @@ impl Visitor for AggregateFinder {
 
     fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
         let is_aggregate = matches!(expr, Expr::Function(_))
-            && implied_name(expr).is_some_and(|name| catalog::is_aggregate(&name));
+            && implied_name(expr).is_some_and(|name| catalog::is_listed("aggregates", &name));
         let may_be_outer = self.subqueries == 0 || self.has_attname;
         if is_aggregate && (may_be_outer || expr.to_string() != "string_agg(attname, ', ')") {
             ControlFlow::Break(())

@@ -164,7 +164,7 @@ pub(super) fn identifier(ident: &Ident) -> Result<String> {
 
 /// Returns whether sqlparser took a reserved word, such as `current_role`, for a name.
 pub(super) fn is_keyword(ident: &Ident) -> bool {
-    ident.quote_style.is_none() && catalog::is_reserved(&ident.value)
+    ident.quote_style.is_none() && catalog::is_listed("reserved", &ident.value)
 }
 
 pub(super) fn path(name: &ObjectName) -> Result<Vec<String>> {

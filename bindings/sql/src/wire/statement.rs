@@ -3,7 +3,7 @@
 use pgwire::api::Type;
 use tenure::admin::{SqlState, Statements};
 
-use crate::engine::{Column, Context, Interrupt, Plan, is_setting, types};
+use crate::engine::{Column, Context, Interrupt, Plan, is_listed, types};
 use crate::error::{Result, SqlError, UNSUPPORTED, unsupported};
 
 /// PostgreSQL commands of which Tenure has no form, or only some of PostgreSQL's forms.
@@ -44,7 +44,7 @@ fn may_be_postgresql(text: &str) -> bool {
     match (verb(text).as_str(), object.as_str()) {
         ("ABORT", "MIGRATION") | ("MOVE", "SHARD" | "SHARDS") | ("REVOKE", "LOCK") => false,
         ("ABORT" | "MOVE" | "REVOKE", _) | ("SHOW", "ALL" | "SESSION") => true,
-        ("SHOW", name) => is_setting(name),
+        ("SHOW", name) => is_listed("settings", name),
         ("SET" | "RESET", _) => !text.to_ascii_lowercase().contains("tenure."),
         ("CREATE", "INDEX") => text.contains('('),
         ("CREATE" | "ALTER" | "DROP", object) => is_in(OBJECTS, object),
@@ -68,7 +68,6 @@ impl Statement {
             None => Statement::Deallocate((!is_all(name)).then(|| name.to_ascii_lowercase())),
         };
         Ok(match (verb(text).as_str(), &words[..]) {
-            ("", _) if text.is_empty() => Statement::Empty,
             ("", _) if text.starts_with('(') => return unsupported("a query in parentheses"),
             ("SELECT", _) => Statement::Query(Plan::new(text, parameter_oids, context, interrupt)?),
             ("DEALLOCATE", [name]) => deallocate(name),

@@ -131,10 +131,6 @@ impl Users {
 fn parse(line: &str) -> Option<(&str, UserClass, Verifier)> {
     let (name, rest) = line.split_once(':')?;
     let (class, verifier) = rest.split_once(':')?;
-    Some((name, class_named(class)?, Verifier::parse(verifier)?))
-}
-
-/// Returns the class with this name.
-fn class_named(name: &str) -> Option<UserClass> {
-    UserClass::ALL.iter().copied().find(|class| class.as_str() == name)
+    let class = UserClass::ALL.iter().copied().find(|known| known.as_str() == class)?;
+    Some((name, class, Verifier::parse(verifier)?))
 }
