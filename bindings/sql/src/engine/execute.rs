@@ -19,6 +19,8 @@ const MAX_HEAP_BYTES: i64 = 1 << 30;
 const MAX_VALUE_BYTES: i32 = 16 << 20;
 /// Limit on the pattern length times the text length, because a match cannot be interrupted.
 const MAX_MATCH_COST: usize = 1 << 24;
+/// Converting a pattern cannot be interrupted either.
+const MAX_PATTERN_BYTES: usize = 64 << 10;
 /// Any part of a prefix is a valid filter, and a longer one could exceed the limit on names.
 const MAX_PREFIX_CHARS: usize = 60;
 
@@ -158,21 +160,8 @@ impl Database {
             value if (arguments.get(1)?..=arguments.get(2)?).contains(&value) => Ok(value.into()),
             value => unsupported(format!("the out-of-range value {value}")),
         })?;
-        db.define("like_regex", |arguments| {
-            like_regex(
-                &arguments.get::<String>(0)?,
-                &arguments.get::<String>(1)?,
-                arguments.get(2)?,
-            )
-        })?;
-        db.define("posix_regex", |arguments| {
-            match (arguments.get::<String>(0)?, &*PORTABLE_REGEX) {
-                (pattern, Some(portable)) if portable.is_match(&pattern) => {
-                    Ok(format!("(?s){pattern}").into())
-                }
-                (pattern, _) => unsupported(format!("the regular expression {pattern:?}")),
-            }
-        })?;
+        db.define("like_regex", like_regex)?;
+        db.define("posix_regex", posix_regex)?;
         db.define("matches", matches)?;
         db.define("replace_all", replace_all)?;
         Ok(db)
@@ -209,8 +198,22 @@ impl Database {
     }
 }
 
+fn pattern(arguments: &Arguments<'_>) -> Result<String> {
+    let too_long = || SqlError::new("54000", "cannot match pattern: it is too long");
+    Some(arguments.get::<String>(0)?).filter(|p| p.len() <= MAX_PATTERN_BYTES).ok_or_else(too_long)
+}
+
+fn posix_regex(arguments: &Arguments<'_>) -> Result<Value> {
+    match (pattern(arguments)?, &*PORTABLE_REGEX) {
+        (regex, Some(portable)) if portable.is_match(&regex) => Ok(format!("(?s){regex}").into()),
+        (regex, _) => unsupported(format!("the regular expression {regex:?}")),
+    }
+}
+
 /// Converts a `LIKE` pattern. regex-lite folds only ASCII case, as the `C` collation does.
-fn like_regex(pattern: &str, escape: &str, folds_case: bool) -> Result<Value> {
+fn like_regex(arguments: &Arguments<'_>) -> Result<Value> {
+    let (pattern, escape) = (pattern(arguments)?, arguments.get::<String>(1)?);
+    let folds_case: bool = arguments.get(2)?;
     if escape.chars().count() > 1 {
         return unsupported("an escape string of several characters");
     }

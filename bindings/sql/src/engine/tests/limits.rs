@@ -53,6 +53,10 @@ fn result_size_and_match_cost_are_bounded() {
     assert_eq!(code(&format!("SELECT *{} FROM locks", ", *".repeat(200))), "54011");
     let (text, pattern) = ("a".repeat(100_000), "a".repeat(1_000));
     assert_eq!(code(&format!("SELECT '{text}' LIKE '%{pattern}b'")), "54000");
+    // A long pattern is rejected before it is converted, even if there is no text to match.
+    for operator in ["LIKE", "~"] {
+        assert_eq!(code(&format!("SELECT NULL {operator} '{text}'")), "54000");
+    }
     assert_eq!(syntax::split(&" ".repeat(2 << 20)).unwrap_err().code, "54000");
 }
 
