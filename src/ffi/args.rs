@@ -166,20 +166,20 @@ pub(super) fn ms_up(time: Duration) -> u64 {
 }
 
 /// Reads a size-prefixed struct, which may come from an older or a newer header. Fields that the
-/// caller's struct does not have are taken from `empty`.
+/// caller's struct does not have are zero.
 ///
 /// # Safety
-/// `given` must point to at least as many readable bytes as its first field says.
+/// `given` must point to at least as many readable bytes as its first field says. `T` must be a C
+/// struct for which all zero bytes are a valid value.
 #[inline]
 pub(super) unsafe fn sized<T: Copy>(
     given: *const T,
     name: &str,
     first_version: usize,
-    empty: T,
 ) -> Result<T> {
     let mut place = MaybeUninit::uninit();
     // SAFETY: the caller's promise.
-    unsafe { sized_in(&mut place, given, name, first_version, empty) }.copied()
+    unsafe { sized_in(&mut place, given, name, first_version) }.copied()
 }
 
 /// As [`sized`], without copying a struct of the present size. Any other is copied to `place`.
@@ -192,7 +192,6 @@ pub(super) unsafe fn sized_in<'a, T: Copy>(
     given: *const T,
     name: &str,
     first_version: usize,
-    empty: T,
 ) -> Result<&'a T> {
     if !given.is_aligned() {
         return Err(refused(name, "is misaligned"));
@@ -204,7 +203,7 @@ pub(super) unsafe fn sized_in<'a, T: Copy>(
         return Ok(unsafe { &*given });
     }
     // SAFETY: the caller's promise.
-    let copy = unsafe { of_other_size(given, size, name, first_version, empty) }?;
+    let copy = unsafe { of_other_size(given, size, name, first_version) }?;
     Ok(place.write(copy))
 }
 
@@ -216,16 +215,11 @@ unsafe fn of_other_size<T: Copy>(
     size: usize,
     name: &str,
     first_version: usize,
-    empty: T,
 ) -> Result<T> {
-    if size < first_version || size > 4096 {
-        return Err(Error::invalid(
-            name,
-            format_args!("struct_size {size} is not in {first_version}..=4096"),
-        ));
-    }
+    check_struct_size(size, name, first_version)?;
     let known = size.min(size_of::<T>());
-    let mut copy = empty;
+    // SAFETY: the caller guarantees that all zero bytes are a valid T.
+    let mut copy: T = unsafe { std::mem::zeroed() };
     // SAFETY: `known` bytes are readable there and writable here; T is plain data.
     unsafe {
         std::ptr::copy_nonoverlapping(given.cast::<u8>(), (&raw mut copy).cast::<u8>(), known)
@@ -253,12 +247,7 @@ impl<T: Copy> SizedOut<T> {
         }
         // SAFETY: every struct of this kind begins with its size; the caller's promise.
         let size = unsafe { place.cast::<u32>().read() } as usize;
-        if size < first_version || size > 4096 {
-            return Err(Error::invalid(
-                name,
-                format_args!("struct_size {size} is not in {first_version}..=4096"),
-            ));
-        }
+        check_struct_size(size, name, first_version)?;
         Ok(SizedOut { place, size })
     }
 
@@ -289,6 +278,17 @@ pub(super) fn reserved(name: &str, values: &[u64]) -> Result<()> {
 }
 
 // Cold functions, so that the code of errors stays out of the path of successful calls.
+/// Checks the `struct_size` that a caller has set.
+fn check_struct_size(size: usize, name: &str, first_version: usize) -> Result<()> {
+    if size < first_version || size > 4096 {
+        return Err(Error::invalid(
+            name,
+            format_args!("struct_size {size} is not in {first_version}..=4096"),
+        ));
+    }
+    Ok(())
+}
+
 #[cold]
 fn refused(name: &str, why: &str) -> Error {
     Error::invalid(name, why)

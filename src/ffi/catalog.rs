@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::args::{OutParameter, SizedOut, bytes, sized, text};
 use super::catalog_host::{
-    CATALOG_OPTS_EMPTY, CATALOG_OPTS_FIRST, SchemaFunctions, TEXT_MAX, read_step,
-    tenure_catalog_opts, tenure_catalog_step,
+    CATALOG_OPTS_FIRST, SchemaFunctions, TEXT_MAX, read_step, tenure_catalog_opts,
+    tenure_catalog_step,
 };
 use super::guard::{guard_clone, guard_on, guard_or};
 use super::log;
@@ -222,7 +222,7 @@ pub unsafe extern "C" fn tenure_catalog_open(
             return Err(Error::invalid("opts", "is NULL"));
         }
         // SAFETY: the header asks for a readable struct of its stated size.
-        let opts = unsafe { sized(opts, "opts", CATALOG_OPTS_FIRST, CATALOG_OPTS_EMPTY)? };
+        let opts = unsafe { sized(opts, "opts", CATALOG_OPTS_FIRST)? };
         // SAFETY: the header asks for readable bytes.
         let (position, kinds) = unsafe {
             (bytes(opts.position, "position", TEXT_MAX)?, text(opts.kinds, "kinds", TEXT_MAX)?)

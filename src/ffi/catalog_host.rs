@@ -174,18 +174,6 @@ pub(super) const CATALOG_OPTS_FIRST: usize = size_of::<tenure_catalog_opts>();
 
 const NOTHING: tenure_bytes = tenure_bytes { ptr: std::ptr::null(), len: 0 };
 
-pub(super) const CATALOG_OPTS_EMPTY: tenure_catalog_opts = tenure_catalog_opts {
-    struct_size: 0,
-    reserved0: 0,
-    position: NOTHING,
-    kinds: NOTHING,
-    user: std::ptr::null_mut(),
-    apply_batch: None,
-    check_batch: None,
-    free: None,
-    reserved: [0; 4],
-};
-
 /// Longest text of a step that is read, in bytes. The ledger's bounds are smaller.
 pub(super) const TEXT_MAX: usize = 4096;
 /// Longest definition that is read, in bytes.

@@ -158,14 +158,6 @@ pub unsafe extern "C" fn tenure_gate_heartbeat(
     err: *mut tenure_error,
 ) -> i32 {
     const FIRST_VERSION: usize = offset_of!(tenure_heartbeat, reserved) + size_of::<[u64; 4]>();
-    const EMPTY: tenure_heartbeat = tenure_heartbeat {
-        struct_size: 0,
-        flags: 0,
-        epoch: 0,
-        ttl_ms: 0,
-        nonce: 0,
-        reserved: [0; 4],
-    };
     guard_on(gate.id, err, |g: &GateObject| {
         if heartbeat.is_null() {
             return Err(Error::invalid("heartbeat", "is NULL"));
@@ -179,7 +171,7 @@ pub unsafe extern "C" fn tenure_gate_heartbeat(
             )?
         };
         // SAFETY: not NULL; the header asks for a readable struct of the size that it says.
-        let h = unsafe { sized(heartbeat, "heartbeat", FIRST_VERSION, EMPTY)? };
+        let h = unsafe { sized(heartbeat, "heartbeat", FIRST_VERSION)? };
         if h.flags & !TENURE_HEARTBEAT_NONCE != 0 {
             return Err(Error::invalid(
                 "heartbeat.flags",

@@ -144,23 +144,6 @@ const CALLED: &str = "lock service";
 /// Size of the struct in the first version that has it.
 pub(super) const FIRST: usize = size_of::<tenure_lock_service>();
 
-pub(super) const EMPTY: tenure_lock_service = tenure_lock_service {
-    struct_size: 0,
-    capabilities: 0,
-    ttl_granularity_ms: 0,
-    ttl_min_ms: 0,
-    ttl_max_ms: 0,
-    node_id: tenure_bytes { ptr: std::ptr::null(), len: 0 },
-    user: std::ptr::null_mut(),
-    try_acquire: None,
-    release: None,
-    holder: None,
-    renew: None,
-    acquire: None,
-    free: None,
-    reserved: [0; 4],
-};
-
 /// A lock service of the host, with its capabilities.
 pub(super) struct HostLockService {
     node_id: String,
@@ -381,7 +364,7 @@ pub unsafe extern "C" fn tenure_node_open_with_service(
             return Err(Error::invalid("service", "is NULL"));
         }
         // SAFETY: the header asks for a readable struct of its stated size.
-        let service = unsafe { HostLockService::new(&sized(service, "service", FIRST, EMPTY)?)? };
+        let service = unsafe { HostLockService::new(&sized(service, "service", FIRST)?)? };
         service.host.clone().hand(|| {
             let config = settings(config)?;
             let service = Arc::new(service);

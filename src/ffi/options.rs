@@ -3,27 +3,12 @@
 use std::mem::{MaybeUninit, offset_of};
 
 use super::args::{bytes, reserved, sized_in};
-use super::types::{
-    TENURE_LOCK_MANUAL, TENURE_LOCK_REENTRANT, tenure_bytes, tenure_lock_mode, tenure_lock_opts,
-};
+use super::types::{TENURE_LOCK_MANUAL, TENURE_LOCK_REENTRANT, tenure_lock_mode, tenure_lock_opts};
 use crate::base::{Error, Result};
 use crate::node::{LockMode, LockOptions, LockTerms, METADATA_MAX, Renew};
 
 /// Size of the smallest struct that a caller may pass: the whole struct of the first release.
 const FIRST_VERSION: usize = offset_of!(tenure_lock_opts, reserved) + size_of::<[u64; 4]>();
-
-const EMPTY: tenure_lock_opts = tenure_lock_opts {
-    struct_size: 0,
-    flags: 0,
-    mode: 0,
-    permits: 0,
-    permits_limit: 0,
-    reserved0: 0,
-    ttl_ms: 0,
-    lock_delay_ms: 0,
-    metadata: tenure_bytes { ptr: std::ptr::null(), len: 0 },
-    reserved: [0; 4],
-};
 
 /// # Safety
 /// As [`lock_terms`].
@@ -42,7 +27,7 @@ pub(super) unsafe fn lock_terms<'a>(given: *const tenure_lock_opts) -> Result<Lo
     }
     let mut place = MaybeUninit::uninit();
     // SAFETY: the caller's promise.
-    let o = unsafe { sized_in(&mut place, given, "opts", FIRST_VERSION, EMPTY)? };
+    let o = unsafe { sized_in(&mut place, given, "opts", FIRST_VERSION)? };
     if o.flags & !(TENURE_LOCK_REENTRANT | TENURE_LOCK_MANUAL) != 0 {
         return Err(unknown_flags(o.flags));
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::args::{OutParameter, TextOut, sized, text};
 use super::guard::{guard_clone, guard_or};
-use super::lock_service::{EMPTY, FIRST, HostLockService, tenure_lock_service};
+use super::lock_service::{FIRST, HostLockService, tenure_lock_service};
 use super::log;
 use super::node::{NodeObject, json};
 use super::table::{self, HandleObject};
@@ -499,7 +499,7 @@ pub unsafe extern "C" fn tenure_orchestrator_set_lock(
             return o.0.set_distributed_lock(None);
         }
         // SAFETY: the header asks for a readable struct of its stated size.
-        let service = unsafe { HostLockService::new(&sized(service, "service", FIRST, EMPTY)?)? };
+        let service = unsafe { HostLockService::new(&sized(service, "service", FIRST)?)? };
         let host = service.host.clone();
         host.hand(|| o.0.set_distributed_lock(Some(Arc::new(service))))
     })

@@ -259,26 +259,6 @@ const LOADS_MAX: usize = 1 << 20;
 /// Size of the struct in the first version that has it.
 pub(super) const SHARD_HOST_FIRST: usize = size_of::<tenure_shard_host>();
 
-pub(super) const SHARD_HOST_EMPTY: tenure_shard_host = tenure_shard_host {
-    struct_size: 0,
-    reserved0: 0,
-    user: std::ptr::null_mut(),
-    follow: None,
-    lead: None,
-    position: None,
-    acked: None,
-    copy_begin: None,
-    copy_poll: None,
-    copy_finish: None,
-    copy_cancel: None,
-    unpark: None,
-    drop_shards: None,
-    drop_group: None,
-    load: None,
-    free: None,
-    reserved: [0; 4],
-};
-
 /// Host of shards behind a table of functions.
 #[derive(Clone)]
 pub(super) struct HostFunctions(pub(super) Arc<HostCallback<tenure_shard_host>>);

@@ -8,7 +8,7 @@ use super::args::{OutParameter, TextOut, sized, text};
 use super::guard::{guard_clone, guard_on, guard_or};
 use super::log;
 use super::node::NodeObject;
-use super::shard_host::{HostFunctions, SHARD_HOST_EMPTY, SHARD_HOST_FIRST, tenure_shard_host};
+use super::shard_host::{HostFunctions, SHARD_HOST_FIRST, tenure_shard_host};
 use super::table::{self, HandleObject};
 use super::types::{tenure_bytes, tenure_error, tenure_node};
 use crate::base::Result;
@@ -87,7 +87,7 @@ pub unsafe extern "C" fn tenure_shards_open(
             return open(None);
         }
         // SAFETY: the header asks for a readable struct of its stated size.
-        let host = unsafe { sized(host, "host", SHARD_HOST_FIRST, SHARD_HOST_EMPTY)? };
+        let host = unsafe { sized(host, "host", SHARD_HOST_FIRST)? };
         let host = HostFunctions::new(host)?;
         host.0.hand(|| open(Some(Arc::new(host.clone()))))
     })
