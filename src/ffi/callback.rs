@@ -107,3 +107,25 @@ impl<F> Drop for HostCallback<F> {
         }
     }
 }
+
+/// Fails with the name of the first function that the struct `argument` lacks.
+pub(super) fn require_functions(argument: &str, functions: &[(&str, bool)]) -> Result<()> {
+    match functions.iter().find(|(_, is_set)| !is_set) {
+        Some((name, _)) => Err(Error::invalid(argument, format_args!("{name} is NULL"))),
+        None => Ok(()),
+    }
+}
+
+/// Calls a function of the struct in `self.host`, as in `host_call!(self.drop_group(group))`.
+/// `Self::NAME` names the host in errors. A NULL function fails with `Unsupported`.
+macro_rules! host_call {
+    ($self:ident.$function:ident($($argument:expr),*)) => {
+        $self.host.call(Self::NAME, |host, user, err| match host.$function {
+            // SAFETY: the host's function, called as the header says. All that the arguments point
+            // to outlives the call.
+            Some(function) => unsafe { function(user, $($argument,)* err) },
+            None => $crate::base::Status::Unsupported as i32,
+        })
+    };
+}
+pub(super) use host_call;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::args::{OutParameter, ms_up, reserved, sized, text};
-use super::callback::HostCallback;
+use super::callback::{HostCallback, host_call, require_functions};
 use super::config::settings;
 use super::guard::guard;
 use super::log;
@@ -139,8 +139,6 @@ pub struct tenure_lock_service {
     pub reserved: [u64; 4],
 }
 
-/// Name of a lock service in messages.
-const CALLED: &str = "lock service";
 /// Size of the struct in the first version that has it.
 pub(super) const FIRST: usize = size_of::<tenure_lock_service>();
 
@@ -148,52 +146,19 @@ pub(super) const FIRST: usize = size_of::<tenure_lock_service>();
 pub(super) struct HostLockService {
     node_id: String,
     caps: Capabilities,
-    pub(super) host: Arc<HostCallback<LockServiceFunctions>>,
+    pub(super) host: Arc<HostCallback<tenure_lock_service>>,
 }
 
-/// The functions of a [`tenure_lock_service`], after the check that the required ones are there.
-#[derive(Clone, Copy)]
-pub(super) struct LockServiceFunctions {
-    try_acquire: unsafe extern "C-unwind" fn(
-        *mut c_void,
-        tenure_bytes,
-        u64,
-        u64,
-        *mut u64,
-        *mut tenure_error,
-    ) -> i32,
-    release:
-        unsafe extern "C-unwind" fn(*mut c_void, tenure_bytes, u64, u64, *mut tenure_error) -> i32,
-    holder: unsafe extern "C-unwind" fn(
-        *mut c_void,
-        tenure_bytes,
-        u64,
-        *mut tenure_lock_holder,
-        *mut tenure_error,
-    ) -> i32,
-    renew: Option<
-        unsafe extern "C-unwind" fn(
-            *mut c_void,
-            tenure_bytes,
-            u64,
-            u64,
-            u64,
-            *mut tenure_error,
-        ) -> i32,
-    >,
-    acquire: Option<
-        unsafe extern "C-unwind" fn(
-            *mut c_void,
-            tenure_bytes,
-            u64,
-            u64,
-            *mut u64,
-            *mut tenure_error,
-        ) -> i32,
-    >,
-}
+// SAFETY: the functions may be called on any thread, as the header says, and `user` is only passed
+// to them. `node_id` is read once, before the struct is shared.
+unsafe impl Send for tenure_lock_service {}
+// SAFETY: as above.
+unsafe impl Sync for tenure_lock_service {}
 
 impl HostLockService {
+    /// Name of the host in error messages.
+    const NAME: &str = "lock service";
+
     /// # Safety
     /// What `given` points to must be readable.
     pub(super) unsafe fn new(given: &tenure_lock_service) -> Result<HostLockService> {
@@ -207,20 +172,18 @@ impl HostLockService {
             ));
         }
         reserved("service", &given.reserved)?;
-        let missing = |name| Error::invalid("service", format_args!("{name} is NULL"));
-        let table = LockServiceFunctions {
-            try_acquire: given.try_acquire.ok_or_else(|| missing("try_acquire"))?,
-            release: given.release.ok_or_else(|| missing("release"))?,
-            holder: given.holder.ok_or_else(|| missing("holder"))?,
-            renew: given.renew,
-            acquire: given.acquire,
-        };
+        let required = [
+            ("try_acquire", given.try_acquire.is_some()),
+            ("release", given.release.is_some()),
+            ("holder", given.holder.is_some()),
+        ];
+        require_functions("service", &required)?;
         let of = |flag| given.capabilities & flag != 0;
         let least = Capabilities::default();
         let caps = Capabilities {
             fencing: of(TENURE_LOCK_SERVICE_FENCING),
-            renew: table.renew.is_some(),
-            wait: table.acquire.is_some(),
+            renew: given.renew.is_some(),
+            wait: given.acquire.is_some(),
             fair: of(TENURE_LOCK_SERVICE_FAIR),
             linearizable_reads: of(TENURE_LOCK_SERVICE_LINEARIZABLE_READS),
             ttl_granularity: Duration::from_millis(given.ttl_granularity_ms.max(1)),
@@ -235,31 +198,26 @@ impl HostLockService {
         Ok(HostLockService {
             node_id,
             caps,
-            host: HostCallback::new(table, given.user, given.free),
+            host: HostCallback::new(*given, given.user, given.free),
         })
     }
+}
 
-    fn attempt(
-        &self,
-        run: impl FnOnce(&LockServiceFunctions, *mut c_void, *mut u64, *mut tenure_error) -> i32,
-    ) -> Result<AcquireOutcome> {
-        let mut token = 0;
-        match self.host.call(CALLED, |f, user, err| run(f, user, &mut token, err)) {
-            Ok(()) => Ok(AcquireOutcome::Acquired { token }),
-            Err(error) if error.status() == Status::Held => Ok(AcquireOutcome::Held { token }),
-            Err(error) => Err(error),
-        }
+/// Converts the result of an acquisition, which has set `token`.
+fn acquire_outcome(result: Result<()>, token: u64) -> Result<AcquireOutcome> {
+    match result {
+        Ok(()) => Ok(AcquireOutcome::Acquired { token }),
+        Err(error) if error.status() == Status::Held => Ok(AcquireOutcome::Held { token }),
+        Err(error) => Err(error),
     }
+}
 
-    fn done(
-        &self,
-        run: impl FnOnce(&LockServiceFunctions, *mut c_void, *mut tenure_error) -> i32,
-    ) -> Result<bool> {
-        match self.host.call(CALLED, run) {
-            Ok(()) => Ok(true),
-            Err(error) if error.status() == Status::NotHolder => Ok(false),
-            Err(error) => Err(error),
-        }
+/// Converts the result of a call that needs a holder: false if there was none.
+fn had_holder(result: Result<()>) -> Result<bool> {
+    match result {
+        Ok(()) => Ok(true),
+        Err(error) if error.status() == Status::NotHolder => Ok(false),
+        Err(error) => Err(error),
     }
 }
 
@@ -273,26 +231,17 @@ impl LockService for HostLockService {
     }
 
     fn try_acquire(&self, key: &[u8], ttl: Duration, limit: Duration) -> Result<AcquireOutcome> {
-        let key = tenure_bytes::of(key);
-        // SAFETY: the host's function, called as the header says.
-        self.attempt(|f, user, token, err| unsafe {
-            (f.try_acquire)(user, key, ms_up(ttl), ms_up(limit), token, err)
-        })
+        let (key, mut token) = (tenure_bytes::of(key), 0);
+        let result = host_call!(self.try_acquire(key, ms_up(ttl), ms_up(limit), &mut token));
+        acquire_outcome(result, token)
     }
 
     fn release(&self, key: &[u8], token: u64, limit: Duration) -> Result<bool> {
-        let key = tenure_bytes::of(key);
-        // SAFETY: as above.
-        self.done(|f, user, err| unsafe { (f.release)(user, key, token, ms_up(limit), err) })
+        had_holder(host_call!(self.release(tenure_bytes::of(key), token, ms_up(limit))))
     }
 
     fn renew(&self, key: &[u8], token: u64, ttl: Duration, limit: Duration) -> Result<bool> {
-        let key = tenure_bytes::of(key);
-        self.done(|f, user, err| match f.renew {
-            // SAFETY: as above.
-            Some(renew) => unsafe { renew(user, key, token, ms_up(ttl), ms_up(limit), err) },
-            None => Status::Unsupported as i32,
-        })
+        had_holder(host_call!(self.renew(tenure_bytes::of(key), token, ms_up(ttl), ms_up(limit))))
     }
 
     fn holder(&self, key: &[u8], limit: Duration) -> Result<Option<ReportedHolder>> {
@@ -305,10 +254,7 @@ impl LockService for HostLockService {
             remaining_ms: TENURE_FOREVER,
             node: [0; 72],
         };
-        // SAFETY: as above.
-        if !self
-            .done(|f, user, err| unsafe { (f.holder)(user, key, ms_up(limit), &mut out, err) })?
-        {
+        if !had_holder(host_call!(self.holder(key, ms_up(limit), &mut out)))? {
             return Ok(None);
         }
         let node: Vec<u8> = out.node.iter().map(|c| *c as u8).take_while(|b| *b != 0).collect();
@@ -328,12 +274,9 @@ impl LockService for HostLockService {
     }
 
     fn acquire(&self, key: &[u8], ttl: Duration, wait: Duration) -> Result<AcquireOutcome> {
-        let key = tenure_bytes::of(key);
-        self.attempt(|f, user, token, err| match f.acquire {
-            // SAFETY: as above.
-            Some(acquire) => unsafe { acquire(user, key, ms_up(ttl), ms_up(wait), token, err) },
-            None => Status::Unsupported as i32,
-        })
+        let (key, mut token) = (tenure_bytes::of(key), 0);
+        let result = host_call!(self.acquire(key, ms_up(ttl), ms_up(wait), &mut token));
+        acquire_outcome(result, token)
     }
 }
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::args::{ms_up, reserved};
-use super::callback::HostCallback;
+use super::callback::{HostCallback, host_call, require_functions};
 use super::types::{tenure_bytes, tenure_error};
-use crate::base::{Error, Result, Status};
+use crate::base::{Result, Status};
 use crate::node::shards::{CopyProgress, NodeLoad, ShardCopy, ShardHost, ShardLoad, ShardRun};
 
 /// Consecutive shards.
@@ -261,9 +261,14 @@ pub(super) const SHARD_HOST_FIRST: usize = size_of::<tenure_shard_host>();
 
 /// Host of shards behind a table of functions.
 #[derive(Clone)]
-pub(super) struct HostFunctions(pub(super) Arc<HostCallback<tenure_shard_host>>);
+pub(super) struct HostFunctions {
+    pub(super) host: Arc<HostCallback<tenure_shard_host>>,
+}
 
 impl HostFunctions {
+    /// Name of the host in error messages.
+    const NAME: &str = "host of the shards";
+
     pub(super) fn new(given: tenure_shard_host) -> Result<HostFunctions> {
         reserved("host", &given.reserved)?;
         reserved("host", &[u64::from(given.reserved0)])?;
@@ -280,23 +285,9 @@ impl HostFunctions {
             ("drop_shards", given.drop_shards.is_some()),
             ("drop_group", given.drop_group.is_some()),
         ];
-        if let Some((name, _)) = functions.into_iter().find(|(_, given)| !given) {
-            return Err(Error::invalid("host", format_args!("{name} is NULL")));
-        }
-        Ok(HostFunctions(HostCallback::new(given, given.user, given.free)))
+        require_functions("host", &functions)?;
+        Ok(HostFunctions { host: HostCallback::new(given, given.user, given.free) })
     }
-}
-
-/// Calls a function of the host, such as `host_call!(self.drop_group(group))`.
-macro_rules! host_call {
-    ($self:ident.$function:ident($($argument:expr),*)) => {
-        $self.0.call("host of the shards", |host, user, err| match host.$function {
-            // SAFETY: the host's function, called as the header says. All that the arguments point
-            // to outlives the call.
-            Some(function) => unsafe { function(user, $($argument,)* err) },
-            None => Status::Unsupported as i32,
-        })
-    };
 }
 
 fn lend(text: &str) -> tenure_bytes {

@@ -88,8 +88,8 @@ pub unsafe extern "C" fn tenure_shards_open(
         }
         // SAFETY: the header asks for a readable struct of its stated size.
         let host = unsafe { sized(host, "host", SHARD_HOST_FIRST)? };
-        let host = HostFunctions::new(host)?;
-        host.0.hand(|| open(Some(Arc::new(host.clone()))))
+        let functions = HostFunctions::new(host)?;
+        functions.host.hand(|| open(Some(Arc::new(functions.clone()))))
     })
 }
 
