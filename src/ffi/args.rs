@@ -160,6 +160,11 @@ pub(super) fn timeout(ms: u64) -> Option<Duration> {
     (ms != TENURE_FOREVER).then(|| Duration::from_millis(ms))
 }
 
+/// Lends text to the host, without copying it.
+pub(super) fn lend(text: &str) -> tenure_bytes {
+    tenure_bytes::of(text.as_bytes())
+}
+
 /// Rounds a duration up to whole milliseconds, so that only an empty one gives 0.
 pub(super) fn ms_up(time: Duration) -> u64 {
     u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)

@@ -9,7 +9,7 @@ use super::catalog_host::{
     CATALOG_OPTS_FIRST, SchemaFunctions, TEXT_MAX, read_step, tenure_catalog_opts,
     tenure_catalog_step,
 };
-use super::guard::{guard_clone, guard_on, guard_or};
+use super::guard::{guard_blocking, guard_clone, guard_free, guard_on, guard_or};
 use super::log;
 use super::node::NodeObject;
 use super::table::{self, HandleObject};
@@ -256,10 +256,7 @@ pub unsafe extern "C" fn tenure_catalog_close(
     timeout_ms: u64,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(catalog.id, err, |c: CatalogHandle| {
-        log::check_may_wait()?;
-        c.0.close(Duration::from_millis(timeout_ms))
-    })
+    guard_blocking(catalog.id, err, |c: CatalogHandle| c.0.close(Duration::from_millis(timeout_ms)))
 }
 
 /// Frees the handle. A catalog that was not closed is closed, without waiting for the host.
@@ -270,9 +267,7 @@ pub unsafe extern "C" fn tenure_catalog_close(
 /// Since: 0.1.
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_catalog_free(catalog: tenure_catalog) {
-    guard_or((), || {
-        table::remove::<CatalogHandle>(catalog.id);
-    });
+    guard_free::<CatalogHandle>(catalog.id);
 }
 
 /// Begins a change of the catalog. Its steps happen together or not at all.
@@ -376,9 +371,7 @@ pub unsafe extern "C" fn tenure_catalog_change_commit(
 /// Since: 0.1.
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_catalog_change_free(change: tenure_catalog_change) {
-    guard_or((), || {
-        table::remove::<ChangeHandle>(change.id);
-    });
+    guard_free::<ChangeHandle>(change.id);
 }
 
 /// Opens the lease of a transaction. It sends nothing, and waits only while this host is behind:

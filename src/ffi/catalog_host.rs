@@ -3,7 +3,7 @@
 use std::ffi::c_void;
 use std::sync::Arc;
 
-use super::args::{bytes, reserved, text};
+use super::args::{bytes, lend, reserved, text};
 use super::callback::HostCallback;
 use super::types::{tenure_bytes, tenure_error};
 use crate::base::{Error, Result, Status};
@@ -217,10 +217,6 @@ pub(super) unsafe fn read_step(given: &tenure_catalog_step) -> Result<CatalogSte
     };
     let expected = (given.expected != 0).then_some(given.expected);
     Ok(CatalogStep::Alter { name, edit, expected, if_exists: is_lenient })
-}
-
-fn lend(text: &str) -> tenure_bytes {
-    tenure_bytes::of(text.as_bytes())
 }
 
 /// Makes a step for the host, which borrows from the argument; `None` for a step that is not about

@@ -5,7 +5,7 @@ use std::ffi::c_char;
 use std::time::Duration;
 
 use super::args::{OutParameter, TextOut, bytes, text};
-use super::guard::guard_clone;
+use super::guard::{guard_blocking, guard_clone};
 use super::log;
 use super::node::{NodeObject, json};
 use super::types::{tenure_bytes, tenure_error, tenure_node};
@@ -62,8 +62,7 @@ pub unsafe extern "C" fn tenure_node_transfer_leader(
     to: tenure_bytes,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(node.id, err, |n: NodeObject| {
-        log::check_may_wait()?;
+    guard_blocking(node.id, err, |n: NodeObject| {
         // SAFETY: the header asks for readable bytes.
         let to = unsafe { text(to, "to", NODE_ID_MAX)? };
         n.node.transfer_leader(Some(to).filter(|name| !name.is_empty()))
@@ -86,8 +85,7 @@ pub unsafe extern "C" fn tenure_node_remove_member(
     name: tenure_bytes,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(node.id, err, |n: NodeObject| {
-        log::check_may_wait()?;
+    guard_blocking(node.id, err, |n: NodeObject| {
         // SAFETY: the header asks for readable bytes.
         let name = unsafe { text(name, "name", NODE_ID_MAX)? };
         n.node.remove_member(name)
@@ -118,8 +116,7 @@ pub unsafe extern "C" fn tenure_node_join_token(
     out_needed: *mut usize,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(node.id, err, |n: NodeObject| {
-        log::check_may_wait()?;
+    guard_blocking(node.id, err, |n: NodeObject| {
         let out = TextOut::new(buf, len, out_needed)?;
         // SAFETY: the header asks for readable bytes.
         let name = unsafe { text(node_id, "node_id", NODE_ID_MAX)? };
@@ -183,8 +180,7 @@ pub unsafe extern "C" fn tenure_node_set_rights(
     rights: tenure_bytes,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(node.id, err, |n: NodeObject| {
-        log::check_may_wait()?;
+    guard_blocking(node.id, err, |n: NodeObject| {
         // SAFETY: the header asks for readable bytes.
         n.node.set_rights(unsafe { text(rights, "rights", RIGHTS_MAX)? })
     })

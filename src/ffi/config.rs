@@ -4,7 +4,7 @@ use std::ffi::c_char;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::args::{OutParameter, TextOut, text};
-use super::guard::{guard, guard_on, guard_or};
+use super::guard::{guard, guard_free, guard_on};
 use super::log;
 use super::table::{self, HandleObject};
 use super::types::{tenure_bytes, tenure_config, tenure_error};
@@ -153,7 +153,5 @@ pub unsafe extern "C" fn tenure_config_load(
 /// Since: 0.1.
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_config_free(config: tenure_config) {
-    guard_or((), || {
-        table::remove::<ConfigObject>(config.id);
-    });
+    guard_free::<ConfigObject>(config.id);
 }

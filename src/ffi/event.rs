@@ -106,20 +106,19 @@ pub(super) fn with_watched(told: &WatchEvent, call: impl FnOnce(&tenure_event)) 
 
 fn with_plain(event: &Event, call: impl FnOnce(&tenure_event)) {
     let mut plain = EMPTY;
+    let gate_text;
     match event {
         Event::AtRisk { session, key, token, remaining } => {
             plain.kind = tenure_event_kind::AtRisk as i32;
             (plain.session, plain.token) = (session.0, token.0);
             plain.remaining_ms = remaining.as_millis() as u64;
             plain.key = tenure_bytes::of(key.as_bytes());
-            call(&plain);
         }
         Event::Lost { session, key, token, reason } => {
             plain.kind = tenure_event_kind::Lost as i32;
             (plain.session, plain.token) = (session.0, token.0);
             plain.key = tenure_bytes::of(key.as_bytes());
             plain.text = tenure_bytes::of(reason.as_str().as_bytes());
-            call(&plain);
         }
         Event::RevokeRequested { session, key, token, by, why, force_after } => {
             plain.kind = tenure_event_kind::RevokeRequested as i32;
@@ -128,26 +127,23 @@ fn with_plain(event: &Event, call: impl FnOnce(&tenure_event)) {
             plain.key = tenure_bytes::of(key.as_bytes());
             plain.name = tenure_bytes::of(by.as_bytes());
             plain.text = tenure_bytes::of(why.as_bytes());
-            call(&plain);
         }
         Event::Gate { name, event } => {
             plain.kind = tenure_event_kind::Gate as i32;
             plain.name = tenure_bytes::of(name.as_bytes());
-            let text = event.to_string();
-            plain.text = tenure_bytes::of(text.as_bytes());
-            call(&plain);
+            gate_text = event.to_string();
+            plain.text = tenure_bytes::of(gate_text.as_bytes());
         }
         Event::ShardMove { id, event, note } => {
             plain.kind = tenure_event_kind::ShardMove as i32;
             plain.token = *id;
             plain.name = tenure_bytes::of(event.as_bytes());
             plain.text = tenure_bytes::of(note.as_bytes());
-            call(&plain);
         }
         Event::Poisoned { message } => {
             plain.kind = tenure_event_kind::Poisoned as i32;
             plain.text = tenure_bytes::of(message.as_bytes());
-            call(&plain);
         }
     }
+    call(&plain);
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::args::{OutParameter, bytes, text};
-use super::guard::{guard, guard_clone, guard_on, guard_or};
+use super::guard::{guard, guard_clone, guard_free, guard_on};
 use super::log;
 use super::table::{self, HandleObject};
 use super::types::{
@@ -234,9 +234,7 @@ pub unsafe extern "C" fn tenure_epoch_fence_enter(
 /// Since: 0.1.
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_epoch_pass_free(pass: tenure_epoch_pass) {
-    guard_or((), || {
-        table::remove::<PassObject>(pass.id);
-    });
+    guard_free::<PassObject>(pass.id);
 }
 
 /// Frees the handle. The file is unlocked once the passes of this fence are freed as well.
@@ -247,7 +245,5 @@ pub extern "C" fn tenure_epoch_pass_free(pass: tenure_epoch_pass) {
 /// Since: 0.1.
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_epoch_fence_free(fence: tenure_epoch_fence) {
-    guard_or((), || {
-        table::remove::<FenceObject>(fence.id);
-    });
+    guard_free::<FenceObject>(fence.id);
 }

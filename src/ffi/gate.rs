@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::args::{OutParameter, SizedOut, TextOut, bytes, reserved, sized, text};
 use super::config::settings;
-use super::guard::{guard_clone, guard_on, guard_or};
+use super::guard::{guard_blocking, guard_clone, guard_on, guard_or};
 use super::log;
 use super::node::{NodeObject, json};
 use super::session::key;
@@ -382,10 +382,7 @@ pub unsafe extern "C" fn tenure_gate_drain(
     timeout_ms: u64,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(gate.id, err, |g: GateObject| {
-        log::check_may_wait()?;
-        g.0.drain(Duration::from_millis(timeout_ms))
-    })
+    guard_blocking(gate.id, err, |g: GateObject| g.0.drain(Duration::from_millis(timeout_ms)))
 }
 
 /// Ends a drain that timed out, or that another thread waits for. Writes are admitted again for the
@@ -424,10 +421,7 @@ pub unsafe extern "C" fn tenure_gate_grace(
     timeout_ms: u64,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(gate.id, err, |g: GateObject| {
-        log::check_may_wait()?;
-        g.0.grace(Duration::from_millis(timeout_ms))
-    })
+    guard_blocking(gate.id, err, |g: GateObject| g.0.grace(Duration::from_millis(timeout_ms)))
 }
 
 /// Drains the gate, and then gives up the office that tenure_gate_hold() took. The next holder
@@ -444,10 +438,7 @@ pub unsafe extern "C" fn tenure_gate_resign(
     timeout_ms: u64,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(gate.id, err, |g: GateObject| {
-        log::check_may_wait()?;
-        g.0.resign(Duration::from_millis(timeout_ms))
-    })
+    guard_blocking(gate.id, err, |g: GateObject| g.0.resign(Duration::from_millis(timeout_ms)))
 }
 
 /// As tenure_gate_resign(), but the successor is the node or session with the given name, which
@@ -467,8 +458,7 @@ pub unsafe extern "C" fn tenure_gate_resign_to(
     timeout_ms: u64,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(gate.id, err, |g: GateObject| {
-        log::check_may_wait()?;
+    guard_blocking(gate.id, err, |g: GateObject| {
         // SAFETY: the header asks for readable bytes.
         let to = unsafe { text(to, "to", NAME_MAX)? };
         g.0.resign_to(to, Duration::from_millis(timeout_ms))

@@ -4,7 +4,7 @@ use std::ffi::c_char;
 use std::time::Duration;
 
 use super::args::{OutParameter, TextOut, text, timeout};
-use super::guard::{guard_clone, guard_on, guard_or};
+use super::guard::{guard_blocking, guard_clone, guard_on, guard_or};
 use super::log;
 use super::node::{NodeObject, json};
 use super::session::key;
@@ -199,8 +199,7 @@ pub unsafe extern "C" fn tenure_granter_acknowledge(
     epoch: u64,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(granter.id, err, |g: GranterObject| {
-        log::check_may_wait()?;
+    guard_blocking(granter.id, err, |g: GranterObject| {
         // SAFETY: the header asks for readable bytes.
         g.0.acknowledge(unsafe { key(office)? }, epoch)
     })
@@ -219,10 +218,7 @@ pub unsafe extern "C" fn tenure_granter_resign(
     granter: tenure_granter,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(granter.id, err, |g: GranterObject| {
-        log::check_may_wait()?;
-        g.0.resign()
-    })
+    guard_blocking(granter.id, err, |g: GranterObject| g.0.resign())
 }
 
 /// Frees the handle. If the granter still holds its lock, the lock is released without waiting.

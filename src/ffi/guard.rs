@@ -5,9 +5,9 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::error::{failed, report};
-use super::inject;
 use super::table::{self, HandleObject};
 use super::types::tenure_error;
+use super::{inject, log};
 use crate::base::{Error, Result, Status};
 
 /// Runs a body that needs no object, and reports its end in the return value and in `err`.
@@ -63,6 +63,20 @@ pub(super) fn guard_clone<T: HandleObject + Clone>(
     // object.
     contained(|| drop(object));
     status
+}
+
+/// As [`guard_clone`], for bodies that block: fails inside a callback, where they would deadlock.
+pub(super) fn guard_blocking<T: HandleObject + Clone>(
+    handle: u64,
+    err: *mut tenure_error,
+    body: impl FnOnce(T) -> Result<()>,
+) -> i32 {
+    guard_clone(handle, err, |object| log::check_may_wait().and_then(|()| body(object)))
+}
+
+/// Frees a handle whose object needs nothing but to be dropped.
+pub(super) fn guard_free<T: HandleObject>(handle: u64) {
+    guard_or(false, || table::remove::<T>(handle));
 }
 
 /// Runs a body that cannot fail; `fallback` is the answer after a panic.

@@ -20,7 +20,7 @@ use tracing::span;
 use tracing::subscriber::Interest;
 use tracing::{Event, Level, Metadata, Subscriber};
 
-use super::args::UserPointer;
+use super::args::{UserPointer, lend};
 use super::foreign;
 use super::guard::guard;
 use super::inject;
@@ -225,8 +225,7 @@ fn run(log: &'static ProcessLog) {
 fn deliver(receiver: LogCallback, line: &LogLine) {
     let call = std::panic::AssertUnwindSafe(|| {
         inject::callback();
-        let (target, text) =
-            (tenure_bytes::of(line.target.as_bytes()), tenure_bytes::of(line.text.as_bytes()));
+        let (target, text) = (lend(line.target), lend(&line.text));
         // SAFETY: the host's function; the header says how long the texts are valid.
         foreign::silently(|| unsafe {
             (receiver.call)(receiver.user.get(), line.level, target, text)

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::args::{OutParameter, TextOut, bytes, text};
 use super::config::settings;
-use super::guard::{guard, guard_clone, guard_on, guard_or};
+use super::guard::{guard, guard_blocking, guard_clone, guard_on, guard_or};
 use super::log;
 use super::session::SessionObject;
 use super::table::{self, HandleObject};
@@ -175,8 +175,7 @@ pub unsafe extern "C" fn tenure_node_wait_ready(
     timeout_ms: u64,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(node.id, err, |n: NodeObject| {
-        log::check_may_wait()?;
+    guard_blocking(node.id, err, |n: NodeObject| {
         n.node.wait_ready(Duration::from_millis(timeout_ms))
     })
 }
@@ -199,8 +198,7 @@ pub unsafe extern "C" fn tenure_node_close(
     timeout_ms: u64,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(node.id, err, |n: NodeObject| {
-        log::check_may_wait()?;
+    guard_blocking(node.id, err, |n: NodeObject| {
         let ended = n.node.close(Duration::from_millis(timeout_ms));
         if !matches!(&ended, Err(e) if e.status() == Status::WouldDeadlock) {
             n.shared.closed.store(true, SeqCst);

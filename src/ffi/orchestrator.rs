@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::args::{OutParameter, TextOut, sized, text};
-use super::guard::{guard_clone, guard_or};
+use super::guard::{guard_blocking, guard_clone, guard_free};
 use super::lock_service::{FIRST, HostLockService, tenure_lock_service};
 use super::log;
 use super::node::{NodeObject, json};
@@ -105,8 +105,7 @@ pub unsafe extern "C" fn tenure_orchestrator_close(
     timeout_ms: u64,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
-        log::check_may_wait()?;
+    guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         o.0.close(Duration::from_millis(timeout_ms))
     })
 }
@@ -121,9 +120,7 @@ pub unsafe extern "C" fn tenure_orchestrator_close(
 /// Since: 0.1.
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_orchestrator_free(orchestrator: tenure_orchestrator) {
-    guard_or((), || {
-        table::remove::<OrchestratorObject>(orchestrator.id);
-    });
+    guard_free::<OrchestratorObject>(orchestrator.id);
 }
 
 /// Creates or replaces a schedule.
@@ -266,8 +263,7 @@ pub unsafe extern "C" fn tenure_orchestrator_remove(
     expected: u64,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
-        log::check_may_wait()?;
+    guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         // SAFETY: the header asks for readable bytes.
         o.0.remove(unsafe { id(schedule)? }, revision(expected))
     })
@@ -288,8 +284,7 @@ pub unsafe extern "C" fn tenure_orchestrator_enable(
     enabled: bool,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
-        log::check_may_wait()?;
+    guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         // SAFETY: the header asks for readable bytes.
         o.0.enable(unsafe { id(schedule)? }, enabled)
     })
@@ -312,8 +307,7 @@ pub unsafe extern "C" fn tenure_orchestrator_pause(
     until_ms: i64,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
-        log::check_may_wait()?;
+    guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         // SAFETY: the header asks for readable bytes.
         let (schedule, note) = unsafe { (id(schedule)?, text(note, "note", NAME_MAX)?) };
         o.0.pause((!schedule.is_empty()).then_some(schedule), note, until_ms)
@@ -336,8 +330,7 @@ pub unsafe extern "C" fn tenure_orchestrator_reset(
     schedule: tenure_bytes,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
-        log::check_may_wait()?;
+    guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         // SAFETY: the header asks for readable bytes.
         let schedule = unsafe { id(schedule)? };
         o.0.reset((!schedule.is_empty()).then_some(schedule))
@@ -358,8 +351,7 @@ pub unsafe extern "C" fn tenure_orchestrator_unpause(
     schedule: tenure_bytes,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
-        log::check_may_wait()?;
+    guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         // SAFETY: the header asks for readable bytes.
         let schedule = unsafe { id(schedule)? };
         o.0.unpause((!schedule.is_empty()).then_some(schedule))
@@ -382,8 +374,7 @@ pub unsafe extern "C" fn tenure_orchestrator_set_budget(
     limit: u32,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
-        log::check_may_wait()?;
+    guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         // SAFETY: the header asks for readable bytes.
         o.0.set_budget(unsafe { text(name, "name", NAME_MAX)? }, limit)
     })
@@ -468,8 +459,7 @@ pub unsafe extern "C" fn tenure_orchestrator_cancel(
     reason: tenure_bytes,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
-        log::check_may_wait()?;
+    guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         // SAFETY: the header asks for readable bytes.
         o.0.cancel(run, unsafe { text(reason, "reason", NAME_MAX)? })
     })

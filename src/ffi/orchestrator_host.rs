@@ -4,7 +4,7 @@
 use std::ffi::c_void;
 use std::sync::Arc;
 
-use super::args::text;
+use super::args::{lend, text};
 use super::callback::HostCallback;
 use super::guard::{guard_clone, guard_or};
 use super::orchestrator::{OrchestratorObject, tenure_orchestrator};
@@ -86,8 +86,7 @@ pub unsafe extern "C" fn tenure_orchestrator_add_gate(
         let own = host.clone();
         host.hand(|| {
             o.0.add_gate(Arc::new(move |schedule, target| {
-                let (schedule, target) =
-                    (tenure_bytes::of(schedule.id.as_bytes()), tenure_bytes::of(target.as_bytes()));
+                let (schedule, target) = (lend(&schedule.id), lend(target));
                 // SAFETY: the host's function, called as the header says.
                 own.ask("gate", |gate, user, err| unsafe { gate(user, schedule, target, err) })
                     .err()
@@ -124,8 +123,7 @@ pub unsafe extern "C" fn tenure_orchestrator_set_topology(
         host.hand(|| {
             o.0.set_topology(Some(Arc::new(move |schedule| {
                 let mut answer = TopologyAnswer::default();
-                let (id, place) =
-                    (tenure_bytes::of(schedule.id.as_bytes()), (&raw mut answer).cast::<c_void>());
+                let (id, place) = (lend(&schedule.id), (&raw mut answer).cast::<c_void>());
                 // SAFETY: the host's function, called as the header says; `answer` outlives the
                 // call.
                 own.ask("topology", |topology, user, err| unsafe {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::args::{OutParameter, TextOut, bytes, ms_up, text, timeout};
-use super::guard::{guard_clone, guard_on, guard_or};
+use super::guard::{guard_blocking, guard_clone, guard_on, guard_or};
 use super::log;
 use super::node::NodeObject;
 use super::options::{lock_options, lock_terms};
@@ -115,8 +115,7 @@ pub unsafe extern "C" fn tenure_session_close(
     session: tenure_session,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(session.id, err, |s: SessionObject| {
-        log::check_may_wait()?;
+    guard_blocking(session.id, err, |s: SessionObject| {
         if s.own {
             return Err(Error::new(Status::Misuse, "the node's own session ends with the node"));
         }

@@ -4,7 +4,7 @@ use std::ffi::c_void;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::args::{ms_up, reserved};
+use super::args::{lend, ms_up, reserved};
 use super::callback::{HostCallback, host_call, require_functions};
 use super::types::{tenure_bytes, tenure_error};
 use crate::base::{Result, Status};
@@ -288,10 +288,6 @@ impl HostFunctions {
         require_functions("host", &functions)?;
         Ok(HostFunctions { host: HostCallback::new(given, given.user, given.free) })
     }
-}
-
-fn lend(text: &str) -> tenure_bytes {
-    tenure_bytes::of(text.as_bytes())
 }
 
 fn plain_runs(runs: &[ShardRun]) -> Vec<tenure_shard_run> {

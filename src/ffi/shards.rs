@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::args::{OutParameter, TextOut, sized, text};
-use super::guard::{guard_clone, guard_on, guard_or};
+use super::guard::{guard_blocking, guard_clone, guard_free, guard_on};
 use super::log;
 use super::node::NodeObject;
 use super::shard_host::{HostFunctions, SHARD_HOST_FIRST, tenure_shard_host};
@@ -108,10 +108,7 @@ pub unsafe extern "C" fn tenure_shards_close(
     timeout_ms: u64,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(shards.id, err, |s: ShardsObject| {
-        log::check_may_wait()?;
-        s.0.close(Duration::from_millis(timeout_ms))
-    })
+    guard_blocking(shards.id, err, |s: ShardsObject| s.0.close(Duration::from_millis(timeout_ms)))
 }
 
 /// Frees the handle. Shards that were not closed are closed, without waiting for the host.
@@ -122,9 +119,7 @@ pub unsafe extern "C" fn tenure_shards_close(
 /// Since: 0.1.
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_shards_free(shards: tenure_shards) {
-    guard_or((), || {
-        table::remove::<ShardsObject>(shards.id);
-    });
+    guard_free::<ShardsObject>(shards.id);
 }
 
 /// Gets the routes that the inline functions of tenure_route.h work on. Ask for them once, and keep
@@ -275,8 +270,7 @@ pub unsafe extern "C" fn tenure_shards_wait(
     timeout_ms: u64,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(shards.id, err, |s: ShardsObject| {
-        log::check_may_wait()?;
+    guard_blocking(shards.id, err, |s: ShardsObject| {
         s.0.wait(id, Duration::from_millis(timeout_ms))
     })
 }
@@ -297,8 +291,7 @@ pub unsafe extern "C" fn tenure_shards_wait_node(
     timeout_ms: u64,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(shards.id, err, |s: ShardsObject| {
-        log::check_may_wait()?;
+    guard_blocking(shards.id, err, |s: ShardsObject| {
         // SAFETY: the header asks for readable bytes.
         s.0.wait_node(unsafe { name(node, "node")? }, Duration::from_millis(timeout_ms))
     })

@@ -4,8 +4,7 @@ use std::ffi::c_char;
 use std::sync::{Arc, Mutex};
 
 use super::args::{OutParameter, TextOut, text};
-use super::guard::{guard_clone, guard_or};
-use super::log;
+use super::guard::{guard_blocking, guard_clone, guard_free};
 use super::node::NodeObject;
 use super::table::{self, HandleObject};
 use super::types::{tenure_bytes, tenure_error, tenure_node};
@@ -80,8 +79,7 @@ pub unsafe extern "C" fn tenure_execute(
     statement: tenure_bytes,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(statements.id, err, |s: StatementsObject| {
-        log::check_may_wait()?;
+    guard_blocking(statements.id, err, |s: StatementsObject| {
         // SAFETY: the header asks for readable bytes.
         let statement = unsafe { text(statement, "statement", STATEMENT_MAX)? };
         *lock(&s.answer) = None;
@@ -128,7 +126,5 @@ pub unsafe extern "C" fn tenure_statements_answer(
 /// Since: 0.1.
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_statements_free(statements: tenure_statements) {
-    guard_or((), || {
-        table::remove::<StatementsObject>(statements.id);
-    });
+    guard_free::<StatementsObject>(statements.id);
 }

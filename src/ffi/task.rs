@@ -4,9 +4,9 @@ use std::ffi::{c_char, c_void};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::args::{OutParameter, TextOut, bytes, ms_up, text};
+use super::args::{OutParameter, TextOut, bytes, lend, ms_up, text};
 use super::callback::HostCallback;
-use super::guard::{guard_clone, guard_on, guard_or};
+use super::guard::{guard_clone, guard_free, guard_on};
 use super::log;
 use super::orchestrator::{OrchestratorObject, tenure_orchestrator};
 use super::table::{self, HandleObject};
@@ -232,7 +232,7 @@ pub unsafe extern "C" fn tenure_task_get_info(
                 format_args!("struct_size {given} is below {}", size_of::<tenure_task_info>()),
             ));
         }
-        let (c, lend) = (&t.context, |text: &str| tenure_bytes::of(text.as_bytes()));
+        let c = &t.context;
         let info = tenure_task_info {
             struct_size: size_of::<tenure_task_info>() as u32,
             attempt: c.attempt(),
@@ -455,7 +455,5 @@ pub unsafe extern "C" fn tenure_task_finish(
 /// Since: 0.1.
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_task_free(task: tenure_task) {
-    guard_or((), || {
-        table::remove::<TaskObject>(task.id);
-    });
+    guard_free::<TaskObject>(task.id);
 }
