@@ -7,7 +7,7 @@ use tenure::base::{SessionId, Token};
 use tenure::ledger::routes::{
     GroupMember, GroupRow, NodeRow, RouteRow, RouteSettings, RouteTable, ShardRun,
 };
-use tenure::shards::{BalanceOptions, Balancer, GroupLeader, LoadReport, ShardLoad};
+use tenure::shards::{Balancer, GroupLeader, LoadReport, ShardLoad, ShardOptions};
 use tenure_bench::report::{median, report, target};
 
 const SHARDS: u32 = 10_000;
@@ -65,7 +65,7 @@ pub fn run() {
         let hottest = run.shards().map(load).collect();
         loads.insert(format!("n{group}"), LoadReport { hottest, ..LoadReport::default() });
     }
-    let mut balancer = Balancer::new(BalanceOptions::default());
+    let mut balancer = Balancer::new(ShardOptions::default());
     let mut orders = 0;
     let mut times: Vec<f64> = (0..ROUNDS)
         .map(|round| {

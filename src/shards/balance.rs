@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::bins::NodeTraffic;
 use super::driver::GroupLeader;
-use super::load::{LoadReport, LoadWeights};
+use super::load::LoadReport;
+use super::options::ShardOptions;
 use super::spread::LoadSpreader;
 use crate::ledger::routes::{
     GroupRow, MoveKind, MoveRow, MoveStep, NodeRow, NodeState, Placement, Replacement, RouteOrder,
@@ -16,50 +17,6 @@ use crate::ledger::routes::{
 
 /// Most orders in one plan.
 const ORDERS_MAX: usize = 512;
-
-/// Limits by which the balancer plans.
-#[derive(Clone, Debug)]
-pub struct BalanceOptions {
-    /// Time for which a member may be gone before it is replaced, ms.
-    pub replace_after_ms: u64,
-    /// Parts of a shard's load.
-    pub weights: LoadWeights,
-    /// Interval of the rounds, ms.
-    pub round_ms: u64,
-    /// Difference between the highest and the lowest load at which load begins to move, as a part
-    /// of the mean load.
-    pub begin: f64,
-    /// Difference at which load rests again.
-    pub end: f64,
-    /// Most moves at a time from a node, and to a node.
-    pub moves: u32,
-    /// Rounds for which something rests after it has moved.
-    pub rest: u32,
-    /// Use of processors above which a node gets no more load, 0 to 1.
-    pub cpu: f32,
-}
-
-impl Default for BalanceOptions {
-    fn default() -> BalanceOptions {
-        BalanceOptions {
-            replace_after_ms: 300_000,
-            weights: LoadWeights::default(),
-            round_ms: 30_000,
-            begin: 0.20,
-            end: 0.10,
-            moves: 4,
-            rest: 10,
-            cpu: 0.80,
-        }
-    }
-}
-
-impl BalanceOptions {
-    /// Returns the time for which something rests after it has moved, ms.
-    pub(super) fn rest_ms(&self) -> u64 {
-        u64::from(self.rest) * self.round_ms
-    }
-}
 
 /// Orders that are due.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -75,7 +32,7 @@ pub struct BalancePlan {
 /// Planner of the orders, with its memory.
 #[derive(Clone, Debug, Default)]
 pub struct Balancer {
-    options: BalanceOptions,
+    options: ShardOptions,
     /// Nodes without a session, and the times at which that was first seen, ms.
     gone: BTreeMap<String, u64>,
     spreader: LoadSpreader,
@@ -178,7 +135,7 @@ impl<'a> BalanceRound<'a> {
 
 impl Balancer {
     /// Makes a balancer without a memory.
-    pub fn new(options: BalanceOptions) -> Balancer {
+    pub fn new(options: ShardOptions) -> Balancer {
         Balancer { options, ..Balancer::default() }
     }
 
@@ -191,7 +148,7 @@ impl Balancer {
         loads: &BTreeMap<String, LoadReport>,
         now_ms: u64,
     ) -> BalancePlan {
-        let mut round = BalanceRound::new(table, leaders, now_ms, self.options.moves);
+        let mut round = BalanceRound::new(table, leaders, now_ms, self.options.balance_moves);
         self.mend(&mut round);
         self.spreader.observe(&self.options, &round, leaders, loads);
         if table.settings.balance {

@@ -4,8 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    BalanceOptions, BalancePlan, Balancer, GroupLeader, LoadReport, LoadWeights, NodeLoad,
-    ShardLoad,
+    BalancePlan, Balancer, GroupLeader, LoadReport, LoadWeights, NodeLoad, ShardLoad, ShardOptions,
 };
 use crate::base::{Rng, SeededRng, SessionId, Token};
 use crate::ledger::routes::{
@@ -37,7 +36,7 @@ impl BalanceModel {
             table,
             leaders: BTreeMap::new(),
             loads: BTreeMap::new(),
-            balancer: Balancer::new(BalanceOptions::default()),
+            balancer: Balancer::new(ShardOptions::default()),
             now_ms: 1_000_000,
         }
     }
@@ -208,7 +207,7 @@ impl SteadyLoad {
 /// Makes a balancer for which a shard's load is that of its requests.
 fn balancer_of_requests() -> Balancer {
     let weights = LoadWeights { bytes: 0.0, requests: 1.0, cpu: 0.0, count: 0.0 };
-    Balancer::new(BalanceOptions { weights, ..BalanceOptions::default() })
+    Balancer::new(ShardOptions { balance_weights: weights, ..ShardOptions::default() })
 }
 
 /// Result of 100 rounds under a steady load.

@@ -4,9 +4,8 @@
 //! at a smaller one. What moves never leaves a difference at which it would return. Both differences
 //! are larger where the measured loads vary much, so that noise moves nothing.
 
+use super::options::ShardOptions;
 use std::collections::BTreeSet;
-
-use super::balance::BalanceOptions;
 
 /// Standard deviations of the noise that a difference has to exceed.
 const DEVIATIONS: f64 = 2.0;
@@ -168,7 +167,7 @@ impl LoadBins<'_> {
     /// the given difference.
     pub(super) fn even_out(
         mut self,
-        &BalanceOptions { begin, end, .. }: &BalanceOptions,
+        &ShardOptions { balance_begin: begin, balance_end: end, .. }: &ShardOptions,
         has_begun: &mut bool,
         mut find: impl FnMut(&LoadBins<'_>, usize, f64) -> Option<LoadShift>,
     ) {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::command::{CallAnswer, CallId, DriverCommand, HostCall};
 use super::moving::MoveDuty;
 use super::office::GroupDuty;
+use super::options::ShardOptions;
 use crate::base::mutant::mutant;
 use crate::base::{Error, Result, SessionId, Status, Token};
 use crate::ledger::routes::{
@@ -20,43 +21,6 @@ const JOIN_RETRY_US: u64 = 2_000_000;
 const JOIN_PAUSE_US: u64 = 200_000;
 /// Time by which a call may exceed its own limit before it counts as failed, us.
 const OVERDUE_US: u64 = 1_000_000;
-
-/// Limits by which a node moves shards and members.
-#[derive(Clone, Debug)]
-pub struct DriverOptions {
-    /// Copies that run at a time, as the source and as the target.
-    pub copies: usize,
-    /// Bytes by which a copy may lag when the shards are fenced.
-    pub lag_bytes: u64,
-    /// Longest time for which the first attempt holds writes back, ms, unless the order says
-    /// another one.
-    pub pause_ms: u64,
-    /// Longest time for which any attempt holds writes back, ms.
-    pub pause_max_ms: u64,
-    /// Time without progress after which a move is given up, by the ledger's clock, ms.
-    pub abort_after_ms: u64,
-    /// Time for which the target may be without a leader, or not answer, ms.
-    pub unreachable_ms: u64,
-    /// Time for which writes wait for a member that lags, ms.
-    pub lag_ms: u64,
-    /// Longest time that the host may take to prepare for leading, ms.
-    pub lead_ms: u64,
-}
-
-impl Default for DriverOptions {
-    fn default() -> DriverOptions {
-        DriverOptions {
-            copies: 2,
-            lag_bytes: 1 << 20,
-            pause_ms: 200,
-            pause_max_ms: 2_000,
-            abort_after_ms: 3_600_000,
-            unreachable_ms: 30_000,
-            lag_ms: 1_000,
-            lead_ms: 10_000,
-        }
-    }
-}
 
 /// Leader of a group: the holder of its lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -135,7 +99,7 @@ impl<K> DutyPace<K> {
 /// View that the duties have while they decide, and the commands that they give.
 pub(super) struct DriverView<'a> {
     pub(super) name: &'a str,
-    pub(super) options: &'a DriverOptions,
+    pub(super) options: &'a ShardOptions,
     pub(super) table: &'a RouteTable,
     pub(super) leaders: &'a BTreeMap<String, GroupLeader>,
     pub(super) now_us: u64,
@@ -233,7 +197,7 @@ impl DriverView<'_> {
 #[derive(Debug, Default)]
 pub struct ShardDriver {
     name: String,
-    options: DriverOptions,
+    options: ShardOptions,
     table: RouteTable,
     /// Reading of the ledger's clock, ms, and the local time at which it arrived, us. `None` until
     /// the table was read.
@@ -262,7 +226,7 @@ pub struct ShardDriver {
 
 impl ShardDriver {
     /// Makes the driver of the node `name`.
-    pub fn new(name: &str, options: DriverOptions) -> ShardDriver {
+    pub fn new(name: &str, options: ShardOptions) -> ShardDriver {
         ShardDriver { name: name.to_owned(), options, ..ShardDriver::default() }
     }
 
@@ -613,7 +577,7 @@ mod tests {
     fn a_table_that_was_frozen_deletes_nothing() {
         for (rev, frozen) in [(2, true), (2 + RECOVERY_REVISIONS, false), (2, false)] {
             let was_recovered = frozen || rev > 2;
-            let mut driver = ShardDriver::new("n1", DriverOptions::default());
+            let mut driver = ShardDriver::new("n1", ShardOptions::default());
             driver.replace(table(1, false, "n1"), 0, 0);
             let campaigns = |c: &DriverCommand| matches!(c, DriverCommand::Campaign { .. });
             assert!(driver.poll(1).0.iter().any(campaigns));

@@ -13,16 +13,18 @@ mod driver;
 mod load;
 mod moving;
 mod office;
+mod options;
 mod reads;
 mod reasons;
 mod spread;
 
-pub use balance::{BalanceOptions, BalancePlan, Balancer};
+pub use balance::{BalancePlan, Balancer};
 pub use command::{
     CallAnswer, CallId, CopyProgress, DriverCommand, HostCall, MoveEvent, MoveNews, Replication,
     ShardCopy,
 };
-pub use driver::{DriverOptions, GroupLeader, ShardDriver};
+pub use driver::{GroupLeader, ShardDriver};
 pub use load::{LoadReport, LoadWeights, NodeLoad, ShardLoad};
+pub use options::ShardOptions;
 pub use reads::{ReadDecision, ReadLevel, ReadPoints};
 pub use reasons::reasons;

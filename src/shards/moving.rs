@@ -3,7 +3,8 @@
 use super::command::{
     CallAnswer, CallId, CopyProgress, DriverCommand, HostCall, MoveEvent, MoveNews, ShardCopy,
 };
-use super::driver::{DriverOptions, DriverView, DutyPace, clip};
+use super::driver::{DriverView, DutyPace, clip};
+use super::options::ShardOptions;
 use crate::base::mutant::mutant;
 use crate::base::{Error, Status, Token};
 use crate::ledger::routes::{
@@ -127,7 +128,7 @@ impl CopyWatch {
 
     /// Judges the last progress. Returns whether the shards are to be fenced, so that the last
     /// writes can be copied within `budget_ms`.
-    fn is_ripe(&mut self, budget_ms: u64, options: &DriverOptions, now_us: u64) -> bool {
+    fn is_ripe(&mut self, budget_ms: u64, options: &ShardOptions, now_us: u64) -> bool {
         if !std::mem::take(&mut self.is_news) || !self.progress.reachable {
             return false;
         }
@@ -135,8 +136,8 @@ impl CopyWatch {
         let close = lag <= options.lag_bytes && rest_ms <= budget_ms / 2;
         self.close_polls = if close { self.close_polls + 1 } else { 0 };
         let stuck = now_us.saturating_sub(self.closest.1) >= STUCK_US && self.speed != 0;
-        let ripe =
-            self.close_polls >= CLOSE_POLLS || stuck && rest_ms <= options.pause_max_ms.max(1);
+        let ripe = self.close_polls >= CLOSE_POLLS
+            || stuck && rest_ms <= options.longest_pause_ms().max(1);
         if ripe {
             (self.close_polls, self.closest.1) = (0, now_us);
         }
@@ -559,7 +560,7 @@ impl MoveDuty {
 }
 
 /// Returns the longest pause of the present attempt, ms.
-fn budget_ms(row: &MoveRow, options: &DriverOptions) -> u64 {
+fn budget_ms(row: &MoveRow, options: &ShardOptions) -> u64 {
     let first_ms = if row.budget_ms == 0 { options.pause_ms } else { u64::from(row.budget_ms) };
-    (first_ms << (row.attempt / PATIENCE).min(16)).min(options.pause_max_ms.max(first_ms))
+    (first_ms << (row.attempt / PATIENCE).min(16)).min(options.longest_pause_ms().max(first_ms))
 }

@@ -7,10 +7,11 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use super::balance::{BalanceOptions, BalancePlan, BalanceRound};
+use super::balance::{BalancePlan, BalanceRound};
 use super::bins::{LoadBin, LoadBins, LoadShift, NodeTraffic};
 use super::driver::GroupLeader;
 use super::load::{LoadEstimate, LoadReport, ShardLoads};
+use super::options::ShardOptions;
 use crate::ledger::routes::{
     GroupRow, MoveKind, MoveStep, NodeRow, NodeState, Placement, RUNS_MAX, RouteOrder, ShardRun,
 };
@@ -56,7 +57,7 @@ impl LoadSpreader {
     /// Takes the reports of the nodes, and notes what has moved.
     pub(super) fn observe(
         &mut self,
-        options: &BalanceOptions,
+        options: &ShardOptions,
         round: &BalanceRound<'_>,
         leaders: &BTreeMap<String, GroupLeader>,
         loads: &BTreeMap<String, LoadReport>,
@@ -67,11 +68,11 @@ impl LoadSpreader {
         self.stressed = loads.iter().filter_map(stress).collect();
         self.note_rests(options, round);
         // A plan between two rounds sees the same measurements again.
-        if self.observed_ms.is_some_and(|at_ms| now_ms < at_ms + options.round_ms / 2) {
+        if self.observed_ms.is_some_and(|at_ms| now_ms < at_ms + options.balance_ms / 2) {
             return;
         }
         self.observed_ms = Some(now_ms);
-        self.loads.observe(round.table, leaders, loads, &options.weights);
+        self.loads.observe(round.table, leaders, loads, &options.balance_weights);
         self.latencies.retain(|name, _| loads.contains_key(name));
         for (name, report) in loads {
             let Some(p95) = report.p95_us.map(|p95| p95 as f32) else { continue };
@@ -83,10 +84,13 @@ impl LoadSpreader {
     }
 
     /// Returns the reason for which a node gets no more load.
-    fn stress(&self, options: &BalanceOptions, name: &str, report: &LoadReport) -> Option<String> {
+    fn stress(&self, options: &ShardOptions, name: &str, report: &LoadReport) -> Option<String> {
         let cpu = report.cpu.map_or(0.0, |cpu| f32::from(cpu) / 1_000.0);
-        if cpu > options.cpu {
-            return Some(format!("{name} gets no load: cpu {cpu:.2} is above {:.2}", options.cpu));
+        if cpu > options.balance_cpu {
+            return Some(format!(
+                "{name} gets no load: cpu {cpu:.2} is above {:.2}",
+                options.balance_cpu
+            ));
         }
         let (p95, before) = report.p95_us.zip(self.latencies.get(name))?;
         let has_risen = before.is_exceeded_by(p95 as f32);
@@ -97,7 +101,7 @@ impl LoadSpreader {
     }
 
     /// Lets everything rest that moves or has just moved, whoever has ordered it.
-    fn note_rests(&mut self, options: &BalanceOptions, round: &BalanceRound<'_>) {
+    fn note_rests(&mut self, options: &ShardOptions, round: &BalanceRound<'_>) {
         let (table, now_ms, rest_ms) = (round.table, round.now_ms, options.rest_ms());
         let ended = table.history.iter().filter(|ended| ended.row.rev > self.rev);
         let ended = ended.map(|ended| (&ended.row, ended.ended_ms + rest_ms));
@@ -119,7 +123,7 @@ impl LoadSpreader {
     }
 
     /// Orders what spreads the load.
-    pub(super) fn spread(&mut self, options: &BalanceOptions, round: &mut BalanceRound<'_>) {
+    pub(super) fn spread(&mut self, options: &ShardOptions, round: &mut BalanceRound<'_>) {
         round.plan.notes.extend(self.stressed.values().cloned());
         let mut groups = self.loaded_groups(round);
         if self.give_away(round, &groups) {
@@ -228,7 +232,7 @@ impl LoadSpreader {
     /// Passes leaderships to other members in sync.
     fn spread_leaders(
         &mut self,
-        options: &BalanceOptions,
+        options: &ShardOptions,
         round: &mut BalanceRound<'_>,
         groups: &[LoadedGroup<'_>],
     ) {
@@ -246,7 +250,7 @@ impl LoadSpreader {
                 led[leader].push(place);
             }
         }
-        let mut traffic = NodeTraffic::new(bins.len(), options.moves);
+        let mut traffic = NodeTraffic::new(bins.len(), options.balance_moves);
         let mut chosen = Vec::new();
         let find = |bins: &LoadBins<'_>, from: usize, least: f64| {
             let heirs = led[from].iter().flat_map(|place| {
@@ -280,7 +284,7 @@ impl LoadSpreader {
     /// Moves shards to other groups.
     fn spread_shards(
         &mut self,
-        options: &BalanceOptions,
+        options: &ShardOptions,
         round: &mut BalanceRound<'_>,
         groups: &mut [LoadedGroup<'_>],
     ) {
@@ -311,7 +315,7 @@ impl LoadSpreader {
     /// Moves memberships to other nodes.
     fn spread_members(
         &mut self,
-        options: &BalanceOptions,
+        options: &ShardOptions,
         round: &mut BalanceRound<'_>,
         groups: &[LoadedGroup<'_>],
     ) {

@@ -33,17 +33,17 @@ use crate::ledger::routes::{
     RouteOutcome, RoutePage, RouteRow, ShardRun, office_of,
 };
 use crate::ledger::{ComponentOutcome, GranterLock, Outcome};
-use crate::shards::{DriverOptions, MoveEvent};
+use crate::shards::{MoveEvent, ShardOptions};
 
 /// Crash points that the seeds of `make sim` reach together.
 const POINTS: u64 = 10_000;
 
-fn quick() -> DriverOptions {
-    DriverOptions { unreachable_ms: 3_000, lead_ms: 3_000, ..DriverOptions::default() }
+fn quick() -> ShardOptions {
+    ShardOptions { unreachable_ms: 3_000, lead_ms: 3_000, ..ShardOptions::default() }
 }
 
 /// Makes three groups on five machines, and waits until they are led.
-fn three_groups(seed: u64, options: DriverOptions, durable: bool) -> Cluster {
+fn three_groups(seed: u64, options: ShardOptions, durable: bool) -> Cluster {
     let mut c = Cluster::new(seed, 5, options);
     c.group(1, &[1, 2, 3], (0, 2), durable);
     c.group(2, &[3, 4], (3, 5), true);
@@ -55,8 +55,8 @@ fn three_groups(seed: u64, options: DriverOptions, durable: bool) -> Cluster {
 }
 
 /// Makes two groups on machines of their own, with few looks at the replication.
-fn two_groups(options: DriverOptions) -> Cluster {
-    let mut c = Cluster::new(1, 3, DriverOptions { lag_ms: 20_000, ..options });
+fn two_groups(options: ShardOptions) -> Cluster {
+    let mut c = Cluster::new(1, 3, ShardOptions { lag_ms: 20_000, ..options });
     c.group(1, &[1, 2], (0, 3), true);
     c.group(2, &[3], (4, 7), true);
     c.run_until("two leaders", 3_000_000, |c| {
@@ -124,7 +124,7 @@ fn ten_thousand_crash_points_end_done_or_undone() {
 
 #[test]
 fn a_write_pauses_for_milliseconds_while_its_shard_moves() {
-    let mut c = three_groups(1, DriverOptions::default(), true);
+    let mut c = three_groups(1, ShardOptions::default(), true);
     c.write_on(3_000);
     c.run(500_000);
     c.checks.longest_us = Default::default();
@@ -141,7 +141,7 @@ fn a_write_pauses_for_milliseconds_while_its_shard_moves() {
 #[test]
 fn failover_compares_no_logs_and_loses_nothing() {
     for seed in 0..6 {
-        let mut c = three_groups(seed, DriverOptions::default(), true);
+        let mut c = three_groups(seed, ShardOptions::default(), true);
         c.write_on(10_000);
         c.run(1_000_000);
         let leader = c.leader_of("g1").unwrap();
@@ -163,7 +163,7 @@ fn failover_compares_no_logs_and_loses_nothing() {
 fn cut_and_unfence_exclude_each_other() {
     let mut seen = BTreeSet::new();
     for seed in 0..24 {
-        let mut c = three_groups(seed, DriverOptions::default(), true);
+        let mut c = three_groups(seed, ShardOptions::default(), true);
         c.write_on(20_000);
         let id = c.order(to("g2", 0, 0)).unwrap();
         c.run_until("the fence", 5_000_000, |c| step_of(c, id) == Some(MoveStep::Fence));
@@ -203,7 +203,7 @@ fn cut_and_unfence_exclude_each_other() {
 #[test]
 fn successor_keeps_the_fence() {
     for seed in 0..6 {
-        let mut c = three_groups(seed, DriverOptions::default(), true);
+        let mut c = three_groups(seed, ShardOptions::default(), true);
         c.write_on(10_000);
         let id = c.order(to("g2", 0, 0)).unwrap();
         c.run_until("the fence", 5_000_000, |c| step_of(c, id) == Some(MoveStep::Fence));
@@ -224,7 +224,7 @@ fn successor_keeps_the_fence() {
 // I-24, F44.
 #[test]
 fn lost_answer_of_cut_makes_no_second_owner() {
-    let mut c = two_groups(DriverOptions::default());
+    let mut c = two_groups(ShardOptions::default());
     c.write_on(10_000);
     let id = c.order(to("g2", 0, 0)).unwrap();
     c.run_until("the fence", 5_000_000, |c| step_of(c, id) == Some(MoveStep::Fence));
@@ -245,7 +245,7 @@ fn lost_answer_of_cut_makes_no_second_owner() {
 // I-25.
 #[test]
 fn abort_leaves_no_learner_and_no_data() {
-    let mut c = three_groups(1, DriverOptions::default(), true);
+    let mut c = three_groups(1, ShardOptions::default(), true);
     c.write_on(20_000);
     c.terms.copy_us = 3_000_000;
     let (group, node, replaces) = ("g1".into(), "n5".into(), "n2".into());
@@ -268,7 +268,7 @@ fn abort_leaves_no_learner_and_no_data() {
 #[test]
 fn unreachable_target_aborts_in_30_s() {
     for is_dead in [false, true] {
-        let mut c = three_groups(1, DriverOptions::default(), true);
+        let mut c = three_groups(1, ShardOptions::default(), true);
         c.terms.copy_us = 10_000_000;
         let id = c.order(to("g2", 0, 0)).unwrap();
         c.run(500_000);
@@ -291,7 +291,7 @@ fn unreachable_target_aborts_in_30_s() {
 #[test]
 fn too_hot_shard_says_so() {
     // Writes that take longer than any pause.
-    let mut c = three_groups(1, DriverOptions::default(), true);
+    let mut c = three_groups(1, ShardOptions::default(), true);
     c.write_on(100_000);
     c.terms.write_us = 10_000_000;
     let id = c.order(to("g2", 0, 0)).unwrap();
@@ -302,7 +302,7 @@ fn too_hot_shard_says_so() {
     assert!(ended.row.note.contains("a write has taken longer than"), "{}", ended.row.note);
     // Writes that come faster than they can be copied. A pause is tried if it could be enough.
     for (copy_us, attempts) in [(200_000, 12), (1, 0)] {
-        let options = DriverOptions { abort_after_ms: 600_000, ..DriverOptions::default() };
+        let options = ShardOptions { abort_after_ms: 600_000, ..ShardOptions::default() };
         let mut c = three_groups(1, options, true);
         (c.terms.copy_us, c.terms.behind) = (copy_us, 20_000_000);
         let id = c.order(to("g2", 0, 0)).unwrap();
@@ -316,7 +316,7 @@ fn too_hot_shard_says_so() {
 
 #[test]
 fn laggard_is_excluded_before_it_is_not_waited_for() {
-    let mut c = three_groups(1, DriverOptions::default(), true);
+    let mut c = three_groups(1, ShardOptions::default(), true);
     c.write_on(10_000);
     c.run(1_000_000);
     let leader = c.leader_of("g1").unwrap();
@@ -358,7 +358,7 @@ fn the_last_member_leads_once_another_has_caught_up() {
 #[test]
 fn below_min_in_sync_nothing_is_acknowledged() {
     // Members that do not answer cannot all be excluded.
-    let mut c = three_groups(1, DriverOptions::default(), true);
+    let mut c = three_groups(1, ShardOptions::default(), true);
     c.write_on(10_000);
     c.run(1_000_000);
     let leader = c.leader_of("g1").unwrap();
@@ -372,7 +372,7 @@ fn below_min_in_sync_nothing_is_acknowledged() {
     assert_eq!(c.table.group("g1").unwrap().in_sync(), 2);
     c.come_to_rest();
     // Members that may have lost writes do not count until they have caught up.
-    let mut c = three_groups(1, DriverOptions::default(), false);
+    let mut c = three_groups(1, ShardOptions::default(), false);
     c.write_on(10_000);
     c.run(1_000_000);
     let leader = c.leader_of("g1").unwrap();
@@ -390,7 +390,7 @@ fn below_min_in_sync_nothing_is_acknowledged() {
 #[test]
 fn a_copy_of_three_hours_is_not_aborted() {
     const HOUR_US: u64 = 3_600_000_000;
-    let mut c = two_groups(DriverOptions::default());
+    let mut c = two_groups(ShardOptions::default());
     (c.terms.copy_us, c.terms.batch_us) = (3 * HOUR_US, 5_000_000);
     let id = c.order(to("g2", 0, 0)).unwrap();
     let took_us = c.run_until("the end", 4 * HOUR_US, |c| c.table.moves.is_empty());
@@ -400,7 +400,7 @@ fn a_copy_of_three_hours_is_not_aborted() {
 
 #[test]
 fn a_move_without_progress_is_aborted_after_an_hour() {
-    let mut c = two_groups(DriverOptions::default());
+    let mut c = two_groups(ShardOptions::default());
     (c.terms.copy_us, c.terms.batch_us) = (u64::MAX, 5_000_000);
     let id = c.order(to("g2", 0, 0)).unwrap();
     c.run_until("the end", 4_000_000_000, |c| c.table.moves.is_empty());
@@ -412,7 +412,7 @@ fn a_move_without_progress_is_aborted_after_an_hour() {
 
 #[test]
 fn a_new_leader_tells_each_open_move_once() {
-    let mut c = two_groups(DriverOptions { copies: 3, ..DriverOptions::default() });
+    let mut c = two_groups(ShardOptions { copies: 3, ..ShardOptions::default() });
     (c.terms.copy_us, c.terms.batch_us) = (u64::MAX, 5_000_000);
     let stale = c.order(to("g2", 0, 0)).unwrap();
     c.run(3_595_000_000);
@@ -438,7 +438,7 @@ fn a_new_leader_tells_each_open_move_once() {
 
 #[test]
 fn a_bad_row_freezes_only_its_move() {
-    let mut c = three_groups(1, DriverOptions { copies: 1, ..DriverOptions::default() }, true);
+    let mut c = three_groups(1, ShardOptions { copies: 1, ..ShardOptions::default() }, true);
     c.write_on(20_000);
     let bad = c.order(to("g2", 0, 0)).unwrap();
     let good = c.order(to("g2", 1, 1)).unwrap();

@@ -241,7 +241,7 @@ impl BalanceDuty {
     fn balancer(&self, core: &ShardsCore) -> Balancer {
         let election = lock(&self.election);
         let elected = election.planner().and_then(|planner| planner.balancer.clone());
-        elected.unwrap_or_else(|| Balancer::new(core.options.balance()))
+        elected.unwrap_or_else(|| Balancer::new(core.options.clone()))
     }
 }
 
@@ -301,7 +301,7 @@ impl ElectedPlanner for ElectedBalancer {
             return Ok((Vec::new(), None));
         }
         let (loads, state) = (read_loads(core)?, core.snapshot()?);
-        let balancer = self.balancer.get_or_insert_with(|| Balancer::new(core.options.balance()));
+        let balancer = self.balancer.get_or_insert_with(|| Balancer::new(core.options.clone()));
         let plan = balancer.plan(&state.table, &state.leaders, &loads, state.clock_ms);
         if !plan.orders.is_empty() || !plan.notes.is_empty() {
             let (orders, notes) = (plan.orders.len(), plan.notes.join("; "));

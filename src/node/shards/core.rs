@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::answers::TableView;
 use super::balance::{BalanceDuty, ShardsSnapshot};
 use super::hints::LeaderHints;
-use super::host::{ShardHost, ShardOptions};
+use super::host::ShardHost;
 use crate::base::change_feed::FeedReadyCallback;
 use crate::base::interrupt;
 use crate::base::sync::lock;
@@ -35,7 +35,7 @@ use crate::node::table_feed::{LockFeed, TableUpdate, query_table, read_table};
 use crate::node::wake::{Deadline, WakeSignal};
 use crate::shards::{
     CallAnswer, CallId, DriverCommand, GroupLeader, HostCall, MoveEvent, MoveNews, Replication,
-    ShardDriver,
+    ShardDriver, ShardOptions,
 };
 
 /// Longest sleep of the thread, ms.
@@ -157,7 +157,7 @@ impl ShardsCore {
             options: options.clone(),
             balance: BalanceDuty::new(session, &wake),
             state: Mutex::new(ShardsState {
-                driver: ShardDriver::new(session.name(), options.driver()),
+                driver: ShardDriver::new(session.name(), options.clone()),
                 hints: LeaderHints::new(peers, options.office_ttl_ms),
                 publisher,
                 gates: BTreeMap::new(),

@@ -1,14 +1,11 @@
 //! Interface to the host that keeps the data of the shards, and its options.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::base::{Error, Result, json};
 use crate::ledger::routes::ShardRun;
 use crate::node::options::ttl_ms;
-use crate::shards::{
-    BalanceOptions, CopyProgress, DriverOptions, LoadWeights, NodeLoad, ShardCopy,
-};
+use crate::shards::{CopyProgress, LoadWeights, NodeLoad, ShardCopy, ShardOptions};
 
 /// Host that keeps the data of shards and replicates them in its groups.
 ///
@@ -102,88 +99,6 @@ pub trait ShardHost: Send + Sync {
     }
 }
 
-/// Options of a node that keeps shards.
-#[derive(Clone, Debug, serde::Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct ShardOptions {
-    /// Address at which clients of the host reach it. Other nodes replicate from there too.
-    pub address: String,
-    /// Labels. Members of a group are put into different values of `zone`.
-    pub labels: BTreeMap<String, String>,
-    /// Share of the load that the node can take, in thousandths of an ordinary node.
-    pub weight: u32,
-    /// Most groups of which the node can be a member; 0 for any number.
-    pub room: u32,
-    /// Groups whose data the host has from before. They are deleted if the node is no longer a
-    /// member.
-    pub groups: Vec<String>,
-    /// Time for which the office of a leader outlives its last renewal, ms.
-    pub office_ttl_ms: u64,
-    /// Copies that run at a time, as the source and as the target.
-    pub copies: usize,
-    /// Bytes by which a copy may lag when the writes of its shards are held back.
-    pub lag_bytes: u64,
-    /// Longest time for which the first attempt to hand shards over holds their writes back, ms.
-    pub pause_ms: u64,
-    /// Longest time for which any attempt does, ms.
-    pub pause_max_ms: u64,
-    /// Time without progress after which a move is undone, ms.
-    pub abort_after_ms: u64,
-    /// Time for which the target of a move may not answer, ms.
-    pub unreachable_ms: u64,
-    /// Time for which writes wait for a member that does not confirm them, ms.
-    pub lag_ms: u64,
-    /// Longest time that the host may take to prepare for leading, ms.
-    pub lead_ms: u64,
-    /// Time after which a member that is gone is replaced by another node, ms.
-    pub replace_after_ms: u64,
-    /// Parts of a shard's load.
-    pub balance_weights: LoadWeights,
-    /// Interval at which load is measured and spread, ms.
-    pub balance_ms: u64,
-    /// Difference between the highest and the lowest load above which load is spread, as a part of
-    /// the mean load.
-    pub balance_begin: f64,
-    /// Difference at which it rests again.
-    pub balance_end: f64,
-    /// Most moves at a time from a node, and to a node.
-    pub balance_moves: u32,
-    /// Intervals for which a shard, a member or a leader rests after it has moved.
-    pub balance_rest: u32,
-    /// Use of its processors above which a node gets no more load, 0 to 1.
-    pub balance_cpu: f32,
-}
-
-impl Default for ShardOptions {
-    fn default() -> ShardOptions {
-        let (driver, balance) = (DriverOptions::default(), BalanceOptions::default());
-        ShardOptions {
-            address: String::new(),
-            labels: BTreeMap::new(),
-            weight: 1_000,
-            room: 0,
-            groups: Vec::new(),
-            office_ttl_ms: 2_000,
-            copies: driver.copies,
-            lag_bytes: driver.lag_bytes,
-            pause_ms: driver.pause_ms,
-            pause_max_ms: driver.pause_max_ms,
-            abort_after_ms: driver.abort_after_ms,
-            unreachable_ms: driver.unreachable_ms,
-            lag_ms: driver.lag_ms,
-            lead_ms: driver.lead_ms,
-            replace_after_ms: balance.replace_after_ms,
-            balance_weights: balance.weights,
-            balance_ms: balance.round_ms,
-            balance_begin: balance.begin,
-            balance_end: balance.end,
-            balance_moves: balance.moves,
-            balance_rest: balance.rest,
-            balance_cpu: balance.cpu,
-        }
-    }
-}
-
 impl ShardOptions {
     /// Reads options from a JSON object. Missing fields have their defaults, and empty text stands
     /// for no fields.
@@ -224,33 +139,7 @@ impl ShardOptions {
         Ok(())
     }
 
-    pub(super) fn balance(&self) -> BalanceOptions {
-        BalanceOptions {
-            replace_after_ms: self.replace_after_ms,
-            weights: self.balance_weights,
-            round_ms: self.balance_ms,
-            begin: self.balance_begin,
-            end: self.balance_end,
-            moves: self.balance_moves,
-            rest: self.balance_rest,
-            cpu: self.balance_cpu,
-        }
-    }
-
     pub(super) fn office_ttl(&self) -> Duration {
         Duration::from_millis(self.office_ttl_ms)
-    }
-
-    pub(super) fn driver(&self) -> DriverOptions {
-        DriverOptions {
-            copies: self.copies,
-            lag_bytes: self.lag_bytes,
-            pause_ms: self.pause_ms,
-            pause_max_ms: self.pause_max_ms.max(self.pause_ms),
-            abort_after_ms: self.abort_after_ms,
-            unreachable_ms: self.unreachable_ms,
-            lag_ms: self.lag_ms,
-            lead_ms: self.lead_ms,
-        }
     }
 }

@@ -20,11 +20,12 @@ use std::time::Duration;
 
 pub use self::command::{ShardCommand, ShardPlan};
 pub(crate) use self::command::{format_runs, parse_runs};
-pub use self::host::{ShardHost, ShardOptions};
+pub use self::host::ShardHost;
 pub use self::reads::ReadTicket;
 pub use crate::ledger::routes::ShardRun;
 pub use crate::shards::{
     CopyProgress, LoadWeights, NodeLoad, ReadDecision, ReadLevel, ShardCopy, ShardLoad,
+    ShardOptions,
 };
 
 use self::answers::has_settled;

@@ -23,7 +23,7 @@ use crate::ledger::{
     ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult, Event, Ledger, LogEntry, LogId,
     Op, Outcome, Params, Query, QueryResult, Request, Stamp,
 };
-use crate::shards::{DriverOptions, GroupLeader, MoveNews};
+use crate::shards::{GroupLeader, MoveNews, ShardOptions};
 
 /// Number of shards.
 pub const SHARDS: u32 = 8;
@@ -52,7 +52,7 @@ pub struct Cluster {
     /// Processes that wait for a change, each with the version and the table's revision it knows.
     watchers: Vec<(Pid, u64, u64)>,
     pub machines: Vec<Machine>,
-    pub options: DriverOptions,
+    pub options: ShardOptions,
     pub terms: HostTerms,
     /// True if the answers to proposals are lost.
     pub loses_answers: bool,
@@ -68,7 +68,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub fn new(seed: u64, machines: usize, options: DriverOptions) -> Cluster {
+    pub fn new(seed: u64, machines: usize, options: ShardOptions) -> Cluster {
         let mut rng = SeededRng::new(seed);
         let machines = (1..=machines).map(|n| Machine::new(n, &mut rng)).collect();
         let mut cluster = Cluster {
