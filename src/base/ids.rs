@@ -20,15 +20,20 @@ impl NodeId {
     /// [`crate::base::Status::InvalidArgument`] when the name is empty, too long, or has other
     /// characters.
     pub fn new(name: &str) -> Result<NodeId> {
+        NodeId::from_argument("node_id", name)
+    }
+
+    /// As [`NodeId::new`], with errors that name `argument`.
+    pub(crate) fn from_argument(argument: &str, name: &str) -> Result<NodeId> {
         if name.is_empty() || name.len() > NODE_ID_MAX {
             return Err(Error::invalid(
-                "node_id",
+                argument,
                 format_args!("length {} is not in 1..={NODE_ID_MAX} bytes", name.len()),
             ));
         }
         if let Some(c) = name.chars().find(|c| !c.is_ascii_graphic()) {
             return Err(Error::invalid(
-                "node_id",
+                argument,
                 format_args!("character {c:?} is not printable ASCII"),
             ));
         }

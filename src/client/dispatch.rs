@@ -12,8 +12,7 @@ use tokio::time::Instant;
 use super::hedging::{HedgedCall, Progress};
 use super::targets::{MemberTargets, TargetId};
 use super::wire::{
-    self, CALL, ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, MemberInfo,
-    SessionEvent,
+    self, CALL, ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, Member, SessionEvent,
 };
 use crate::base::sync::lock;
 use crate::base::{Error, Result, SessionId, Status};
@@ -113,7 +112,7 @@ pub(super) struct RequestDispatcher {
     /// Recent peak of the response time. Rises at once and decays slowly.
     pub latency: Mutex<Duration>,
     /// The term and the members, as a member last reported them.
-    pub members: Mutex<(u64, Vec<MemberInfo>)>,
+    pub members: Mutex<(u64, Vec<Member>)>,
 }
 
 /// A failure to obtain a usable connection.

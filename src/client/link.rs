@@ -16,7 +16,7 @@ use super::dispatch::{
 };
 use super::survey::MemberReport;
 use super::targets::MemberTargets;
-use super::wire::{self, ClientQuery, ClientQueryResult, ClientRequest, MemberInfo, NEWS};
+use super::wire::{self, ClientQuery, ClientQueryResult, ClientRequest, Member, NEWS};
 use crate::base::interrupt::receive;
 use crate::base::sync::lock;
 use crate::base::timekeeping::Timekeeping;
@@ -350,7 +350,7 @@ impl ClusterLink {
     }
 
     /// Returns the term and the members, as a member last reported them. Sends nothing.
-    pub fn members(&self) -> (u64, Vec<MemberInfo>) {
+    pub fn members(&self) -> (u64, Vec<Member>) {
         lock(&self.shared.members).clone()
     }
 

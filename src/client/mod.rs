@@ -20,7 +20,7 @@ pub use survey::MemberReport;
 #[cfg(test)]
 pub(crate) use wire::is_message;
 pub use wire::{
-    CALL, ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, MemberInfo, NEWS,
+    CALL, ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, Member, NEWS,
     OPERATIONS_MAX, SessionEvent, decode_request, encode_events, encode_long_response,
     encode_response, event_messages,
 };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 use super::dispatch::{RequestDispatcher, name_of, now};
-use super::wire::{ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, MemberInfo};
+use super::wire::{ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, Member};
 use crate::base::{Error, Result, Status};
 use crate::ledger::{LedgerCounts, Query, QueryResult};
 use crate::net::{Connection, ConnectionClass, Peer};
@@ -20,7 +20,7 @@ pub struct MemberReport {
     /// Current term, as far as this member knows.
     pub term: u64,
     /// Members of the cluster, as far as this member knows.
-    pub members: Vec<MemberInfo>,
+    pub members: Vec<Member>,
     /// Counts of the ledger. They need a majority; the error says why there is none.
     pub counts: Result<LedgerCounts>,
     /// Time until the first answer came.
@@ -34,7 +34,7 @@ async fn members(
     shared: &RequestDispatcher,
     connection: &Connection,
     limit: Duration,
-) -> Result<(u64, Vec<MemberInfo>)> {
+) -> Result<(u64, Vec<Member>)> {
     match shared.ask(connection, &ClientRequest::Query(ClientQuery::Members), limit).await? {
         ClientResponse {
             query_result: Some(ClientQueryResult::Members(term, members)), ..

@@ -68,18 +68,18 @@ pub enum ClientQuery {
     LocalLedger(Query),
 }
 
-/// A member of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct MemberInfo {
-    /// Node id of the member.
+/// Member of a cluster, as one node sees it. Members send it to clients.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, serde::Serialize)]
+pub struct Member {
+    /// The member's node id.
     pub name: String,
-    /// Address at which clients reach the member.
+    /// Address at which the member can be reached.
     pub address: String,
-    /// True for a voter, false for a member that is still catching up.
+    /// Set for a voter. A member without a vote is still catching up.
     pub voter: bool,
-    /// True for the leader, as far as the answering member knows.
+    /// Set for the leader.
     pub leader: bool,
-    /// Index after the last entry that the member has, if known.
+    /// Index after the last log entry that this member has on disk. Only known to the leader.
     pub log_end: Option<u64>,
 }
 
@@ -89,7 +89,7 @@ pub enum ClientQueryResult {
     /// Result of [`ClientQuery::Ledger`].
     Ledger(QueryResult),
     /// Result of [`ClientQuery::Members`]: the term and the members.
-    Members(u64, Vec<MemberInfo>),
+    Members(u64, Vec<Member>),
     /// Result of [`ClientQuery::Local`]: the lock, the last entry that the member has applied, and
     /// the time since then, ms.
     Local(Option<LockView>, u64, u64),

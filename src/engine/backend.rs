@@ -255,3 +255,12 @@ impl Engine {
         result.ok_or_else(|| Status::Internal.into())
     }
 }
+
+/// Reads what a node has applied, without waiting for a majority.
+pub(crate) struct LocalLedger<'a>(pub(crate) &'a Engine);
+
+impl LedgerReader for LocalLedger<'_> {
+    fn query(&self, query: Query) -> Result<QueryResult> {
+        Ok(self.0.query_local(&query)?.value)
+    }
+}

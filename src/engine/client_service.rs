@@ -18,7 +18,7 @@ use super::{CallOrigin, EventSink};
 use crate::base::key::KEY_MAX;
 use crate::base::{Error, Result, SessionId, Status};
 use crate::client::{
-    self, CALL, ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, MemberInfo, NEWS,
+    self, CALL, ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, Member, NEWS,
     OPERATIONS_MAX,
 };
 use crate::consensus::{ConsensusHandle, error_for_peers, undecodable};
@@ -483,7 +483,7 @@ fn members(member: &ConsensusHandle) -> Result<ClientQueryResult> {
     if let Some(why) = status.ended {
         return Err(error_for_peers(why));
     }
-    let row = |m: crate::consensus::MemberStatus| MemberInfo {
+    let row = |m: crate::consensus::MemberStatus| Member {
         leader: status.leader.as_ref() == Some(&m.name),
         address: member.client_address(&m.name).unwrap_or(m.address),
         name: m.name,

@@ -46,6 +46,7 @@ use std::time::Duration;
 use crate::base::{Error, Moment, Result, SessionId, Status, Token};
 use crate::ledger::{Event, Outcome, Request};
 
+pub(crate) use backend::LocalLedger;
 pub use backend::{Backend, Engine, EngineKind, GRANTS_PER_QUERY, GrantsCompletion, StorageStatus};
 #[cfg(feature = "cluster")]
 pub use calls::CallOrigin;

@@ -21,7 +21,7 @@ use crate::base::sync::lock;
 use crate::base::{Error, Key, Result, SessionId, Status, Token};
 use crate::client::{
     ClientQuery, ClientQueryResult, ClientRequest, ClusterLink, ClusterLinkOptions,
-    ClusterLinkStatus, MemberInfo, MemberReport, SessionEvent, SessionListener,
+    ClusterLinkStatus, Member, MemberReport, SessionEvent, SessionListener,
 };
 use crate::ledger::{
     Event, GrantId, GrantStatus, HolderChange, KeyPattern, LedgerCounts, LockView, Op, Outcome,
@@ -476,7 +476,7 @@ impl ClientEngine {
     }
 
     /// Returns the term and the members as last reported, without asking the cluster.
-    pub fn known_members(&self) -> (u64, Vec<MemberInfo>) {
+    pub fn known_members(&self) -> (u64, Vec<Member>) {
         self.link.members()
     }
 
@@ -484,7 +484,7 @@ impl ClientEngine {
     ///
     /// # Errors
     /// [`Status::Unavailable`] when no member answers.
-    pub fn members(&self) -> Result<(u64, Vec<MemberInfo>)> {
+    pub fn members(&self) -> Result<(u64, Vec<Member>)> {
         match self.link.query(ClientQuery::Members)? {
             ClientQueryResult::Members(term, members) => Ok((term, members)),
             other => Err(unexpected(&other)),

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use super::Node;
 use super::calls::{self, NodeCall};
-use super::cluster_status::{self, Member, SurveyedMember};
+use super::cluster_status::{self, SurveyedMember};
 use super::delivery::check_may_block;
 use crate::base::{Error, NodeId, Result, SessionId, Status};
+use crate::client::Member;
 use crate::engine::{ClusterEngine, LedgerReader};
 use crate::ledger::gossip::{GOSSIP_KEYS_MAX, GossipKeyOp, GossipOp, GossipOutcome, GossipRefusal};
 use crate::ledger::{
@@ -61,9 +62,7 @@ impl Node {
             ClusterEngine::Member(engine) => {
                 Ok(cluster_status::cluster(self.0.context.id.as_str(), engine).members)
             }
-            ClusterEngine::Client(engine) => {
-                Ok(engine.members()?.1.into_iter().map(Member::from).collect())
-            }
+            ClusterEngine::Client(engine) => Ok(engine.members()?.1),
         }
     }
 

@@ -6,24 +6,9 @@ use serde::Serialize;
 
 use super::core::NodeCore;
 use super::status::NodeStatus;
-use crate::client::{MemberInfo, MemberReport};
+use crate::client::{Member, MemberReport};
 use crate::engine::{ClientEngine, ClusterEngine, RaftEngine};
 use crate::net::NetStatus;
-
-/// Member of a cluster, as one node sees it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Member {
-    /// The member's node id.
-    pub name: String,
-    /// Address at which the member can be reached.
-    pub address: String,
-    /// Set for a voter. A member without a vote is still catching up.
-    pub voter: bool,
-    /// Set for the leader.
-    pub leader: bool,
-    /// Index after the last log entry that this member has on disk. Only known to the leader.
-    pub log_end: Option<u64>,
-}
 
 /// Answer of one member to [`super::Node::survey`].
 #[derive(Clone, Debug, Serialize)]
@@ -50,7 +35,7 @@ impl SurveyedMember {
                 address,
                 name: Some(sight.name),
                 term: sight.term,
-                members: sight.members.into_iter().map(Member::from).collect(),
+                members: sight.members,
                 majority: sight.counts.is_ok(),
                 error: sight.counts.err().map_or_else(String::new, |e| e.message().to_owned()),
             },
@@ -163,22 +148,9 @@ pub(super) fn cluster(id: &str, engine: &RaftEngine) -> ClusterStatus {
     }
 }
 
-impl From<MemberInfo> for Member {
-    fn from(m: MemberInfo) -> Member {
-        Member {
-            name: m.name,
-            address: m.address,
-            voter: m.voter,
-            leader: m.leader,
-            log_end: m.log_end,
-        }
-    }
-}
-
 fn client(engine: &ClientEngine) -> ClusterStatus {
     let (term, members) = engine.known_members();
     let link = engine.status();
-    let members: Vec<Member> = members.into_iter().map(Member::from).collect();
     ClusterStatus {
         cluster_id: engine.cluster().to_owned(),
         role: "client",

@@ -54,7 +54,6 @@ pub struct Promise {
     /// Set once the holder has confirmed that it stepped down.
     pub settled: bool,
     /// Term of the granter that gave the office: the token of the granter's lock.
-    #[serde(serialize_with = "number")]
     pub term: Token,
 }
 
@@ -64,13 +63,6 @@ pub(super) fn text<S: serde::Serializer>(key: &Key, s: S) -> std::result::Result
 
 fn ms<S: serde::Serializer>(time: &Duration, s: S) -> std::result::Result<S::Ok, S::Error> {
     s.serialize_u64(time.as_millis() as u64)
-}
-
-pub(super) fn number<S: serde::Serializer>(
-    token: &Token,
-    s: S,
-) -> std::result::Result<S::Ok, S::Error> {
-    s.serialize_u64(token.0)
 }
 
 /// Controller that gives offices to other nodes and extends their leases. It is a granter as
@@ -162,8 +154,7 @@ impl Granter {
     /// [`Status::Limit`] when the ledger has no room for another office. The errors common to all
     /// calls.
     pub fn promote(&self, office: &[u8], holder: &str, epoch: Option<u64>) -> Result<u64> {
-        NodeId::new(holder)
-            .map_err(|e| Error::new(e.status(), e.message().replace("node_id", "holder")))?;
+        NodeId::from_argument("holder", holder)?;
         if epoch == Some(0) {
             return Err(Error::invalid("epoch", "0 is none"));
         }

@@ -65,6 +65,8 @@ mod sync {
 }
 
 #[cfg(feature = "cluster")]
+pub use crate::client::Member;
+#[cfg(feature = "cluster")]
 pub use crate::consensus::SurvivorStatus;
 #[cfg(feature = "cluster")]
 pub use crate::engine::{SurvivorReport, inspect_survivor, recover_survivor};
@@ -75,7 +77,7 @@ pub use clocks::ClockStatus;
 #[cfg(feature = "cluster")]
 pub use cluster::{GossipKeyChange, JOIN_TOKEN_TTL_MAX, JOIN_TOKEN_TTL_MIN};
 #[cfg(feature = "cluster")]
-pub use cluster_status::{ClusterStatus, LogStatus, Member, PendingStatus, SurveyedMember};
+pub use cluster_status::{ClusterStatus, LogStatus, PendingStatus, SurveyedMember};
 pub use delivery::{EventListener, in_callback, set_in_callback};
 #[cfg(feature = "cluster")]
 pub use drain::DrainReport;
@@ -444,8 +446,7 @@ impl Node {
     /// client with a certificate can only open sessions of the name in it. [`Status::Limit`].
     pub fn open_session(&self, name: &str, ttl: Duration) -> Result<Session> {
         self.0.context.check()?;
-        NodeId::new(name)
-            .map_err(|e| Error::new(e.status(), e.message().replace("node_id", "name")))?;
+        NodeId::from_argument("name", name)?;
         self.0.core.open_session(name.to_owned(), options::ttl_ms(ttl)?, None)
     }
 
@@ -472,8 +473,7 @@ impl Node {
         keep: bool,
     ) -> Result<Session> {
         self.0.context.check()?;
-        NodeId::new(name)
-            .map_err(|e| Error::new(e.status(), e.message().replace("node_id", "name")))?;
+        NodeId::from_argument("name", name)?;
         let takeover = session::Takeover { secret, keep, predecessor_exited: false };
         self.0.core.open_session(name.to_owned(), options::ttl_ms(ttl)?, Some(takeover))
     }

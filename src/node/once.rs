@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::Node;
 use super::convert::unexpected;
-use super::granter::{number, text};
+use super::granter::text;
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Result, Status, Token};
@@ -31,7 +31,6 @@ pub struct JobTick {
     /// The tick, ms since 1970 in UTC.
     pub tick_ms: i64,
     /// The fencing token of the claim.
-    #[serde(serialize_with = "number")]
     pub token: Token,
     /// Name of the node or session that made the claim.
     pub node: String,

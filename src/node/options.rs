@@ -198,10 +198,8 @@ pub struct Holder {
     /// Name of the holder's session. For a node's own session this is the node id.
     pub node: String,
     /// The holder's session.
-    #[serde(serialize_with = "session_number")]
     pub session: SessionId,
     /// Fencing token of the grant.
-    #[serde(serialize_with = "token_number")]
     pub token: Token,
     /// Sharing mode of the grant.
     pub mode: LockMode,
@@ -262,17 +260,6 @@ pub struct LockInfo {
     pub key: Key,
     /// Holders. A shared lock or semaphore can have several, a lock in its lock-delay has none.
     pub holders: Vec<Holder>,
-}
-
-fn session_number<S: serde::Serializer>(
-    id: &SessionId,
-    s: S,
-) -> std::result::Result<S::Ok, S::Error> {
-    s.serialize_u64(id.0)
-}
-
-fn token_number<S: serde::Serializer>(token: &Token, s: S) -> std::result::Result<S::Ok, S::Error> {
-    s.serialize_u64(token.0)
 }
 
 fn mode(mode: ledger::GrantMode) -> LockMode {

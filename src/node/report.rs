@@ -25,13 +25,11 @@ use crate::base::sync::lock;
 use crate::base::{Clock, Error, Key, Result, Status};
 use crate::client::MemberReport;
 use crate::consensus::MemberResponse;
-use crate::engine::{CallOrigin, ClusterEngine, Engine, LedgerReader};
-use crate::ledger::catalog::{CatalogHostRow, CatalogQuery, CatalogQueryResult};
-use crate::ledger::routes::{MoveKind, MoveRow, MoveStep, RouteTable, office_of};
+use crate::engine::{CallOrigin, ClusterEngine, LedgerReader, LocalLedger};
+use crate::ledger::catalog::CatalogHostRow;
+use crate::ledger::routes::{MoveKind, MoveRow, RouteTable, office_of};
 use crate::ledger::schedules::{HistoryRecord, OrchestratorStatus, Schedule, ScheduleInfo};
-use crate::ledger::{
-    BusiestLocks, ComponentQuery, ComponentResult, PAGE_MAX, Query, QueryResult, Verb,
-};
+use crate::ledger::{BusiestLocks, PAGE_MAX, Query, QueryResult, Verb};
 use crate::orchestrator::calendar::Calendar;
 
 /// Gates in a report for another process, at most.
@@ -207,15 +205,6 @@ pub(super) struct OperationsState {
     attached: Mutex<HashMap<TypeId, Arc<dyn Any + Send + Sync>>>,
 }
 
-/// The ledger as this process has it.
-struct LocalLedger<'a>(&'a Engine);
-
-impl LedgerReader for LocalLedger<'_> {
-    fn query(&self, query: Query) -> Result<QueryResult> {
-        Ok(self.0.query_local(&query)?.value)
-    }
-}
-
 fn of(core: &NodeCore) -> NodeReport {
     let context = &core.context;
     let storage = context.storage();
@@ -314,7 +303,7 @@ impl Node {
             orchestrator,
             routes: self.routes(&ledger).unwrap_or_default(),
             events: self.read_events(&ledger, 0).unwrap_or_default().events,
-            hosts: hosts(&ledger),
+            hosts: super::catalog::read_hosts(&ledger).unwrap_or_default(),
         })
     }
 
@@ -432,16 +421,6 @@ fn busiest(ledger: &LocalLedger<'_>, prefix: &[u8], limit: usize) -> Result<(u64
     Ok((waiting, locks.collect()))
 }
 
-fn hosts(ledger: &LocalLedger<'_>) -> Vec<CatalogHostRow> {
-    let query = Query::Component(ComponentQuery::Catalog(CatalogQuery::Hosts));
-    match ledger.query(query) {
-        Ok(QueryResult::Component(ComponentResult::Catalog(CatalogQueryResult::Hosts(hosts)))) => {
-            hosts
-        }
-        _ => Vec::new(),
-    }
-}
-
 fn schedules(
     context: &NodeContext,
     ledger: &LocalLedger<'_>,
@@ -484,14 +463,7 @@ pub(super) fn move_overview(table: &RouteTable, row: &MoveRow, clock_ms: u64) ->
         shards,
         from,
         to,
-        step: match row.step {
-            MoveStep::Copy => "copy",
-            MoveStep::Fence => "fence",
-            MoveStep::Clean => "clean",
-            MoveStep::Learn => "learn",
-            MoveStep::Replace => "replace",
-            MoveStep::Undo => "undo",
-        },
+        step: row.step.as_str(),
         bytes: (row.bytes, row.total),
         age: since(row.began_ms),
         idle: since(row.progress_ms),

@@ -7,6 +7,7 @@ use serde::Serialize;
 use super::Node;
 use super::delivery::check_may_block;
 use super::gate::{ask_of_gates, orders};
+use super::granter::text;
 use super::wake::Deadline;
 use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Key, NodeId, Result, Status, Token, interrupt};
@@ -54,10 +55,6 @@ pub struct Switchover {
     /// Time for which the former holder refused writes until the office had its new holder. Zero if
     /// that node held the office already.
     pub refused: Duration,
-}
-
-fn text<S: serde::Serializer>(key: &Key, s: S) -> std::result::Result<S::Ok, S::Error> {
-    s.serialize_str(&String::from_utf8_lossy(key.as_bytes()))
 }
 
 impl Node {
@@ -130,8 +127,7 @@ impl Node {
                 return Err(Error::new(Status::Unsafe, text));
             }
             Some(to) if !candidates.contains(&to) => {
-                NodeId::new(to)
-                    .map_err(|e| Error::new(e.status(), e.message().replace("node_id", "to")))?;
+                NodeId::from_argument("to", to)?;
                 let others = candidates.join(", ");
                 let text = format_args!("{to} does not wait for {name}; candidates: {others}");
                 return Err(Error::invalid("to", text));

@@ -1,8 +1,10 @@
 //! Wake-up signal for the node's background threads, and a deadline for blocking calls.
 
 use std::sync::{Condvar, Mutex, PoisonError};
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use crate::base::interrupt::is_interrupted;
 use crate::base::sync::lock;
 use crate::base::{Clock, SystemClock};
 
@@ -61,5 +63,16 @@ impl Deadline {
     /// Remaining time.
     pub(super) fn left(&self) -> Duration {
         Duration::from_nanos(self.at_ns.saturating_sub(self.clock.monotonic_ns()))
+    }
+
+    /// Waits until `thread` ends, the deadline passes or the caller is interrupted. A thread does
+    /// not wait for itself.
+    pub(super) fn wait_for_thread(&self, thread: Option<JoinHandle<()>>) {
+        let Some(thread) = thread.filter(|t| t.thread().id() != thread::current().id()) else {
+            return;
+        };
+        while !thread.is_finished() && !self.left().is_zero() && !is_interrupted() {
+            thread::sleep(Duration::from_millis(1));
+        }
     }
 }

@@ -161,6 +161,20 @@ pub enum MoveStep {
     Undo,
 }
 
+impl MoveStep {
+    /// Returns the name of the step in events and reports.
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            MoveStep::Copy => "copy",
+            MoveStep::Fence => "fence",
+            MoveStep::Clean => "clean",
+            MoveStep::Learn => "learn",
+            MoveStep::Replace => "replace",
+            MoveStep::Undo => "undo",
+        }
+    }
+}
+
 /// A move that is under way.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
 pub struct MoveRow {

@@ -28,17 +28,17 @@ pub use crate::ledger::catalog::{
     CatalogTable, ObjectEdit, ObjectName,
 };
 
+pub(super) use self::reads::read_hosts;
 pub(super) use self::validation::{handle_check, hanging_checks};
 
 use self::core::{CatalogCore, CatalogFollower};
-use self::reads::{query_catalog, read_catalog, read_hosts};
+use self::reads::{query_catalog, read_catalog};
 use super::Node;
 use super::context::NodeContext;
 use super::delivery::check_may_block;
 use super::session::Session;
 use super::subsystems::NodeSubsystem;
 use super::wake::{Deadline, WakeSignal};
-use crate::base::interrupt::is_interrupted;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status, process};
 use crate::ledger::catalog::{CatalogQuery, CatalogQueryResult};
@@ -253,14 +253,8 @@ impl OpenCatalog {
         core.wake.stop();
         core.wake_callers();
         let thread = lock(&self.thread).take();
-        if let Some(thread) = thread
-            && thread.thread().id() != std::thread::current().id()
-        {
-            while !thread.is_finished() && !deadline.left().is_zero() && !is_interrupted() {
-                std::thread::sleep(Duration::from_millis(1));
-            }
-            // A thread that still waits for the host ends after its call.
-        }
+        // A thread that still waits for the host ends after its call.
+        deadline.wait_for_thread(thread);
         core.checks.wait(deadline.left());
         if context.check().is_ok() {
             core.leave();

@@ -2,7 +2,7 @@
 
 use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Result, Status};
-use crate::engine::{Engine, LedgerReader};
+use crate::engine::{Engine, LedgerReader, LocalLedger};
 use crate::ledger::catalog::{
     CatalogBatches, CatalogHostRow, CatalogObjection, CatalogPosition, CatalogQuery,
     CatalogQueryResult, CatalogStep, CatalogTable, ObjectEdit, ObjectName,
@@ -12,21 +12,9 @@ use crate::ledger::{ComponentQuery, ComponentResult, Query, QueryResult};
 /// Most children that an error names.
 const NAMES: usize = 10;
 
-/// Copy of the ledger that this process has. It may be old, and has all that the watches of this
-/// process have shown. Reading it sends nothing.
-struct OwnLedgerCopy<'a>(&'a Engine);
-
-impl OwnLedgerCopy<'_> {
-    /// Returns the copy of an engine; `None` for a client, which has none.
-    fn of(engine: &Engine) -> Option<OwnLedgerCopy<'_>> {
-        (!engine.is_client()).then_some(OwnLedgerCopy(engine))
-    }
-}
-
-impl LedgerReader for OwnLedgerCopy<'_> {
-    fn query(&self, query: Query) -> Result<QueryResult> {
-        Ok(self.0.query_local(&query)?.value)
-    }
+/// Returns the node's own copy of the ledger. A client has none.
+fn own_copy(engine: &Engine) -> Option<LocalLedger<'_>> {
+    (!engine.is_client()).then_some(LocalLedger(engine))
 }
 
 /// Answers a query of the catalog.
@@ -62,7 +50,7 @@ pub(super) fn read_position(ledger: &impl LedgerReader) -> Result<CatalogPositio
 ///
 /// # Errors
 /// Those of the engine.
-pub(super) fn read_hosts(ledger: &impl LedgerReader) -> Result<Vec<CatalogHostRow>> {
+pub(in crate::node) fn read_hosts(ledger: &impl LedgerReader) -> Result<Vec<CatalogHostRow>> {
     match query_catalog(ledger, CatalogQuery::Hosts)? {
         CatalogQueryResult::Hosts(hosts) => Ok(hosts),
         other => Err(unexpected_result(&other)),
@@ -99,10 +87,10 @@ pub(super) fn read_waits(
 /// # Errors
 /// Those of the engine.
 pub(super) fn read_late_hosts(engine: &Engine, version: u64) -> Result<Vec<String>> {
-    let has_change = |copy: &OwnLedgerCopy<'_>| {
+    let has_change = |copy: &LocalLedger<'_>| {
         read_position(copy).is_ok_and(|position| position.version >= version)
     };
-    match OwnLedgerCopy::of(engine).filter(has_change) {
+    match own_copy(engine).filter(has_change) {
         Some(copy) => read_waits(&copy, version, 0),
         None => read_waits(engine, version, 0),
     }
@@ -122,7 +110,7 @@ pub(super) fn read_batches(
         CatalogQueryResult::Batches(later) if later.lineage == position.lineage => Some(later),
         _ => None,
     };
-    if let Some(copy) = OwnLedgerCopy::of(engine)
+    if let Some(copy) = own_copy(engine)
         && let Some(batches) = later(query_catalog(&copy, query.clone())?)
     {
         return Ok(Some(batches));

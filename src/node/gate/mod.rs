@@ -51,8 +51,7 @@ impl Gate {
         over: &Config,
     ) -> Result<Gate> {
         let context = session.context.clone();
-        NodeId::new(name)
-            .map_err(|e| Error::new(e.status(), e.message().replace("node_id", "gate")))?;
+        NodeId::from_argument("gate", name)?;
         let over_all = context.config.overlaid(over);
         let options = GateOptions::from_config(&over_all)?;
         let injected = (!context.clock.is_system()).then(|| context.clock.clone());
@@ -230,8 +229,7 @@ impl Gate {
     /// # Errors
     /// As [`Gate::heartbeat`] for the epoch.
     pub fn observe(&self, epoch: u64, holder: &str) -> Result<()> {
-        NodeId::new(holder)
-            .map_err(|e| Error::new(e.status(), e.message().replace("node_id", "holder")))?;
+        NodeId::from_argument("holder", holder)?;
         let is_stored = self.step(|p, _, events| {
             p.observe(epoch, holder, events)?;
             Ok(p.is_stored(epoch))
@@ -433,8 +431,7 @@ impl Gate {
 
     /// Fails unless this gate holds its office and the node named `to` waits for it.
     fn check_successor(&self, to: &str) -> Result<()> {
-        NodeId::new(to)
-            .map_err(|e| Error::new(e.status(), e.message().replace("node_id", "to")))?;
+        NodeId::from_argument("to", to)?;
         self.context.check()?;
         check_may_block()?;
         let key = match lock(&self.state.office).as_ref() {

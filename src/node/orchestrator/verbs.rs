@@ -93,9 +93,7 @@ impl Orchestrator {
                 format_args!("{kind:?} is not 1 to 128 printable ASCII characters without space"),
             ));
         }
-        if shared.is_client() {
-            return Err(Error::new(Status::Misuse, "a client runs no tasks: a member does"));
-        }
+
         lock(&shared.handlers).insert(kind.to_owned(), handler);
         shared.wake.raise();
         Ok(())

@@ -721,7 +721,7 @@ impl ShardsCore {
 
     fn report(&self, news: MoveNews) {
         let (event, detail) = match news.event {
-            MoveEvent::Resumed(step) => ("resumed", step_name(step).to_owned()),
+            MoveEvent::Resumed(step) => ("resumed", step.as_str().to_owned()),
             MoveEvent::CleanedUp => ("cleaned_up", String::new()),
             MoveEvent::Aborted(reason) => ("aborted", format!("{reason:?}").to_lowercase()),
         };
@@ -754,17 +754,6 @@ pub(super) fn outcome(answer: Result<Outcome>) -> Result<RouteOutcome> {
     match answer? {
         Outcome::Component(ComponentOutcome::Routes(outcome)) => Ok(outcome),
         other => Err(unexpected(other)),
-    }
-}
-
-fn step_name(step: MoveStep) -> &'static str {
-    match step {
-        MoveStep::Copy => "copy",
-        MoveStep::Fence => "fence",
-        MoveStep::Clean => "clean",
-        MoveStep::Learn => "learn",
-        MoveStep::Replace => "replace",
-        MoveStep::Undo => "undo",
     }
 }
 

@@ -35,7 +35,6 @@ use super::Node;
 use super::delivery::check_may_block;
 use super::subsystems::NodeSubsystem;
 use super::wake::{Deadline, WakeSignal};
-use crate::base::interrupt::is_interrupted;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, SessionId, Status, Token, process};
 use crate::gate::{GateRef, RouteRef};
@@ -397,14 +396,8 @@ impl OpenShards {
         let deadline = Deadline::after(timeout);
         self.core.wake.stop();
         let thread = lock(&self.thread).take();
-        if let Some(thread) = thread
-            && thread.thread().id() != std::thread::current().id()
-        {
-            while !thread.is_finished() && !deadline.left().is_zero() && !is_interrupted() {
-                std::thread::sleep(Duration::from_millis(1));
-            }
-            // A thread that still waits for the ledger ends by itself.
-        }
+        // A thread that still waits for the ledger ends by itself.
+        deadline.wait_for_thread(thread);
         self.core.end(deadline.left());
         if self.core.host().is_some() {
             context.keeps_shards.store(false, SeqCst);
