@@ -9,7 +9,7 @@ use crate::base::interrupt::receive;
 use crate::base::{Error, FeatureLevel, Key, Moment, Result, SessionId, Status, Token};
 use crate::ledger::schedules::OrchestratorState;
 use crate::ledger::{
-    GrantId, GrantStatus, KeyPattern, LedgerCounts, LedgerTime, LockView, Outcome, Query,
+    GrantId, GrantStatus, KeyPattern, LedgerCounts, LedgerTime, LockView, Op, Outcome, Query,
     QueryResult, Request,
 };
 use crate::plug::Capabilities;
@@ -202,6 +202,16 @@ impl Engine {
             Engine::Memory(engine) => Some(engine),
             Engine::Boxed(_) => None,
         }
+    }
+
+    /// Executes an operation without a sequence number, so a repetition is not recognized.
+    pub(crate) fn execute_op(&self, session: SessionId, op: impl Into<Op>) -> Result<Outcome> {
+        self.execute(&Request { session, seq: 0, op: op.into() })
+    }
+
+    /// As [`Engine::execute_op`], without waiting: `done` receives the outcome.
+    pub(crate) fn submit_op(&self, session: SessionId, op: impl Into<Op>, done: Completion) {
+        self.submit(&Request { session, seq: 0, op: op.into() }, done);
     }
 
     /// Returns whether this node is a client of a cluster, and so has no replica of the ledger.

@@ -153,8 +153,6 @@ impl ClientService {
         from: Connection,
         request: ClientRequest,
     ) -> ResponseFuture {
-        let done =
-            || reply(&ClientResponse { leader: None, results: Vec::new(), query_result: None });
         match request {
             ClientRequest::Watch(pattern) => {
                 let clients = self.clone();
@@ -167,7 +165,7 @@ impl ClientService {
                 Box::pin(async move {
                     let unwatch = || {
                         clients.watches.end(&from, &pattern);
-                        done()
+                        acknowledge(None)
                     };
                     clients.turns.run(&from, unwatch).await
                 })
@@ -222,7 +220,7 @@ impl ClientService {
             {
                 clients.sessions.own(&from, session);
             }
-            reply(&ClientResponse { leader: None, results: Vec::new(), query_result: None })
+            acknowledge(None)
         })
     }
 
@@ -418,7 +416,7 @@ impl ClientService {
         rights.check_watch(certified_name(from), &pattern)?;
         let (_, watches) = self.member.get().ok_or(Status::Unavailable)?;
         self.watches.begin(from, pattern, watches, member).map_err(error_for_peers)?;
-        reply(&ClientResponse { leader: member.leader(), results: Vec::new(), query_result: None })
+        acknowledge(member.leader())
     }
 
     fn admin(&self, from: &Connection, command: AdminCommand) -> ResponseFuture {
@@ -432,11 +430,7 @@ impl ClientService {
         };
         Box::pin(async move {
             member.admin(command).await.map_err(error_for_peers)?;
-            reply(&ClientResponse {
-                leader: member.leader(),
-                results: Vec::new(),
-                query_result: None,
-            })
+            acknowledge(member.leader())
         })
     }
 }
@@ -545,4 +539,9 @@ impl ConnectionHandler for Arc<ClientService> {
         let (Party::Node(name) | Party::Client(name)) = &connection.remote().hello.party;
         self.sink.disconnected(name);
     }
+}
+
+/// Encodes a response without results.
+fn acknowledge(leader: Option<String>) -> Result<Bytes> {
+    reply(&ClientResponse { leader, results: Vec::new(), query_result: None })
 }

@@ -12,8 +12,8 @@ use crate::client::Member;
 use crate::engine::{ClusterEngine, LedgerReader};
 use crate::ledger::gossip::{GOSSIP_KEYS_MAX, GossipKeyOp, GossipOp, GossipOutcome, GossipRefusal};
 use crate::ledger::{
-    ClientUsage, ComponentOp, ComponentOutcome, Op, Outcome, Request, RightsOp, RightsOutcome,
-    RightsQuery, RightsQueryResult, RightsTable,
+    ClientUsage, ComponentOutcome, Outcome, RightsOp, RightsOutcome, RightsQuery,
+    RightsQueryResult, RightsTable,
 };
 use crate::net::AdminCommand;
 
@@ -130,8 +130,8 @@ impl Node {
     pub fn set_rights(&self, text: &str) -> Result<()> {
         self.way()?;
         RightsTable::parse(text)?;
-        let op = Op::Component(ComponentOp::Rights(RightsOp::Set(text.to_owned())));
-        match self.0.context.engine.execute(&Request { session: SessionId(0), seq: 0, op })? {
+        let op = RightsOp::Set(text.to_owned());
+        match self.0.context.engine.execute_op(SessionId(0), op)? {
             Outcome::Component(ComponentOutcome::Rights(RightsOutcome::Set)) => Ok(()),
             other => Err(super::convert::unexpected(other)),
         }
@@ -154,8 +154,8 @@ impl Node {
             GossipKeyChange::Remove(key) => GossipKeyOp::Remove(key),
             GossipKeyChange::Rotate => GossipKeyOp::Rotate(context.gossip_secret()),
         };
-        let op = GossipOp::Keys(op).into();
-        match context.engine.execute(&Request { session: SessionId(0), seq: 0, op })? {
+        let op = GossipOp::Keys(op);
+        match context.engine.execute_op(SessionId(0), op)? {
             Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Key(id))) => Ok(id),
             Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Refused(why))) => {
                 Err(match why {

@@ -15,7 +15,7 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Key, Result, SessionId, Status, Token};
 use crate::engine::Engine;
-use crate::ledger::{Op, Outcome, Request};
+use crate::ledger::{Op, Outcome};
 
 /// Interval at which other nodes check in their own copy of the ledger whether the lock is free,
 /// ns.
@@ -313,7 +313,7 @@ pub(super) fn propose<O: Proposal>(
     let mut once =
         OnceCallback(Some(move |answer: Result<Outcome>| done(answer.and_then(O::answer))));
     let told = move |answer| once.tell(answer);
-    engine.submit(&Request { session, seq: 0, op: op.into_op() }, Box::new(told));
+    engine.submit_op(session, op.into_op(), Box::new(told));
 }
 
 #[cfg(test)]

@@ -18,9 +18,7 @@ use super::options::{LockOptions, ttl_ms};
 use super::session::Session;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, NodeId, Result, SessionId, Status, Token};
-use crate::ledger::{
-    self, ComponentOutcome, GranterLock, Op, Outcome, PromiseOp, PromiseOutcome, Request,
-};
+use crate::ledger::{self, ComponentOutcome, GranterLock, Outcome, PromiseOp, PromiseOutcome};
 
 /// Lease to be sent to the holder of an office, which gives it to [`super::Gate::heartbeat`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -120,7 +118,7 @@ impl Granter {
             SessionId(0) => return Err(self.replaced(Token(0))),
             id => id,
         };
-        match self.session.context.engine.execute(&Request { session, seq: 0, op: Op::from(op) })? {
+        match self.session.context.engine.execute_op(session, op)? {
             Outcome::Component(ComponentOutcome::Offices(PromiseOutcome::NotGranter {
                 current,
             })) => Err(self.replaced(current)),

@@ -13,7 +13,7 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Result, Status, Token};
 use crate::engine::LedgerReader;
-use crate::ledger::{ClaimOp, ClaimOutcome, ComponentOp, ComponentOutcome, Op, Outcome, Request};
+use crate::ledger::{ClaimOp, ClaimOutcome, ComponentOutcome, Outcome};
 
 /// Longest time by which a tick may be ahead of this node's clock. A tick in the wrong unit would
 /// otherwise keep all later ones from being claimed.
@@ -90,9 +90,8 @@ impl Node {
         let session = self.0.session.ready()?;
         let unanswered = &self.0.unanswered_claims;
         let nonce = unanswered.take(&job, tick_ms).unwrap_or_else(|| context.nonce());
-        let claim = ClaimOp::Claim { job: job.clone(), tick_ms, nonce };
-        let op = Op::Component(ComponentOp::Claims(claim));
-        let outcome = match context.engine.execute(&Request { session, seq: 0, op }) {
+        let op = ClaimOp::Claim { job: job.clone(), tick_ms, nonce };
+        let outcome = match context.engine.execute_op(session, op) {
             Ok(Outcome::Component(ComponentOutcome::Claims(outcome))) => outcome,
             Ok(other) => return Err(unexpected(other)),
             Err(error) => {

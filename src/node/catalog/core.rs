@@ -138,8 +138,8 @@ impl CatalogCore {
     pub(super) fn leave(&self) {
         let (session, opened) = *lock(&self.registration);
         if opened != 0 {
-            let op = Op::Component(ComponentOp::Catalog(CatalogOp::Close { opened }));
-            self.engine().submit(&Request { session, seq: 0, op }, Box::new(|_| {}));
+            let op = CatalogOp::Close { opened };
+            self.engine().submit_op(session, op, Box::new(|_| {}));
         }
     }
 

@@ -13,9 +13,9 @@ use crate::base::sync::lock;
 use crate::base::{Error, Key, Result, SessionId, Status};
 use crate::engine::{Engine, LedgerReader};
 use crate::ledger::{
-    ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult, GATES_WATCHED, GateOp,
-    GateOutcome, GateQuery, GateQueryResult, KeyPattern, Op, Outcome, Query, QueryResult, Request,
-    SWITCHOVER_FAILURE_MAX, SwitchoverEnd, SwitchoverOrder,
+    ComponentOutcome, ComponentQuery, ComponentResult, GATES_WATCHED, GateOp, GateOutcome,
+    GateQuery, GateQueryResult, KeyPattern, Outcome, Query, QueryResult, SWITCHOVER_FAILURE_MAX,
+    SwitchoverEnd, SwitchoverOrder,
 };
 use crate::node::context::NodeContext;
 use crate::node::convert::unexpected;
@@ -175,8 +175,7 @@ pub(in crate::node) fn orders(engine: &Engine, query: GateQuery) -> Result<Vec<S
 /// # Errors
 /// Those of the engine, and the refusal of the ledger.
 pub(in crate::node) fn ask_of_gates(session: &Session, op: GateOp) -> Result<GateOutcome> {
-    let op = Op::Component(ComponentOp::Gates(op));
-    match session.context.engine.execute(&Request { session: session.id(), seq: 0, op })? {
+    match session.context.engine.execute_op(session.id(), op)? {
         Outcome::Component(ComponentOutcome::Gates(outcome)) => Ok(outcome),
         other => Err(unexpected(other)),
     }

@@ -52,7 +52,6 @@ use crate::base::sync::lock;
 use crate::base::{Config, Error, Result, SessionId, Status, Token, process};
 use crate::engine::Engine;
 use crate::ledger::schedules::{OrchAnswer, OrchOp, Schedule, check_labels};
-use crate::ledger::{Op, Request};
 
 /// Longest sleep of the orchestrator's threads: the wall clock may be set meanwhile.
 const LONGEST: Duration = Duration::from_secs(1);
@@ -416,12 +415,11 @@ impl OrchestratorCore {
 
     fn execute_as(&self, session: SessionId, op: OrchOp) -> Result<OrchAnswer> {
         self.session.context.check()?;
-        OrchOp::answer(self.engine().execute(&Request { session, seq: 0, op: Op::from(op) })?)
+        OrchOp::answer(self.engine().execute_op(session, op)?)
     }
 
     fn submit(&self, op: OrchOp) {
-        self.engine()
-            .submit(&Request { session: SessionId(0), seq: 0, op: Op::from(op) }, Box::new(|_| {}));
+        self.engine().submit_op(SessionId(0), op, Box::new(|_| {}));
     }
 
     /// Sends an operation to the ledger, for `session` or with number 0 for no session. `done`
@@ -516,10 +514,7 @@ impl OrchestratorCore {
         lock(&self.election).resign();
         let session = self.session.id();
         if session.0 != 0 {
-            self.engine().submit(
-                &Request { session, seq: 0, op: Op::from(OrchOp::Leave) },
-                Box::new(|_| {}),
-            );
+            self.engine().submit_op(session, OrchOp::Leave, Box::new(|_| {}));
         }
     }
 
@@ -575,8 +570,11 @@ impl Orchestrator {
                 let _ = shared.execute_as(session, OrchOp::Leave);
             } else {
                 let (tell, told) = std::sync::mpsc::channel();
-                let leave = Request { session, seq: 0, op: Op::from(OrchOp::Leave) };
-                shared.engine().submit(&leave, Box::new(move |_| _ = tell.send(())));
+                shared.engine().submit_op(
+                    session,
+                    OrchOp::Leave,
+                    Box::new(move |_| _ = tell.send(())),
+                );
                 // Runs are told before the wait, which takes all the time while there is no
                 // majority.
                 shared.tell_all(Stop::Closing);

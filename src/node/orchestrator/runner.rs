@@ -18,7 +18,7 @@ use crate::base::{Clock, Moment, Token};
 use crate::ledger::schedules::{
     self, AttemptEnd, OrchAnswer, OrchOp, RunState, Schedule, TaskRecord, WindowClosePolicy,
 };
-use crate::ledger::{ComponentOutcome, Op, Outcome, Request};
+use crate::ledger::{ComponentOutcome, Outcome};
 use crate::orchestrator::dag::{DagDecision, TaskStage, advance, pause_ms, tries_again};
 
 /// Progress of one task of an attempt.
@@ -418,10 +418,7 @@ impl OrchestratorCore {
             }
             shared.wake.raise();
         });
-        self.engine().submit(
-            &Request { session: crate::base::SessionId(0), seq: 0, op: Op::from(op) },
-            done,
-        );
+        self.engine().submit_op(crate::base::SessionId(0), op, done);
     }
 
     /// Starts the handlers of these tasks.
@@ -505,10 +502,7 @@ impl OrchestratorCore {
             }
             shared.wake.raise();
         });
-        self.engine().submit(
-            &Request { session: crate::base::SessionId(0), seq: 0, op: Op::from(op) },
-            done,
-        );
+        self.engine().submit_op(crate::base::SessionId(0), op, done);
     }
 
     /// Sends the renewals that are due, without waiting for answers. Returns the time until the
@@ -565,10 +559,7 @@ impl OrchestratorCore {
                     Err(error) => tracing::warn!(run = own.run, %error, "a renewal had no answer"),
                 }
             });
-            self.engine().submit(
-                &Request { session: crate::base::SessionId(0), seq: 0, op: Op::from(op) },
-                done,
-            );
+            self.engine().submit_op(crate::base::SessionId(0), op, done);
         }
         next
     }

@@ -497,7 +497,7 @@ impl Session {
                 }
                 this.new_renewed(&renewing, answer);
             });
-            self.context.engine.submit(&Request { session, seq: 0, op }, done);
+            self.context.engine.submit_op(session, op, done);
         }
     }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::Session;
 use super::acquire::AcquireRequest;
 use crate::base::{Error, Key, Result, Status, Token};
-use crate::ledger::{Op, Outcome, Request};
+use crate::ledger::{Op, Outcome};
 use crate::node::convert::granted;
 use crate::node::delivery::in_callback;
 use crate::node::options::LockOptions;
@@ -107,6 +107,6 @@ impl Session {
             Ok(Outcome::Refused(_)) => this.state.release_lost(key, token),
             _ => {}
         };
-        self.context.engine.submit(&Request { session, seq: 0, op }, Box::new(done));
+        self.context.engine.submit_op(session, op, Box::new(done));
     }
 }

@@ -130,7 +130,7 @@ impl SessionState {
             Ok(Outcome::Released { .. }) => state.release_lost(key, token),
             Ok(_) | Err(_) => {}
         });
-        self.context.engine.submit(&Request { session, seq: 0, op }, done);
+        self.context.engine.submit_op(session, op, done);
     }
 
     fn confirm_later(&self, grant: GrantId) {
@@ -202,7 +202,7 @@ impl SessionState {
             }
             Ok(_) | Err(_) => {}
         });
-        self.context.engine.submit(&Request { session, seq: 0, op }, done);
+        self.context.engine.submit_op(session, op, done);
     }
 }
 

@@ -172,8 +172,8 @@ impl Session {
     /// service.
     fn release_slow(&self, session: SessionId, key: Key, token: Token) -> Result<()> {
         if !self.context.engine.answers_may_be_lost() {
-            let request = Request { session, seq: 0, op: Op::Release { key, token } };
-            return self.answered_release(token, self.context.engine.execute(&request));
+            let answer = self.context.engine.execute_op(session, Op::Release { key, token });
+            return self.answered_release(token, answer);
         }
         let (tell, told) = mpsc::sync_channel(1);
         let request = self.release_once(session, key, token);
@@ -234,7 +234,7 @@ impl Session {
             return Err(Error::new(Status::Misuse, text));
         }
         let op = Op::HandOver { key: Key::new(key)?, token, to: to.to_owned() };
-        match self.context.engine.execute(&Request { session, seq: 0, op })? {
+        match self.context.engine.execute_op(session, op)? {
             Outcome::NoSuccessor => Ok(false),
             outcome => self.released(token, outcome).map(|()| true),
         }
@@ -269,11 +269,7 @@ impl Session {
         if !self.context.engine.counts_each_grant() {
             self.state.grants.renewing(token, ttl.as_nanos() as u64, sent);
         }
-        match self.context.engine.execute(&Request {
-            session,
-            seq: 0,
-            op: Op::Renew { key, token, ttl_ms },
-        })? {
+        match self.context.engine.execute_op(session, Op::Renew { key, token, ttl_ms })? {
             Outcome::Renewed { remaining_ms, .. } => {
                 let ttl_ns = ttl.as_nanos() as u64;
                 self.state.grants.confirmed(token, sent);
@@ -302,7 +298,7 @@ impl Session {
         if let Some(offices) = self.state.offices() {
             return self.release_all_but(&offices);
         }
-        let answer = self.context.engine.execute(&Request { session, seq: 0, op: Op::ReleaseAll });
+        let answer = self.context.engine.execute_op(session, Op::ReleaseAll);
         if answer.as_ref().is_err_and(in_doubt) {
             // Released one by one, so that locks taken from now on are not given back with them.
             self.state
@@ -353,7 +349,7 @@ impl Session {
         let delay_ms =
             u32::try_from(delay.as_millis()).map_err(|_| Error::invalid("delay", "too long"))?;
         let op = Op::ForceRelease { key: Key::new(key)?, token: None, delay_ms: Some(delay_ms) };
-        match self.context.engine.execute(&Request { session: SessionId(0), seq: 0, op })? {
+        match self.context.engine.execute_op(SessionId(0), op)? {
             Outcome::ReleasedMany { count } => Ok(count > 0),
             other => Err(unexpected(other)),
         }
@@ -465,7 +461,7 @@ impl Session {
         if id.0 == 0 {
             return Ok(());
         }
-        match self.context.engine.execute(&Request { session: id, seq: 0, op: Op::CloseSession })? {
+        match self.context.engine.execute_op(id, Op::CloseSession)? {
             Outcome::Closed | Outcome::Refused(ledger::Refusal::NoSession) => Ok(()),
             other => Err(unexpected(other)),
         }

@@ -541,9 +541,7 @@ impl SessionState {
             // The session was closed while it was being opened. Nobody else ends this ledger
             // session.
             self.tell(|node| node.session_ended(id));
-            self.context
-                .engine
-                .submit(&Request { session: id, seq: 0, op: Op::CloseSession }, Box::new(|_| {}));
+            self.context.engine.submit_op(id, Op::CloseSession, Box::new(|_| {}));
         }
         drop(lock(&self.opened_signal.0));
         self.opened_signal.1.notify_all();
@@ -625,10 +623,7 @@ impl SessionState {
         if id.0 == 0 {
             return false;
         }
-        self.context.engine.submit(
-            &Request { session: id, seq: 0, op: Op::CloseSession },
-            Box::new(move |_| done()),
-        );
+        self.context.engine.submit_op(id, Op::CloseSession, Box::new(move |_| done()));
         true
     }
 
@@ -710,7 +705,7 @@ impl SessionState {
             }
             state.finish_renewal(id, sent, outcome);
         });
-        self.context.engine.submit(&Request { session: id, seq: 0, op: Op::RenewSession }, done);
+        self.context.engine.submit_op(id, Op::RenewSession, done);
     }
 
     pub(super) fn finish_renewal(

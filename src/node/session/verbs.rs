@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::Session;
 use super::election::Election;
 use crate::base::{Error, Key, Moment, Result, Status, Token};
-use crate::ledger::{KeyPattern, Op, Outcome, Request};
+use crate::ledger::{KeyPattern, Op, Outcome};
 use crate::node::convert::{not_holder, unexpected};
 use crate::node::event::LossReason;
 use crate::node::options::{Contenders, LocalHolder, TTL_MAX};
@@ -48,7 +48,7 @@ impl Session {
             Some(t) => Some(t.as_millis() as u32),
         };
         let op = Op::Revoke { key: Key::new(key)?, token, why: why.to_owned(), force_after_ms };
-        match self.context.engine.execute(&Request { session, seq: 0, op })? {
+        match self.context.engine.execute_op(session, op)? {
             Outcome::Revoking { count } => Ok(count),
             other => Err(unexpected(other)),
         }
@@ -88,7 +88,7 @@ impl Session {
     pub fn annotate(&self, key: &[u8], token: Token, metadata: &[u8]) -> Result<()> {
         let session = self.ready()?;
         let op = Op::Annotate { key: Key::new(key)?, token, metadata: metadata.to_vec() };
-        match self.context.engine.execute(&Request { session, seq: 0, op })? {
+        match self.context.engine.execute_op(session, op)? {
             Outcome::Annotated => Ok(()),
             Outcome::NotHolder { current } => {
                 self.state.grants.remove(token);

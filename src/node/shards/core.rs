@@ -283,8 +283,7 @@ impl ShardsCore {
     /// # Errors
     /// Those of the engine.
     pub(super) fn execute(&self, session: SessionId, op: RouteOp) -> Result<RouteOutcome> {
-        let op = Op::Component(ComponentOp::Routes(op));
-        outcome(self.engine().execute(&Request { session, seq: 0, op }))
+        outcome(self.engine().execute_op(session, op))
     }
 
     /// Answers a query of the table.
