@@ -93,6 +93,19 @@ fn checksum(head: &[u8], body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(head), body)
 }
 
+/// Returns the header of an envelope whose body is `parts`, of `length` bytes together.
+fn header(kind: EnvelopeKind, length: usize, parts: &[&[u8]]) -> [u8; HEADER] {
+    let mut head = [0; HEADER];
+    head[..2].copy_from_slice(&MAGIC.to_le_bytes());
+    head[2] = VERSION;
+    head[3] = kind as u8;
+    head[4..8].copy_from_slice(&(length as u32).to_le_bytes());
+    let start = crc32c::crc32c(&head[2..8]);
+    let crc = parts.iter().fold(start, |crc, part| crc32c::crc32c_append(crc, part));
+    head[8..].copy_from_slice(&crc.to_le_bytes());
+    head
+}
+
 /// Returns how many bytes `value` takes in the body of an envelope; `usize::MAX` if it cannot be
 /// encoded.
 pub fn length<T: Encode>(value: &T) -> usize {
@@ -134,12 +147,7 @@ pub fn encode_into<T: Encode>(kind: EnvelopeKind, value: &T, out: &mut Vec<u8>) 
         return Err(error);
     }
     let (head, body) = out[start..].split_at_mut(HEADER);
-    head[..2].copy_from_slice(&MAGIC.to_le_bytes());
-    head[2] = VERSION;
-    head[3] = kind as u8;
-    head[4..8].copy_from_slice(&(length as u32).to_le_bytes());
-    let crc = checksum(&head[2..8], body);
-    head[8..12].copy_from_slice(&crc.to_le_bytes());
+    head.copy_from_slice(&header(kind, length, &[body]));
     Ok(())
 }
 
@@ -156,17 +164,9 @@ pub fn seal_into(kind: EnvelopeKind, parts: &[&[u8]], out: &mut Vec<u8>) -> Resu
             format!("{kind:?} of {length} bytes exceeds {DECODE_LIMIT}"),
         ));
     }
-    let mut head = [0; HEADER];
-    head[..2].copy_from_slice(&MAGIC.to_le_bytes());
-    head[2] = VERSION;
-    head[3] = kind as u8;
-    head[4..8].copy_from_slice(&(length as u32).to_le_bytes());
-    let crc = parts
-        .iter()
-        .fold(crc32c::crc32c(&head[2..8]), |crc, part| crc32c::crc32c_append(crc, part));
-    head[8..].copy_from_slice(&crc.to_le_bytes());
+
     out.reserve(HEADER + length);
-    out.extend_from_slice(&head);
+    out.extend_from_slice(&header(kind, length, parts));
     parts.iter().for_each(|part| out.extend_from_slice(part));
     Ok(())
 }

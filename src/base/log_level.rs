@@ -1,4 +1,8 @@
-//! The level at which log records are passed to the host.
+//! The level and the text with which log records are passed to the host.
+
+use std::fmt::{self, Write};
+
+use tracing::field::Field;
 
 /// Returns the effective level of a log record. openraft reports every election and missed
 /// heartbeat, which matters only when debugging: its errors become `INFO`, and the rest `TRACE`.
@@ -8,4 +12,17 @@ pub fn record_level(metadata: &tracing::Metadata<'_>) -> tracing::Level {
         _ if metadata.target().starts_with("openraft") => tracing::Level::TRACE,
         level => level,
     }
+}
+
+/// Returns the message of a log record, followed by its other fields as `name=value`.
+pub fn record_text(event: &tracing::Event<'_>) -> String {
+    let (mut message, mut fields) = (String::new(), String::new());
+    event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
+        // Writing to a String cannot fail.
+        let _ = match field.name() {
+            "message" => write!(message, "{value:?}"),
+            name => write!(fields, " {name}={value:?}"),
+        };
+    });
+    message + &fields
 }

@@ -22,6 +22,7 @@ pub mod secret_file;
 pub mod status;
 pub mod suggestions;
 pub mod sync;
+pub(crate) mod text;
 pub(crate) mod timekeeping;
 pub mod wire_error;
 pub(crate) mod work;

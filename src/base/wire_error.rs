@@ -3,6 +3,7 @@
 use super::codec::{Decode, Encode};
 use super::error::Error;
 use super::status::Status;
+use super::text::truncated;
 
 /// Longest message that is sent, in bytes; the rest is cut off.
 const MESSAGE_MAX: usize = 1024;
@@ -18,14 +19,10 @@ pub struct WireError {
 
 impl From<&Error> for WireError {
     fn from(error: &Error) -> WireError {
-        let mut end = error.message().len().min(MESSAGE_MAX);
-        while !error.message().is_char_boundary(end) {
-            end -= 1;
-        }
         WireError {
             status: error.status() as i32,
             token: error.token(),
-            message: error.message()[..end].to_owned(),
+            message: truncated(error.message(), MESSAGE_MAX).to_owned(),
         }
     }
 }

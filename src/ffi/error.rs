@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 use super::guard::guard_or;
 use super::types::tenure_error;
 use crate::base::status::{FATAL, MAYBE_APPLIED, RETRIABLE};
+use crate::base::text::truncated;
 use crate::base::{Error, Result, Status};
 
 /// The same call, with the same arguments, may succeed later.
@@ -76,10 +77,7 @@ fn fill(err: *mut tenure_error, status: Status, os_errno: i32, token: u64, messa
     let code = message.len().checked_sub(SQLSTATE_LENGTH).and_then(|at| message.get(at..));
     let code = code.filter(|end| message.len() > MESSAGE_MAX && end.starts_with(" (SQLSTATE "));
     let code = code.unwrap_or("");
-    let mut end = message.len().min(MESSAGE_MAX - code.len());
-    while !message.is_char_boundary(end) {
-        end -= 1;
-    }
+    let end = truncated(message, MESSAGE_MAX - code.len()).len();
     // SAFETY: the header asks for NULL or a writable tenure_error, which need not be initialised;
     // each write stays inside it.
     unsafe {

@@ -9,12 +9,10 @@
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::ffi::c_void;
-use std::fmt::Write;
 use std::sync::atomic::AtomicPtr;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Condvar, Mutex, Once, PoisonError};
 
-use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::span;
 use tracing::subscriber::Interest;
@@ -25,7 +23,7 @@ use super::foreign;
 use super::guard::guard;
 use super::inject;
 use super::types::{tenure_bytes, tenure_error, tenure_log_fn, tenure_log_level};
-use crate::base::log_level::record_level;
+use crate::base::log_level::{record_level, record_text};
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status, process};
 use crate::node;
@@ -291,14 +289,12 @@ impl Subscriber for LogSubscriber {
     }
 
     fn event(&self, event: &Event<'_>) {
-        let mut text = LogLineText::default();
-        event.record(&mut text);
         let metadata = event.metadata();
-        let text = text.message + &text.fields;
+
         push(LogLine {
             level: number(&record_level(metadata)),
             target: metadata.target(),
-            text: text.replace('\n', " "),
+            text: record_text(event).replace('\n', " "),
         });
     }
 
@@ -309,20 +305,4 @@ impl Subscriber for LogSubscriber {
     fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
     fn enter(&self, _: &span::Id) {}
     fn exit(&self, _: &span::Id) {}
-}
-
-#[derive(Default)]
-struct LogLineText {
-    message: String,
-    fields: String,
-}
-
-impl Visit for LogLineText {
-    fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
-        // Writing to a String does not fail.
-        let _ = match field.name() {
-            "message" => write!(self.message, "{value:?}"),
-            name => write!(self.fields, " {name}={value:?}"),
-        };
-    }
 }

@@ -7,6 +7,7 @@
 use std::fmt;
 
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
+use crate::base::text::truncated;
 use crate::base::{Error, FeatureLevel, NodeId, Result, Status};
 
 use super::frame::HELLO_MAX;
@@ -268,13 +269,7 @@ impl ConnectionRefusal {
     /// Creates a refusal. The message is cut to what fits into a frame.
     pub fn new(reason: RefusalReason, message: impl Into<String>) -> ConnectionRefusal {
         let mut message = message.into();
-        if message.len() > 1024 {
-            let mut end = 1024;
-            while !message.is_char_boundary(end) {
-                end -= 1;
-            }
-            message.truncate(end);
-        }
+        message.truncate(truncated(&message, 1024).len());
         ConnectionRefusal { reason, message }
     }
 

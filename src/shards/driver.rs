@@ -7,6 +7,7 @@ use super::moving::MoveDuty;
 use super::office::GroupDuty;
 use super::options::ShardOptions;
 use crate::base::mutant::mutant;
+use crate::base::text::truncated;
 use crate::base::{Error, Result, SessionId, Status, Token};
 use crate::ledger::routes::{
     DriveOp, GroupRow, KeptData, MISSING_MAX, MoveKind, MoveRow, MoveStep, NOTE_MAX, NodeState,
@@ -542,11 +543,7 @@ impl ShardDriver {
 
 /// Cuts an explanation to the length that a row has room for.
 pub(super) fn clip(mut note: String) -> String {
-    let mut end = note.len().min(NOTE_MAX);
-    while !note.is_char_boundary(end) {
-        end -= 1;
-    }
-    note.truncate(end);
+    note.truncate(truncated(&note, NOTE_MAX).len());
     note
 }
 

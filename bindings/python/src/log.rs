@@ -1,9 +1,8 @@
 //! Passes the core's log records to `logging.getLogger("tenure")`.
 
-use std::fmt::{self, Write as _};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
-use tracing::field::{Field, Visit};
+use tenure::base::log_level::{record_level, record_text};
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
 use crate::inbox::{self, LogRecord};
@@ -41,7 +40,7 @@ struct PythonLogSubscriber;
 
 impl Subscriber for PythonLogSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        number(tenure::base::log_level::record_level(metadata)) >= LEVEL.load(Relaxed)
+        number(record_level(metadata)) >= LEVEL.load(Relaxed)
     }
 
     fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
@@ -53,30 +52,12 @@ impl Subscriber for PythonLogSubscriber {
     fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
 
     fn event(&self, event: &Event<'_>) {
-        let mut text = LogRecordText::default();
-        event.record(&mut text);
         let target = event.metadata().target().replace("::", ".");
-        let level = number(tenure::base::log_level::record_level(event.metadata()));
-        inbox::log(LogRecord { level, target, text: text.message + &text.fields });
+        let level = number(record_level(event.metadata()));
+        inbox::log(LogRecord { level, target, text: record_text(event) });
     }
 
     fn enter(&self, _: &span::Id) {}
 
     fn exit(&self, _: &span::Id) {}
-}
-
-#[derive(Default)]
-struct LogRecordText {
-    message: String,
-    fields: String,
-}
-
-impl Visit for LogRecordText {
-    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        // Writing to a String does not fail.
-        let _ = match field.name() {
-            "message" => write!(self.message, "{value:?}"),
-            name => write!(self.fields, " {name}={value:?}"),
-        };
-    }
 }

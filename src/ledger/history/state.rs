@@ -9,6 +9,7 @@ use super::HISTORY_WATCHED;
 use super::entry::{HistoryEntry, HistoryEvent, HistoryKind, HistoryOp, HistoryPage};
 use crate::base::Result;
 use crate::base::codec;
+use crate::base::text::truncated;
 
 /// Most events that are kept.
 const ENTRIES_MAX: usize = 1_000;
@@ -46,10 +47,7 @@ impl History {
             last.more += 1;
             return;
         }
-        let end = (0..=event.note.len().min(NOTE_BYTES)).rev();
-        event
-            .note
-            .truncate(end.into_iter().find(|at| event.note.is_char_boundary(*at)).unwrap_or(0));
+        event.note.truncate(truncated(&event.note, NOTE_BYTES).len());
         self.put(HistoryEntry { number: self.last() + 1, clock_ms: now, more: 0, event });
         // The last one stays in any case: the next number follows from it.
         while self.entries.len() > 1

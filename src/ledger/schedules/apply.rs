@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::base::mutant::mutant;
+use crate::base::text::truncated;
 use crate::base::{Key, SessionId, Token};
 
 use super::super::bounds::KINDS_MAX;
@@ -25,9 +26,7 @@ const NAMES_MAX: usize = 4096;
 
 /// Returns the part of a message, note or reason that is kept: at most [`MESSAGE_MAX`] bytes.
 pub fn cut(text: &str) -> String {
-    let end =
-        (0..=text.len().min(MESSAGE_MAX)).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
-    text[..end].to_owned()
+    truncated(text, MESSAGE_MAX).to_owned()
 }
 
 impl OrchestratorState {

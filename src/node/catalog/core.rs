@@ -17,6 +17,7 @@ use super::reads::{RefusedCall, read_batches, read_catalog, refused};
 use crate::base::interrupt::{self, is_interrupted};
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
+use crate::base::text::truncated;
 use crate::base::{Error, Key, Result, SessionId, Status};
 use crate::engine::Engine;
 use crate::ledger::catalog::{
@@ -439,7 +440,7 @@ impl CatalogFollower {
         if let Err(error) = answer {
             let (host, version) = (core.session.name(), pending.batch.position.version);
             tracing::warn!(host, version, %error, "the host has not applied a batch: tried again");
-            self.trouble = cut(error.to_string());
+            self.trouble = truncated(&error.to_string(), TROUBLE_MAX).to_owned();
             let pause_us = self.again_us.1;
             self.again_us = (core.now_us() + pause_us, (2 * pause_us).min(AGAIN_US.1));
             return false;
@@ -500,11 +501,4 @@ impl CatalogFollower {
         }
         Ok(())
     }
-}
-
-/// Returns the part of an error that operators see.
-fn cut(mut text: String) -> String {
-    let end = (0..=text.len().min(TROUBLE_MAX)).rev().find(|at| text.is_char_boundary(*at));
-    text.truncate(end.unwrap_or(0));
-    text
 }

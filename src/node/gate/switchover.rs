@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::{Gate, GateRegistry};
 use crate::base::sync::lock;
+use crate::base::text::truncated;
 use crate::base::{Error, Key, Result, SessionId, Status};
 use crate::engine::{Engine, LedgerReader};
 use crate::ledger::{
@@ -109,7 +110,9 @@ impl GateRegistry {
                     let refused_us = u64::try_from(refused.as_micros()).unwrap_or(u64::MAX);
                     SwitchoverEnd::HandedOver { to, refused_us }
                 }
-                Err(error) => SwitchoverEnd::Failed(beginning(error.message())),
+                Err(error) => SwitchoverEnd::Failed(
+                    truncated(error.message(), SWITCHOVER_FAILURE_MAX).to_owned(),
+                ),
             };
             tracing::info!(%office, ?end, "an operator has ordered to hand the office over");
             ask_of_gates(&session, GateOp::Report { office, order: number, end })?;
@@ -149,12 +152,6 @@ fn next_candidate(session: &Session, office: &Key) -> Result<String> {
     let waiters = session.contenders(office.as_bytes())?.waiters.into_iter();
     let next = waiters.map(|waiter| waiter.node).find(|node| node != session.name());
     next.ok_or_else(|| Error::new(Status::Unsafe, "nobody waits for the office"))
-}
-
-/// Returns the part of a reason that an order keeps.
-fn beginning(text: &str) -> String {
-    let mut ends = (0..=text.len().min(SWITCHOVER_FAILURE_MAX)).rev();
-    text[..ends.find(|at| text.is_char_boundary(*at)).unwrap_or(0)].to_owned()
 }
 
 /// Returns the orders that a query finds.
