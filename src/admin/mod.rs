@@ -29,7 +29,8 @@ pub use definitions::BlockStage;
 pub use parameters::SessionParameter;
 pub use sqlstate::{SqlState, StatementError};
 pub use statement::{
-    Definition, DefinitionAction, NamedLock, Parameter, RoutingKey, RowFilter, Statement, UserClass,
+    AdminStatement, Definition, DefinitionAction, NamedLock, Parameter, RoutingKey, RowFilter,
+    Statement, UserClass,
 };
 pub use table::{Column, ColumnType, SqlValue, Table};
 
@@ -379,18 +380,7 @@ impl Statements {
                 *parameters = block.as_mut().ok_or_else(|| no_block(tag))?.return_to(name)?;
                 done()
             }
-            Statement::DrainNode(_)
-            | Statement::UndrainNode(_)
-            | Statement::TransferLeader(_)
-            | Statement::Rebalance { .. }
-            | Statement::MoveShards { .. }
-            | Statement::AbortMigration(_)
-            | Statement::DecommissionNode { .. }
-            | Statement::ReleaseLock(_)
-            | Statement::RevokeLock(_)
-            | Statement::PauseSchedule(_)
-            | Statement::ResumeSchedule(_)
-            | Statement::RunSchedule(_) => {
+            Statement::Admin(statement) => {
                 if lock(&self.state).block.is_some() {
                     return Err(at_once(tag));
                 }

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use super::rows::Row;
-use super::sqlstate::{SqlState, StatementError};
-use super::statement::{NamedLock, Statement};
+use super::statement::{AdminStatement, NamedLock};
 use super::table::{MIGRATION_ORDER, SqlValue};
 use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Result, Status};
@@ -24,35 +23,32 @@ const SESSION_TTL: Duration = Duration::from_secs(30);
 /// Carries out a statement that changes something, and returns what has become of it.
 ///
 /// # Errors
-/// Those of the cluster; [`SqlState::InternalError`] for a statement that only reads.
-pub(super) fn carry_out(
-    node: &Node,
-    statement: &Statement,
-) -> std::result::Result<Vec<Row>, StatementError> {
+/// Those of the cluster.
+pub(super) fn carry_out(node: &Node, statement: &AdminStatement) -> Result<Vec<Row>> {
     let state = |name: &str, state: &str| vec![vec![SqlValue::text(name), SqlValue::text(state)]];
     let shards = || node.shards(None, &ShardOptions::default());
     let execute = |change: RouteOrder| shards()?.execute(change.into());
     Ok(match statement {
-        Statement::DrainNode(name) => {
+        AdminStatement::DrainNode(name) => {
             execute(RouteOrder::Drain(name.clone()))?;
             state(name, "draining")
         }
-        Statement::UndrainNode(name) => {
+        AdminStatement::UndrainNode(name) => {
             execute(RouteOrder::Undrain(name.clone()))?;
             state(name, "active")
         }
-        Statement::TransferLeader(to) => {
+        AdminStatement::TransferLeader(to) => {
             node.transfer_leader(to.as_deref())?;
             to.as_ref().map_or_else(Vec::new, |to| state(to, "leader"))
         }
-        Statement::Rebalance { dry_run: true } => {
+        AdminStatement::Rebalance { dry_run: true } => {
             shards()?.plan(None)?.changes.iter().map(planned).collect()
         }
-        Statement::Rebalance { dry_run: false } => {
+        AdminStatement::Rebalance { dry_run: false } => {
             shards()?.execute(ShardCommand::Rebalance)?;
             begun(node, |_| true)?
         }
-        Statement::MoveShards { shards: moved, to } => {
+        AdminStatement::MoveShards { shards: moved, to } => {
             let id = execute(RouteOrder::Move {
                 runs: parse_runs(moved)?,
                 to: to.clone(),
@@ -60,14 +56,14 @@ pub(super) fn carry_out(
             })?;
             begun(node, |moved| moved.id == id)?
         }
-        Statement::AbortMigration(id) => {
+        AdminStatement::AbortMigration(id) => {
             execute(RouteOrder::Abort(*id))?;
             let mut row = vec![SqlValue::Null; MIGRATION_ORDER.len()];
             row[0] = SqlValue::integer(*id);
             row[MIGRATION_ORDER.len() - 1] = SqlValue::text("aborted");
             vec![row]
         }
-        Statement::DecommissionNode { node: name, dry_run } => {
+        AdminStatement::DecommissionNode { node: name, dry_run } => {
             let change = RouteOrder::Leave(vec![name.clone()]);
             let plan = match dry_run {
                 true => shards()?.plan(Some(change.into()))?,
@@ -75,48 +71,27 @@ pub(super) fn carry_out(
             };
             decommission(name, &plan)
         }
-        Statement::ReleaseLock(lock) => {
+        AdminStatement::ReleaseLock(lock) => {
             let holders = holders(node, &lock.key)?;
             let had_holders = node.session().force_release(&lock.key, Duration::ZERO)?;
             check_held(node, lock, had_holders || !holders.is_empty())?;
             holders
         }
-        Statement::RevokeLock(lock) => {
+        AdminStatement::RevokeLock(lock) => {
             let holders = holders(node, &lock.key)?;
             let asked = node.session().revoke(&lock.key, None, REVOKED, None)?;
             check_held(node, lock, asked > 0 || !holders.is_empty())?;
             holders
         }
-        Statement::PauseSchedule(id) => scheduled(node, id, "paused", |orchestrator| {
+        AdminStatement::PauseSchedule(id) => scheduled(node, id, "paused", |orchestrator| {
             orchestrator.pause(Some(id), "by a statement", i64::MAX).map(|()| None)
         })?,
-        Statement::ResumeSchedule(id) => scheduled(node, id, "resumed", |orchestrator| {
+        AdminStatement::ResumeSchedule(id) => scheduled(node, id, "resumed", |orchestrator| {
             orchestrator.unpause(Some(id)).map(|()| None)
         })?,
-        Statement::RunSchedule(id) => scheduled(node, id, "requested", |orchestrator| {
+        AdminStatement::RunSchedule(id) => scheduled(node, id, "requested", |orchestrator| {
             orchestrator.run_now(id, &RunNow::default()).map(Some)
         })?,
-        Statement::Show { .. }
-        | Statement::ShowRouting(_)
-        | Statement::ShowParameter(_)
-        | Statement::ShowSchemaVersion
-        | Statement::SetReadConsistency(_)
-        | Statement::SetDefinitionWait(_)
-        | Statement::SetSessionParameter { .. }
-        | Statement::SetTransaction { .. }
-        | Statement::ResetParameter(_)
-        | Statement::ResetParameters
-        | Statement::Discard
-        | Statement::Define(_)
-        | Statement::Begin { .. }
-        | Statement::Commit
-        | Statement::Rollback
-        | Statement::Savepoint(_)
-        | Statement::ReleaseSavepoint(_)
-        | Statement::RollbackTo(_) => {
-            let text = format!("{} is no order", statement.tag());
-            return Err(StatementError::new(SqlState::InternalError, text));
-        }
     })
 }
 

@@ -6,7 +6,8 @@ use super::lexer::{Lexeme, PlacedLexeme, lexemes};
 use super::parameters::SessionParameter;
 use super::sqlstate::{SqlState, StatementError};
 use super::statement::{
-    Definition, DefinitionAction, NamedLock, Parameter, RoutingKey, RowFilter, Statement,
+    AdminStatement, Definition, DefinitionAction, NamedLock, Parameter, RoutingKey, RowFilter,
+    Statement,
 };
 use super::table::Table;
 use crate::base::suggestions::did_you_mean;
@@ -194,39 +195,47 @@ impl Parser {
                 | Parameter::Session(_)) => Statement::ResetParameter(parameter),
             },
             "DISCARD" => self.keyword("ALL").map(|()| Statement::Discard)?,
-            "DRAIN" => Statement::DrainNode(self.node()?),
-            "UNDRAIN" => Statement::UndrainNode(self.node()?),
+            "RELEASE" if !self.has("LOCK") => Statement::ReleaseSavepoint(self.savepoint()?),
+            _ => Statement::Admin(self.admin_statement(&verb, begin)?),
+        })
+    }
+
+    /// Parses the rest of a statement whose first word, at lexeme `begin`, is `verb`. The word
+    /// `LOCK` after `RELEASE` has been read too.
+    fn admin_statement(&mut self, verb: &str, begin: usize) -> Parsed<AdminStatement> {
+        Ok(match verb {
+            "DRAIN" => AdminStatement::DrainNode(self.node()?),
+            "UNDRAIN" => AdminStatement::UndrainNode(self.node()?),
             "TRANSFER" => {
                 self.keyword("LEADER")?;
                 let to = self.has("TO").then(|| self.name("a member")).transpose()?;
-                Statement::TransferLeader(to)
+                AdminStatement::TransferLeader(to)
             }
-            "REBALANCE" => Statement::Rebalance { dry_run: self.dry_run()? },
+            "REBALANCE" => AdminStatement::Rebalance { dry_run: self.dry_run()? },
             "MOVE" => {
                 if !self.has("SHARDS") {
                     self.keyword("SHARD")?;
                 }
                 let shards = self.name("a shard")?;
                 self.keyword("TO")?;
-                Statement::MoveShards { shards, to: self.name("a group")? }
+                AdminStatement::MoveShards { shards, to: self.name("a group")? }
             }
             "ABORT" => {
                 self.keyword("MIGRATION")?;
-                Statement::AbortMigration(self.number("the number of a migration")?)
+                AdminStatement::AbortMigration(self.number("the number of a migration")?)
             }
             "DECOMMISSION" => {
                 let node = self.node()?;
-                Statement::DecommissionNode { node, dry_run: self.dry_run()? }
+                AdminStatement::DecommissionNode { node, dry_run: self.dry_run()? }
             }
-            "RELEASE" if self.has("LOCK") => Statement::ReleaseLock(self.lock()?),
-            "RELEASE" => Statement::ReleaseSavepoint(self.savepoint()?),
+            "RELEASE" => AdminStatement::ReleaseLock(self.lock()?),
             "REVOKE" => {
                 self.keyword("LOCK")?;
-                Statement::RevokeLock(self.lock()?)
+                AdminStatement::RevokeLock(self.lock()?)
             }
-            "PAUSE" => Statement::PauseSchedule(self.schedule()?),
-            "RESUME" => Statement::ResumeSchedule(self.schedule()?),
-            "RUN" => Statement::RunSchedule(self.schedule()?),
+            "PAUSE" => AdminStatement::PauseSchedule(self.schedule()?),
+            "RESUME" => AdminStatement::ResumeSchedule(self.schedule()?),
+            "RUN" => AdminStatement::RunSchedule(self.schedule()?),
             "SELECT" | "WITH" => {
                 let text = "queries are answered by `tenure sql` and tenure-sql, and here by \
                             SHOW, as in SHOW LOCKS LIKE 'orders/%' LIMIT 10";
@@ -235,7 +244,7 @@ impl Parser {
             _ => {
                 self.next = begin;
                 let (at, found) = self.found();
-                let hint = match did_you_mean(&verb, VERBS.iter().copied()) {
+                let hint = match did_you_mean(verb, VERBS.iter().copied()) {
                     none if none.is_empty() => "; docs/statements.md lists them".to_owned(),
                     hint => hint,
                 };

@@ -197,6 +197,13 @@ pub enum Statement {
     ReleaseSavepoint(String),
     /// `ROLLBACK TO SAVEPOINT name`.
     RollbackTo(String),
+    /// A command that takes effect at once.
+    Admin(AdminStatement),
+}
+
+/// A statement that changes the cluster at once, and so cannot be part of a transaction block.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AdminStatement {
     /// `DRAIN NODE n`: the node leads no group of shards until it is undrained.
     DrainNode(String),
     /// `UNDRAIN NODE n`.
@@ -257,18 +264,10 @@ impl Statement {
             | Statement::Savepoint(_)
             | Statement::ReleaseSavepoint(_)
             | Statement::RollbackTo(_) => UserClass::Viewer,
-            Statement::DrainNode(_)
-            | Statement::UndrainNode(_)
-            | Statement::TransferLeader(_)
-            | Statement::Rebalance { .. }
-            | Statement::MoveShards { .. }
-            | Statement::AbortMigration(_)
-            | Statement::ReleaseLock(_)
-            | Statement::RevokeLock(_)
-            | Statement::PauseSchedule(_)
-            | Statement::ResumeSchedule(_)
-            | Statement::RunSchedule(_) => UserClass::Operator,
-            Statement::Define(_) | Statement::DecommissionNode { .. } => UserClass::Owner,
+            Statement::Define(_) | Statement::Admin(AdminStatement::DecommissionNode { .. }) => {
+                UserClass::Owner
+            }
+            Statement::Admin(_) => UserClass::Operator,
         }
     }
 
@@ -279,17 +278,7 @@ impl Statement {
             Statement::ShowRouting(_) => ROUTING,
             Statement::ShowParameter(parameter) => parameter.columns(),
             Statement::ShowSchemaVersion => SCHEMA_VERSION,
-            Statement::DrainNode(_) | Statement::UndrainNode(_) | Statement::TransferLeader(_) => {
-                NODE_STATE
-            }
-            Statement::Rebalance { .. }
-            | Statement::MoveShards { .. }
-            | Statement::AbortMigration(_) => MIGRATION_ORDER,
-            Statement::DecommissionNode { .. } => DECOMMISSION,
-            Statement::ReleaseLock(_) | Statement::RevokeLock(_) => LOCK_HOLDER,
-            Statement::PauseSchedule(_)
-            | Statement::ResumeSchedule(_)
-            | Statement::RunSchedule(_) => SCHEDULE_RUN,
+            Statement::Admin(statement) => statement.columns(),
             Statement::SetReadConsistency(_)
             | Statement::SetDefinitionWait(_)
             | Statement::SetSessionParameter { .. }
@@ -330,18 +319,42 @@ impl Statement {
             Statement::ReleaseSavepoint(_) => "RELEASE",
             Statement::ResetParameter(_) | Statement::ResetParameters => "RESET",
             Statement::Discard => "DISCARD ALL",
-            Statement::DrainNode(_) => "DRAIN NODE",
-            Statement::UndrainNode(_) => "UNDRAIN NODE",
-            Statement::TransferLeader(_) => "TRANSFER LEADER",
-            Statement::Rebalance { .. } => "REBALANCE",
-            Statement::MoveShards { .. } => "MOVE SHARD",
-            Statement::AbortMigration(_) => "ABORT MIGRATION",
-            Statement::DecommissionNode { .. } => "DECOMMISSION NODE",
-            Statement::ReleaseLock(_) => "RELEASE LOCK",
-            Statement::RevokeLock(_) => "REVOKE LOCK",
-            Statement::PauseSchedule(_) => "PAUSE SCHEDULE",
-            Statement::ResumeSchedule(_) => "RESUME SCHEDULE",
-            Statement::RunSchedule(_) => "RUN SCHEDULE",
+            Statement::Admin(statement) => statement.tag(),
+        }
+    }
+}
+
+impl AdminStatement {
+    fn columns(&self) -> &'static [Column] {
+        match self {
+            AdminStatement::DrainNode(_)
+            | AdminStatement::UndrainNode(_)
+            | AdminStatement::TransferLeader(_) => NODE_STATE,
+            AdminStatement::Rebalance { .. }
+            | AdminStatement::MoveShards { .. }
+            | AdminStatement::AbortMigration(_) => MIGRATION_ORDER,
+            AdminStatement::DecommissionNode { .. } => DECOMMISSION,
+            AdminStatement::ReleaseLock(_) | AdminStatement::RevokeLock(_) => LOCK_HOLDER,
+            AdminStatement::PauseSchedule(_)
+            | AdminStatement::ResumeSchedule(_)
+            | AdminStatement::RunSchedule(_) => SCHEDULE_RUN,
+        }
+    }
+
+    fn tag(&self) -> &'static str {
+        match self {
+            AdminStatement::DrainNode(_) => "DRAIN NODE",
+            AdminStatement::UndrainNode(_) => "UNDRAIN NODE",
+            AdminStatement::TransferLeader(_) => "TRANSFER LEADER",
+            AdminStatement::Rebalance { .. } => "REBALANCE",
+            AdminStatement::MoveShards { .. } => "MOVE SHARD",
+            AdminStatement::AbortMigration(_) => "ABORT MIGRATION",
+            AdminStatement::DecommissionNode { .. } => "DECOMMISSION NODE",
+            AdminStatement::ReleaseLock(_) => "RELEASE LOCK",
+            AdminStatement::RevokeLock(_) => "REVOKE LOCK",
+            AdminStatement::PauseSchedule(_) => "PAUSE SCHEDULE",
+            AdminStatement::ResumeSchedule(_) => "RESUME SCHEDULE",
+            AdminStatement::RunSchedule(_) => "RUN SCHEDULE",
         }
     }
 }

@@ -232,194 +232,160 @@ impl Table {
     /// Returns the table's columns. More may be added at the end.
     pub fn columns(self) -> &'static [Column] {
         match self {
-            Table::Attention => {
-                const {
-                    &[
-                        text("id", "row of docs/operations.md"),
-                        text("level", "`bad`, `warn` or `off`"),
-                        text("title", "what it is"),
-                        text("text", "explanation and remedy"),
-                        instant("since", "first seen by the process that answers"),
-                        text("command", "command that helps"),
-                    ]
-                }
-            }
-            Table::Gates => {
-                const {
-                    &[
-                        text("node", "process that has the gate"),
-                        text("name", "name of the gate"),
-                        text(
-                            "state",
-                            "`open`, `draining`, `closed`; `unknown` in a silent process",
-                        ),
-                        integer("epoch", "epoch of its lease, or of the last one"),
-                        integer("remaining_ms", "time that the lease has left"),
-                        integer("refused", "writes refused in the last hour"),
-                        text("reason", "reason for which it is not open"),
-                    ]
-                }
-            }
-            Table::Leases => {
-                const {
-                    &[
-                        text("office", "name of the office"),
-                        text("holder", "node that has it"),
-                        integer("epoch", "number that grows with each holder"),
-                        integer("remaining_ms", "time for which the holder may still act"),
-                    ]
-                }
-            }
-            Table::Locks => {
-                const {
-                    &[
-                        integer("token", "fencing token"),
-                        text("key", "name of the lock"),
-                        text("holder", "name of the holder's session"),
-                        integer("session", "number of that session"),
-                        text("mode", "`exclusive`, `shared`, or permits such as `2 of 3`"),
-                        integer("held_ms", "time since the grant"),
-                        integer("remaining_ms", "time that the grant lives without a renewal"),
-                        integer("waiters", "requests that wait for the lock"),
-                        text("metadata", "text that the holder has attached"),
-                    ]
-                }
-            }
-            Table::Members => {
-                const {
-                    &[
-                        text("name", "node id"),
-                        text("address", "address for other processes"),
-                        text("state", "`answers`, `silent`; `unknown` without a cluster's answer"),
-                        boolean("leader", "it leads"),
-                        boolean("voter", "its vote counts"),
-                        integer("behind", "log entries that it lacks"),
-                        text("version", "version of the library"),
-                    ]
-                }
-            }
-            Table::Migrations => {
-                const {
-                    &[
-                        integer("id", "number of the migration"),
-                        text("shard", "shards that move; null for a member"),
-                        text("source", "group or member that gives its place"),
-                        text("target", "group or member that takes it"),
-                        text("step", "`copy`, `fence`, `clean`, `learn`, `replace` or `undo`"),
-                        integer("copied_bytes", "bytes copied"),
-                        integer("total_bytes", "bytes to be copied, as far as they are known"),
-                        integer("age_ms", "time since the order"),
-                        integer("idle_ms", "time since the last progress"),
-                        text("note", "explanation by the source's leader"),
-                    ]
-                }
-            }
-            Table::Peers => {
-                const {
-                    &[
-                        text("node", "process that answers"),
-                        text("peer", "node id of the other process"),
-                        text(
-                            "state",
-                            "`alive`, `suspect`, `dead` or `left`; without gossip one of the first two",
-                        ),
-                        text("breaker", "`open` while requests to it fail at once"),
-                        integer("since_ms", "time for which the state has been known"),
-                        text("address", "address at which it is asked"),
-                        integer("rtt_ms", "time until a member answered, rounded up"),
-                    ]
-                }
-            }
-            Table::Changes => {
-                const {
-                    &[
-                        integer("version", "schema version that the change has made"),
-                        text("id", "number of the change"),
-                        text("by", "name of the session that committed it"),
-                        integer("age_ms", "time since then"),
-                        integer("steps", "number of its effects"),
-                        boolean("settled", "no host uses an older definition"),
-                        text("waits_for", "hosts that delay this"),
-                    ]
-                }
-            }
-            Table::Hosts => {
-                const {
-                    &[
-                        text("node", "name of the host"),
-                        integer("applied", "last schema version that it has applied"),
-                        integer("old_leases", "objects of which it uses older definitions"),
-                        integer("oldest_ms", "time for which it has done so"),
-                        text("stalled", "error because of which it does not follow"),
-                    ]
-                }
-            }
-            Table::Objects => {
-                const {
-                    &[
-                        integer("id", "number of the object"),
-                        text("kind", "kind of the object"),
-                        text("name", "name of the object"),
-                        text("parent", "object to which it belongs"),
-                        integer("version", "version of the object"),
-                        integer("changed", "schema version at which it last changed"),
-                        text("payload", "definition in the form of the hosts"),
-                    ]
-                }
-            }
+            Table::Attention => ATTENTION,
+            Table::Gates => GATES,
+            Table::Leases => LEASES,
+            Table::Locks => LOCKS,
+            Table::Members => MEMBERS,
+            Table::Migrations => MIGRATIONS,
+            Table::Peers => PEERS,
+            Table::Changes => CHANGES,
+            Table::Hosts => HOSTS,
+            Table::Objects => OBJECTS,
             Table::Ranges => RANGES,
-            Table::Runs => {
-                const {
-                    &[
-                        integer("run", "number of the run"),
-                        integer("token", "fencing token of the attempt; null before it begins"),
-                        text("schedule", "id of the schedule"),
-                        text("target", "node or shard; null for a singleton"),
-                        instant("tick", "time for which it runs"),
-                        integer("attempt", "number of the attempt"),
-                        text("node", "node that has it"),
-                        text("state", "state of the run"),
-                        real("progress", "from 0 to 1"),
-                        text("reason", "reason for which it waits or stops"),
-                    ]
-                }
-            }
-            Table::Schedules => {
-                const {
-                    &[
-                        text("id", "id of the schedule"),
-                        boolean("enabled", "it is switched on"),
-                        boolean("paused", "nothing of it starts until it is resumed"),
-                        instant("next_fire", "next tick"),
-                        instant("last_tick", "tick of the last run that has ended"),
-                        text("last_state", "end of that run"),
-                    ]
-                }
-            }
-            Table::Sessions => {
-                const {
-                    &[
-                        integer("id", "number of the session"),
-                        text("name", "node id, or the name that its owner gave"),
-                        integer("ttl_ms", "time that it lives without a renewal"),
-                        integer("remaining_ms", "time that it has left"),
-                    ]
-                }
-            }
-            Table::Waiters => {
-                const {
-                    &[
-                        integer("request", "number of the request within its session"),
-                        text("key", "name of the lock"),
-                        integer("place", "place in the queue, from 1"),
-                        text("name", "name of the session that waits"),
-                        integer("waited_ms", "time waited so far"),
-                    ]
-                }
-            }
+            Table::Runs => RUNS,
+            Table::Schedules => SCHEDULES,
+            Table::Sessions => SESSIONS,
+            Table::Waiters => WAITERS,
         }
     }
 }
+
+const ATTENTION: &[Column] = &[
+    text("id", "row of docs/operations.md"),
+    text("level", "`bad`, `warn` or `off`"),
+    text("title", "what it is"),
+    text("text", "explanation and remedy"),
+    instant("since", "first seen by the process that answers"),
+    text("command", "command that helps"),
+];
+
+const GATES: &[Column] = &[
+    text("node", "process that has the gate"),
+    text("name", "name of the gate"),
+    text("state", "`open`, `draining`, `closed`; `unknown` in a silent process"),
+    integer("epoch", "epoch of its lease, or of the last one"),
+    integer("remaining_ms", "time that the lease has left"),
+    integer("refused", "writes refused in the last hour"),
+    text("reason", "reason for which it is not open"),
+];
+
+const LEASES: &[Column] = &[
+    text("office", "name of the office"),
+    text("holder", "node that has it"),
+    integer("epoch", "number that grows with each holder"),
+    integer("remaining_ms", "time for which the holder may still act"),
+];
+
+const LOCKS: &[Column] = &[
+    integer("token", "fencing token"),
+    text("key", "name of the lock"),
+    text("holder", "name of the holder's session"),
+    integer("session", "number of that session"),
+    text("mode", "`exclusive`, `shared`, or permits such as `2 of 3`"),
+    integer("held_ms", "time since the grant"),
+    integer("remaining_ms", "time that the grant lives without a renewal"),
+    integer("waiters", "requests that wait for the lock"),
+    text("metadata", "text that the holder has attached"),
+];
+
+const MEMBERS: &[Column] = &[
+    text("name", "node id"),
+    text("address", "address for other processes"),
+    text("state", "`answers`, `silent`; `unknown` without a cluster's answer"),
+    boolean("leader", "it leads"),
+    boolean("voter", "its vote counts"),
+    integer("behind", "log entries that it lacks"),
+    text("version", "version of the library"),
+];
+
+const MIGRATIONS: &[Column] = &[
+    integer("id", "number of the migration"),
+    text("shard", "shards that move; null for a member"),
+    text("source", "group or member that gives its place"),
+    text("target", "group or member that takes it"),
+    text("step", "`copy`, `fence`, `clean`, `learn`, `replace` or `undo`"),
+    integer("copied_bytes", "bytes copied"),
+    integer("total_bytes", "bytes to be copied, as far as they are known"),
+    integer("age_ms", "time since the order"),
+    integer("idle_ms", "time since the last progress"),
+    text("note", "explanation by the source's leader"),
+];
+
+const PEERS: &[Column] = &[
+    text("node", "process that answers"),
+    text("peer", "node id of the other process"),
+    text("state", "`alive`, `suspect`, `dead` or `left`; without gossip one of the first two"),
+    text("breaker", "`open` while requests to it fail at once"),
+    integer("since_ms", "time for which the state has been known"),
+    text("address", "address at which it is asked"),
+    integer("rtt_ms", "time until a member answered, rounded up"),
+];
+
+const CHANGES: &[Column] = &[
+    integer("version", "schema version that the change has made"),
+    text("id", "number of the change"),
+    text("by", "name of the session that committed it"),
+    integer("age_ms", "time since then"),
+    integer("steps", "number of its effects"),
+    boolean("settled", "no host uses an older definition"),
+    text("waits_for", "hosts that delay this"),
+];
+
+const HOSTS: &[Column] = &[
+    text("node", "name of the host"),
+    integer("applied", "last schema version that it has applied"),
+    integer("old_leases", "objects of which it uses older definitions"),
+    integer("oldest_ms", "time for which it has done so"),
+    text("stalled", "error because of which it does not follow"),
+];
+
+const OBJECTS: &[Column] = &[
+    integer("id", "number of the object"),
+    text("kind", "kind of the object"),
+    text("name", "name of the object"),
+    text("parent", "object to which it belongs"),
+    integer("version", "version of the object"),
+    integer("changed", "schema version at which it last changed"),
+    text("payload", "definition in the form of the hosts"),
+];
+
+const RUNS: &[Column] = &[
+    integer("run", "number of the run"),
+    integer("token", "fencing token of the attempt; null before it begins"),
+    text("schedule", "id of the schedule"),
+    text("target", "node or shard; null for a singleton"),
+    instant("tick", "time for which it runs"),
+    integer("attempt", "number of the attempt"),
+    text("node", "node that has it"),
+    text("state", "state of the run"),
+    real("progress", "from 0 to 1"),
+    text("reason", "reason for which it waits or stops"),
+];
+
+const SCHEDULES: &[Column] = &[
+    text("id", "id of the schedule"),
+    boolean("enabled", "it is switched on"),
+    boolean("paused", "nothing of it starts until it is resumed"),
+    instant("next_fire", "next tick"),
+    instant("last_tick", "tick of the last run that has ended"),
+    text("last_state", "end of that run"),
+];
+
+const SESSIONS: &[Column] = &[
+    integer("id", "number of the session"),
+    text("name", "node id, or the name that its owner gave"),
+    integer("ttl_ms", "time that it lives without a renewal"),
+    integer("remaining_ms", "time that it has left"),
+];
+
+const WAITERS: &[Column] = &[
+    integer("request", "number of the request within its session"),
+    text("key", "name of the lock"),
+    integer("place", "place in the queue, from 1"),
+    text("name", "name of the session that waits"),
+    integer("waited_ms", "time waited so far"),
+];
 
 const RANGES: &[Column] = &[
     integer("first", "first shard"),

@@ -71,7 +71,7 @@ fn every_prefix_of_a_statement_is_42601() {
 #[test]
 fn texts_are_read_in_all_their_forms() {
     let key = |text: &str| match parser::parse(&format!("RELEASE LOCK {text}")).unwrap() {
-        Statement::ReleaseLock(lock) => lock.key,
+        Statement::Admin(AdminStatement::ReleaseLock(lock)) => lock.key,
         other => panic!("{other:?}"),
     };
     assert_eq!(key("a/b-c.d:e"), b"a/b-c.d:e");
