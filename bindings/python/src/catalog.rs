@@ -1,10 +1,11 @@
 //! The catalog of a node, and hosts written in Python that keep data by its definitions.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedStr;
 use pyo3::types::{PyBytes, PyTuple};
+use tenure::base::sync::lock;
 use tenure::base::{Error, Result, Status};
 use tenure::node;
 use tenure::node::catalog::{
@@ -13,17 +14,12 @@ use tenure::node::catalog::{
 };
 
 use crate::args::{self, HostText};
-use crate::errors::{guard, raise};
+use crate::errors::{guard, host_error, raise};
 use crate::fork_safe::ForkSafe;
 use crate::host_calls::HostCalls;
 
 type BatchCalls = HostCalls<CatalogBatch, Result<()>>;
 type CheckCalls = HostCalls<Vec<CatalogStep>, Result<()>>;
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // The core leaves its objects whole when it panics, and poisons the node.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The host that the core has. The core drops it when the catalog is closed and no call is in
 /// progress.
@@ -180,9 +176,7 @@ impl CheckPlug {
 
     /// Reports the objection of the host, with the code of a status.
     fn failed(&self, number: u64, code: i32, message: HostText) {
-        let status =
-            Status::from_code(code).filter(|s| *s != Status::Ok).unwrap_or(Status::ServiceFailed);
-        self.0.answer(number, Err(Error::new(status, message.0)));
+        self.0.answer(number, Err(host_error(code, message.0)));
     }
 
     /// Lets every call fail from now on, also those in progress.

@@ -97,3 +97,9 @@ pub fn guard<T>(
         }
     }
 }
+
+/// Returns the error with which a callback of the host has failed.
+pub fn host_error(code: i32, message: String) -> Error {
+    let status = Status::from_code(code).filter(|s| *s != Status::Ok);
+    Error::new(status.unwrap_or(Status::ServiceFailed), message)
+}

@@ -5,21 +5,18 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyAny, PyBytes, PyDict};
-use tenure::base::{Error, Result, Status};
+use tenure::base::{Error, Status};
 use tenure::gate::{self, DenialReason, GateEvent, GateMode, WriteClass};
 use tenure::node;
 
 use crate::args;
-use crate::errors::{guard, invalid, raise, raise_because};
-use crate::fork_safe::ForkSafe;
+use crate::errors::{invalid, raise, raise_because};
+use crate::fork_safe::NodeBound;
 use crate::json::to_json;
 
 /// A gate of a node.
 #[pyclass(frozen, module = "tenure._core")]
-pub struct Gate {
-    inner: ForkSafe<node::Gate>,
-    node: ForkSafe<node::Node>,
-}
+pub struct Gate(pub NodeBound<node::Gate>);
 
 /// The exception for a refused write. Three of the reasons concern the whole process or node,
 /// and have exceptions of their own.
@@ -52,61 +49,46 @@ pub fn write_class(py: Python<'_>, name: &str) -> PyResult<WriteClass> {
     }
 }
 
-impl Gate {
-    pub fn new(inner: node::Gate, node: node::Node) -> Gate {
-        Gate { inner: ForkSafe::new(inner), node: ForkSafe::new(node) }
-    }
-
-    fn call<T: Send>(
-        &self,
-        py: Python<'_>,
-        f: impl FnOnce(&node::Gate) -> Result<T> + Send,
-    ) -> PyResult<T> {
-        let gate = self.inner.get(py)?;
-        guard(py, |why| self.node.poison(why), || py.detach(|| f(gate)))
-    }
-}
-
 #[pymethods]
 impl Gate {
     /// Name of the gate within its node.
     #[getter]
     fn name(&self, py: Python<'_>) -> PyResult<String> {
-        Ok(self.inner.get(py)?.name().to_owned())
+        Ok(self.0.object.get(py)?.name().to_owned())
     }
 
     /// Mode of the gate, which says what a closed gate does.
     #[getter]
     fn mode(&self, py: Python<'_>) -> PyResult<&'static str> {
-        Ok(self.inner.get(py)?.mode().name())
+        Ok(self.0.object.get(py)?.mode().name())
     }
 
     /// Changes the gate's mode.
     fn set_mode(&self, py: Python<'_>, mode: &Bound<'_, PyAny>) -> PyResult<()> {
         let mode: GateMode = args::utf8("mode", mode)?.parse().map_err(|e| raise(py, &e))?;
-        self.call(py, |g| g.set_mode(mode))
+        self.0.call(py, |g| g.set_mode(mode))
     }
 
     /// Asks to admit a write; returns the permit.
     fn enter(&self, py: Python<'_>, write_class: &Bound<'_, PyAny>) -> PyResult<Permit> {
         let class = self::write_class(py, args::utf8("write_class", write_class)?)?;
-        let gate = self.inner.get(py)?.cell();
+        let gate = self.0.object.get(py)?.cell();
         gate.enter_class(class).map(Permit::new).map_err(|reason| denied(py, reason))
     }
 
     /// The epoch under which a write would be admitted now.
     fn check(&self, py: Python<'_>) -> PyResult<u64> {
-        self.inner.get(py)?.cell().check().map_err(|reason| denied(py, reason))
+        self.0.object.get(py)?.cell().check().map_err(|reason| denied(py, reason))
     }
 
     /// Returns whether a write would be admitted now.
     fn is_open(&self, py: Python<'_>) -> bool {
-        self.inner.get(py).is_ok_and(|gate| gate.cell().check().is_ok())
+        self.0.object.get(py).is_ok_and(|gate| gate.cell().check().is_ok())
     }
 
     /// Refuses an epoch below the highest one seen.
     fn check_epoch(&self, py: Python<'_>, epoch: u64) -> PyResult<()> {
-        self.call(py, |g| g.check_epoch(epoch))
+        self.0.call(py, |g| g.check_epoch(epoch))
     }
 
     /// Grants or renews the lease; returns the fields of `tenure.HeartbeatReply`.
@@ -119,7 +101,7 @@ impl Gate {
     ) -> PyResult<ReplyFields> {
         let ttl = args::duration("ttl", ttl)?;
         let ttl_ns = u64::try_from(ttl.as_nanos()).map_err(|_| invalid(py, "ttl", "too long"))?;
-        let reply = self.call(py, |g| g.heartbeat(&gate::Heartbeat { epoch, ttl_ns, nonce }))?;
+        let reply = self.0.call(py, |g| g.heartbeat(&gate::Heartbeat { epoch, ttl_ns, nonce }))?;
         let lease = reply.grant;
         Ok((
             lease.accepted,
@@ -133,23 +115,23 @@ impl Gate {
 
     /// A nonce for a heartbeat.
     fn next_nonce(&self, py: Python<'_>) -> PyResult<u64> {
-        self.call(py, node::Gate::next_nonce)
+        self.0.call(py, node::Gate::next_nonce)
     }
 
     /// Reports an epoch that was seen elsewhere, and its holder.
     fn observe(&self, py: Python<'_>, epoch: u64, holder: &str) -> PyResult<()> {
-        self.call(py, |g| g.observe(epoch, holder))
+        self.0.call(py, |g| g.observe(epoch, holder))
     }
 
     /// Reports that the host is alive.
     fn beat(&self, py: Python<'_>) -> PyResult<()> {
-        self.inner.get(py)?.beat();
+        self.0.object.get(py)?.beat();
         Ok(())
     }
 
     /// Drops the lease.
     fn reset(&self, py: Python<'_>) -> PyResult<()> {
-        self.call(py, node::Gate::reset)
+        self.0.call(py, node::Gate::reset)
     }
 
     /// Campaigns for an office.
@@ -165,53 +147,53 @@ impl Gate {
             args::duration("ttl", ttl)?,
             args::bytes("metadata", metadata)?,
         );
-        self.call(py, |g| g.hold_as(key, ttl, metadata))
+        self.0.call(py, |g| g.hold_as(key, ttl, metadata))
     }
 
     /// Holder of the office campaigned for: the fields of `tenure.Leader`.
     fn leader<'py>(&self, py: Python<'py>) -> PyResult<Option<(String, u64, Bound<'py, PyBytes>)>> {
-        let leader = self.call(py, |g| Ok(g.leader()))?;
+        let leader = self.0.call(py, |g| Ok(g.leader()))?;
         Ok(leader.map(|l| (l.node, l.token.0, PyBytes::new(py, &l.value))))
     }
 
     /// Stops admitting writes, and waits until none is in flight.
     fn drain(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
         let timeout = args::duration("timeout", timeout)?;
-        self.call(py, |g| g.drain(timeout))
+        self.0.call(py, |g| g.drain(timeout))
     }
 
     /// Ends a drain. Writes are admitted again.
     fn cancel_drain(&self, py: Python<'_>) -> PyResult<()> {
-        self.call(py, node::Gate::cancel_drain)
+        self.0.call(py, node::Gate::cancel_drain)
     }
 
     /// Waits until every write that is in flight now has ended.
     fn grace(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
         let timeout = args::duration("timeout", timeout)?;
-        self.call(py, |g| g.grace(timeout))
+        self.0.call(py, |g| g.grace(timeout))
     }
 
     /// Drains the gate and releases the office.
     fn resign(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
         let timeout = args::duration("timeout", timeout)?;
-        self.call(py, |g| g.resign(timeout))
+        self.0.call(py, |g| g.resign(timeout))
     }
 
     /// As `resign`, with the successor's name.
     fn resign_to(&self, py: Python<'_>, node: &str, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
         let timeout = args::duration("timeout", timeout)?;
-        self.call(py, |g| g.resign_to(node, timeout))
+        self.0.call(py, |g| g.resign_to(node, timeout))
     }
 
     /// The gate's state and counts, as JSON.
     fn status(&self, py: Python<'_>) -> PyResult<String> {
-        let gate = self.inner.get(py)?;
+        let gate = self.0.object.get(py)?;
         to_json(py, &gate.status())
     }
 
     /// Closes the gate for good.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
-        self.call(py, node::Gate::close)
+        self.0.call(py, node::Gate::close)
     }
 }
 

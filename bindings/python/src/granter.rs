@@ -3,19 +3,14 @@
 use std::time::Duration;
 
 use pyo3::prelude::*;
-use tenure::base::Result;
 use tenure::node;
 
 use crate::args;
-use crate::errors::guard;
-use crate::fork_safe::ForkSafe;
+use crate::fork_safe::NodeBound;
 
 /// A granter.
 #[pyclass(frozen, module = "tenure._core")]
-pub struct Granter {
-    inner: ForkSafe<node::Granter>,
-    node: ForkSafe<node::Node>,
-}
+pub struct Granter(pub NodeBound<node::Granter>);
 
 /// The fields of `tenure.Order`, in its order.
 type OrderFields = (u64, f64, Option<u64>, String, f64);
@@ -33,32 +28,17 @@ pub fn promise_fields(p: node::Promise) -> PromiseFields {
     )
 }
 
-impl Granter {
-    pub fn new(inner: node::Granter, node: node::Node) -> Granter {
-        Granter { inner: ForkSafe::new(inner), node: ForkSafe::new(node) }
-    }
-
-    fn call<T: Send>(
-        &self,
-        py: Python<'_>,
-        f: impl FnOnce(&node::Granter) -> Result<T> + Send,
-    ) -> PyResult<T> {
-        let granter = self.inner.get(py)?;
-        guard(py, |why| self.node.poison(why), || py.detach(|| f(granter)))
-    }
-}
-
 #[pymethods]
 impl Granter {
     /// The granter's term: the fencing token of its lock.
     #[getter]
     fn term(&self) -> u64 {
-        self.inner.term().0
+        self.0.object.term().0
     }
 
     /// Returns whether the granter holds its lock.
     fn in_office(&self, py: Python<'_>) -> PyResult<bool> {
-        self.call(py, |g| Ok(g.in_office()))
+        self.0.call(py, |g| Ok(g.in_office()))
     }
 
     /// Gives an office to a holder; returns the new epoch.
@@ -70,7 +50,7 @@ impl Granter {
         epoch: Option<u64>,
     ) -> PyResult<u64> {
         let office = args::bytes("office", office)?;
-        self.call(py, |g| g.promote(office, holder, epoch))
+        self.0.call(py, |g| g.promote(office, holder, epoch))
     }
 
     /// Promises the holder another ttl; returns the fields of `tenure.Order`.
@@ -83,14 +63,14 @@ impl Granter {
     ) -> PyResult<OrderFields> {
         let (office, ttl): (_, Duration) =
             (args::bytes("office", office)?, args::duration("ttl", ttl)?);
-        let o = self.call(py, |g| g.heartbeat(office, ttl, nonce))?;
+        let o = self.0.call(py, |g| g.heartbeat(office, ttl, nonce))?;
         Ok((o.epoch, o.ttl.as_secs_f64(), o.nonce, o.holder, o.promised.as_secs_f64()))
     }
 
     /// Records that the holder has stepped down.
     fn acknowledge(&self, py: Python<'_>, office: &Bound<'_, PyAny>, epoch: u64) -> PyResult<()> {
         let office = args::bytes("office", office)?;
-        self.call(py, |g| g.acknowledge(office, epoch))
+        self.0.call(py, |g| g.acknowledge(office, epoch))
     }
 
     /// The promise that is recorded for an office.
@@ -100,11 +80,11 @@ impl Granter {
         office: &Bound<'_, PyAny>,
     ) -> PyResult<Option<PromiseFields>> {
         let office = args::bytes("office", office)?;
-        Ok(self.call(py, |g| g.promise(office))?.map(promise_fields))
+        Ok(self.0.call(py, |g| g.promise(office))?.map(promise_fields))
     }
 
     /// Releases the granter's lock.
     fn resign(&self, py: Python<'_>) -> PyResult<()> {
-        self.call(py, node::Granter::resign)
+        self.0.call(py, node::Granter::resign)
     }
 }

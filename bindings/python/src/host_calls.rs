@@ -6,12 +6,13 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use pyo3::prelude::*;
 
 use crate::errors::invalid;
+use tenure::base::sync::lock;
 
 struct CallQueue<C, A> {
     waiting: VecDeque<(u64, C)>,
@@ -42,16 +43,11 @@ impl<C, A> Default for HostCalls<C, A> {
 }
 
 impl<C: Send, A: Send> HostCalls<C, A> {
-    fn lock(&self) -> MutexGuard<'_, CallQueue<C, A>> {
-        // A poisoned lock does no harm: the queue is whole after every step.
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Leaves a call and waits for its answer; `None` once the calls are closed.
     pub fn call(&self, call: C) -> Option<A> {
         let (tx, rx) = sync_channel(1);
         {
-            let mut queue = self.lock();
+            let mut queue = lock(&self.queue);
             if queue.closed {
                 return None;
             }
@@ -71,7 +67,7 @@ impl<C: Send, A: Send> HostCalls<C, A> {
         let idle =
             Duration::try_from_secs_f64(idle).map_err(|_| invalid(py, "idle", "is no duration"))?;
         Ok(py.detach(|| {
-            let mut queue = self.lock();
+            let mut queue = lock(&self.queue);
             queue.idle += 1;
             let nothing = |q: &mut CallQueue<C, A>| q.waiting.is_empty() && !q.closed;
             loop {
@@ -94,7 +90,7 @@ impl<C: Send, A: Send> HostCalls<C, A> {
 
     /// Returns the answer to a call.
     pub fn answer(&self, id: u64, answer: A) {
-        let tx = self.lock().reply_senders.remove(&id);
+        let tx = lock(&self.queue).reply_senders.remove(&id);
         if let Some(tx) = tx {
             // Fails only when the calls were closed meanwhile, and no caller waits.
             let _ = tx.send(answer);
@@ -104,7 +100,7 @@ impl<C: Send, A: Send> HostCalls<C, A> {
     /// Lets every call fail from now on, also those in progress.
     pub fn close(&self) {
         let dropped = {
-            let mut queue = self.lock();
+            let mut queue = lock(&self.queue);
             queue.closed = true;
             (std::mem::take(&mut queue.waiting), std::mem::take(&mut queue.reply_senders))
         };

@@ -11,13 +11,14 @@
 use std::collections::VecDeque;
 use std::ptr;
 use std::sync::atomic::{AtomicI64, AtomicPtr, AtomicU64, Ordering::SeqCst};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use pyo3::exceptions::PyImportError;
 use pyo3::ffi;
 use pyo3::prelude::*;
 use tenure::base::Error;
+use tenure::base::sync::lock;
 use tenure::node::Event;
 use tenure::node::orchestrator::TaskContext;
 
@@ -86,14 +87,9 @@ impl<T> Default for Mailbox<T> {
 }
 
 impl<T> Mailbox<T> {
-    fn lock(&self) -> MutexGuard<'_, MailboxQueue<T>> {
-        // A poisoned lock does no harm: the queue is whole after every step.
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds an item. Returns false when there are `most` items already.
     fn push(&self, item: T, most: usize) -> bool {
-        let mut queue = self.lock();
+        let mut queue = lock(&self.queue);
         if queue.closed {
             // The item is dropped outside the lock, because this may release a lock of the core.
             drop(queue);
@@ -113,7 +109,7 @@ impl<T> Mailbox<T> {
         let empty = |q: &mut MailboxQueue<T>| q.items.is_empty() && !q.closed;
         let (mut queue, _) = self
             .filled
-            .wait_timeout_while(self.lock(), timeout, empty)
+            .wait_timeout_while(lock(&self.queue), timeout, empty)
             .unwrap_or_else(PoisonError::into_inner);
         if queue.closed && queue.items.is_empty() {
             return None;
@@ -123,7 +119,7 @@ impl<T> Mailbox<T> {
 
     /// Refuses new items. Those that wait can still be taken out.
     fn close(&self) {
-        self.lock().closed = true;
+        lock(&self.queue).closed = true;
         self.filled.notify_all();
     }
 }

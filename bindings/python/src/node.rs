@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
-use tenure::base::{Config, Status};
+use tenure::base::{Config, Key, SessionId, Status, Token};
 use tenure::node::{self, Event, GossipKeyChange};
 use tenure::ops::{self, OpsRequest};
 
 use crate::args;
 use crate::catalog::{Catalog, CatalogPlug, CheckPlug};
 use crate::errors::{guard, invalid, raise};
-use crate::fork_safe::ForkSafe;
+use crate::fork_safe::{ForkSafe, NodeBound};
 use crate::gate::Gate;
 use crate::granter::{Granter, PromiseFields, promise_fields};
 use crate::inbox::{self, InboxItem};
@@ -247,7 +247,7 @@ impl Node {
         let name = args::utf8("name", name)?;
         let over = config(py, settings)?;
         let gate = self.call(py, |n| n.gate(name, &over))?;
-        Ok(Gate::new(gate, self.inner.get(py)?.clone()))
+        Ok(Gate(NodeBound::new(gate, self.inner.get(py)?.clone())))
     }
 
     /// Waits for the granter's lock; returns the granter.
@@ -261,7 +261,7 @@ impl Node {
         let (lock, ttl) = (args::bytes("lock", lock)?, args::duration("ttl", ttl)?);
         let timeout = args::timeout(timeout)?;
         let granter = self.call(py, |n| n.granter(lock, ttl, timeout))?;
-        Ok(Granter::new(granter, self.inner.get(py)?.clone()))
+        Ok(Granter(NodeBound::new(granter, self.inner.get(py)?.clone())))
     }
 
     /// Lists what granters have promised.
@@ -439,26 +439,23 @@ impl Node {
 /// The fields of `tenure.Event` that the event gives, by name.
 pub fn event_fields<'py>(py: Python<'py>, event: &Event) -> PyResult<Bound<'py, PyDict>> {
     let fields = PyDict::new(py);
+    let set_grant = |kind: &str, session: &SessionId, key: &Key, token: &Token| {
+        fields.set_item("kind", kind)?;
+        fields.set_item("session", session.0)?;
+        fields.set_item("key", PyBytes::new(py, key.as_bytes()))?;
+        fields.set_item("token", token.0)
+    };
     match event {
         Event::AtRisk { session, key, token, remaining } => {
-            fields.set_item("kind", "at_risk")?;
-            fields.set_item("session", session.0)?;
-            fields.set_item("key", PyBytes::new(py, key.as_bytes()))?;
-            fields.set_item("token", token.0)?;
+            set_grant("at_risk", session, key, token)?;
             fields.set_item("remaining", remaining.as_secs_f64())?;
         }
         Event::Lost { session, key, token, reason } => {
-            fields.set_item("kind", "lost")?;
-            fields.set_item("session", session.0)?;
-            fields.set_item("key", PyBytes::new(py, key.as_bytes()))?;
-            fields.set_item("token", token.0)?;
+            set_grant("lost", session, key, token)?;
             fields.set_item("reason", reason.as_str())?;
         }
         Event::RevokeRequested { session, key, token, by, why, force_after } => {
-            fields.set_item("kind", "revoke_requested")?;
-            fields.set_item("session", session.0)?;
-            fields.set_item("key", PyBytes::new(py, key.as_bytes()))?;
-            fields.set_item("token", token.0)?;
+            set_grant("revoke_requested", session, key, token)?;
             fields.set_item("by", by)?;
             fields.set_item("reason", why)?;
             fields.set_item("remaining", force_after.map(|t| t.as_secs_f64()))?;

@@ -9,7 +9,7 @@ use tenure::base::{Error, Result, Status};
 use tenure::plug::{AcquireOutcome, Capabilities, LockService, ReportedHolder};
 
 use crate::args::{self, HostText};
-use crate::errors::invalid;
+use crate::errors::{host_error, invalid};
 use crate::host_calls::HostCalls;
 
 /// Answer of the service to a call.
@@ -215,9 +215,7 @@ impl Plug {
 
     /// Answers a call with an error.
     fn failed(&self, number: u64, code: i32, message: HostText) {
-        let status =
-            Status::from_code(code).filter(|s| *s != Status::Ok).unwrap_or(Status::ServiceFailed);
-        self.answer(number, ServiceAnswer::Failed(Error::new(status, message.0)));
+        self.answer(number, ServiceAnswer::Failed(host_error(code, message.0)));
     }
 
     /// Lets every call fail from now on, also those in progress.

@@ -15,8 +15,8 @@ use tenure::node::shards::{
 };
 
 use crate::args::{self, HostText};
-use crate::errors::{guard, raise, raise_because};
-use crate::fork_safe::ForkSafe;
+use crate::errors::{guard, host_error, raise, raise_because};
+use crate::fork_safe::NodeBound;
 use crate::gate::{self, Permit, denied};
 use crate::host_calls::HostCalls;
 
@@ -200,9 +200,7 @@ impl ShardPlug {
 
     /// Answers a call with an error.
     fn failed(&self, number: u64, code: i32, message: HostText) {
-        let status =
-            Status::from_code(code).filter(|s| *s != Status::Ok).unwrap_or(Status::ServiceFailed);
-        self.0.answer(number, HostReply::Failed(Error::new(status, message.0)));
+        self.0.answer(number, HostReply::Failed(host_error(code, message.0)));
     }
 
     /// Lets every call fail from now on, also those in progress.
@@ -214,8 +212,7 @@ impl ShardPlug {
 /// The shards of a node.
 #[pyclass(frozen, module = "tenure._core")]
 pub struct Shards {
-    inner: ForkSafe<Core>,
-    node: ForkSafe<node::Node>,
+    inner: NodeBound<Core>,
     /// Words by which writers find their gates; `None` without a host.
     routes: Option<RouteRef>,
 }
@@ -244,20 +241,11 @@ impl Shards {
         let open = || py.detach(|| node.shards(host, &options));
         let inner = guard(py, |why| node.poison(why), open)?;
         let routes = inner.routes().ok();
-        Ok(Shards { inner: ForkSafe::new(inner), node: ForkSafe::new(node.clone()), routes })
-    }
-
-    fn call<T: Send>(
-        &self,
-        py: Python<'_>,
-        f: impl FnOnce(&Core) -> Result<T> + Send,
-    ) -> PyResult<T> {
-        let shards = self.inner.get(py)?;
-        guard(py, |why| self.node.poison(why), || py.detach(|| f(shards)))
+        Ok(Shards { inner: NodeBound::new(inner, node.clone()), routes })
     }
 
     fn routes(&self, py: Python<'_>) -> PyResult<RouteRef> {
-        self.inner.get(py)?;
+        self.inner.object.get(py)?;
         let none = || Error::new(Status::Misuse, "these shards were opened without a host");
         self.routes.ok_or_else(|| raise(py, &none()))
     }
@@ -269,7 +257,7 @@ impl Shards {
         wait: impl FnOnce(&Core, Duration) -> Result<()> + Send,
     ) -> PyResult<()> {
         let timeout = args::timeout(timeout)?.unwrap_or(Duration::MAX);
-        self.call(py, |s| wait(s, timeout))
+        self.inner.call(py, |s| wait(s, timeout))
     }
 }
 
@@ -277,7 +265,7 @@ impl Shards {
 impl Shards {
     /// Carries out an order given as JSON; returns the number of the move that has begun, or 0.
     fn order(&self, py: Python<'_>, order: &str) -> PyResult<u64> {
-        self.call(py, |s| s.execute(ShardCommand::from_json(order)?))
+        self.inner.call(py, |s| s.execute(ShardCommand::from_json(order)?))
     }
 
     /// Waits until a move has ended.
@@ -292,23 +280,23 @@ impl Shards {
 
     /// Answers a question with JSON.
     fn ask(&self, py: Python<'_>, what: &str, name: &str, number: u64) -> PyResult<String> {
-        self.call(py, |s| s.ask(what, name, number))
+        self.inner.call(py, |s| s.ask(what, name, number))
     }
 
     /// Place to which requests for a shard go: the fields of `tenure.ShardLocation`.
     fn location(&self, py: Python<'_>, shard: u32) -> PyResult<(String, String, String, u64)> {
-        let found = self.call(py, |s| s.location(shard))?;
+        let found = self.inner.call(py, |s| s.location(shard))?;
         Ok((found.group, found.node, found.address, found.epoch))
     }
 
     /// Members that have to confirm a write to a group.
     fn acks(&self, py: Python<'_>, group: &str) -> PyResult<Vec<String>> {
-        self.call(py, |s| s.acks(group)).map(|names| names.to_vec())
+        self.inner.call(py, |s| s.acks(group)).map(|names| names.to_vec())
     }
 
     /// Checks that data of a move may be written here.
     fn may_copy(&self, py: Python<'_>, number: u64, epoch: u64) -> PyResult<()> {
-        self.call(py, |s| s.may_copy(number, epoch))
+        self.inner.call(py, |s| s.may_copy(number, epoch))
     }
 
     /// Asks to admit a write to shards of one group; returns the gate's permit.
@@ -328,7 +316,7 @@ impl Shards {
         write_class: &Bound<'_, PyAny>,
     ) -> PyResult<Permit> {
         let class = gate::write_class(py, args::utf8("write_class", write_class)?)?;
-        let gate = self.call(py, |s| s.gate(group))?;
+        let gate = self.inner.call(py, |s| s.gate(group))?;
         gate.enter_class(class).map(Permit::new).map_err(|reason| denied(py, reason))
     }
 
@@ -339,7 +327,7 @@ impl Shards {
 
     /// Time of this node's clock at which a read begins, after the check of its level.
     fn begin_read(&self, py: Python<'_>, level: &str) -> PyResult<u64> {
-        self.call(py, |s| s.begin_read(level)).map(|read| read.began_us)
+        self.inner.call(py, |s| s.begin_read(level)).map(|read| read.began_us)
     }
 
     /// Decides whether this member may answer a read: the fields of `tenure.ReadDecision`.
@@ -351,7 +339,7 @@ impl Shards {
         shard: u32,
         applied: u64,
     ) -> PyResult<(&'static str, u64)> {
-        let decided = self.call(py, |s| {
+        let decided = self.inner.call(py, |s| {
             let read = ReadTicket { began_us, level: ReadLevel::parse(level)? };
             s.may_read(&read, shard, applied)
         })?;
@@ -365,29 +353,29 @@ impl Shards {
 
     /// Question to a leader.
     fn ask_reads(&self, py: Python<'_>, peer: &str) -> PyResult<Py<PyBytes>> {
-        let question = self.call(py, |s| s.ask_reads(peer))?;
+        let question = self.inner.call(py, |s| s.ask_reads(peer))?;
         Ok(PyBytes::new(py, &question).unbind())
     }
 
     /// Answer of a leader.
     fn answer_reads(&self, py: Python<'_>, question: &[u8]) -> PyResult<Py<PyBytes>> {
-        let answer = self.call(py, |s| s.answer_reads(question))?;
+        let answer = self.inner.call(py, |s| s.answer_reads(question))?;
         Ok(PyBytes::new(py, &answer).unbind())
     }
 
     /// Takes the answer of a leader.
     fn hear_reads(&self, py: Python<'_>, answer: &[u8]) -> PyResult<()> {
-        self.call(py, |s| s.hear_reads(answer))
+        self.inner.call(py, |s| s.hear_reads(answer))
     }
 
     /// Time up to which a group has no write in flight, UTC ms.
     fn closed_ms(&self, py: Python<'_>, group: &str) -> PyResult<u64> {
-        self.call(py, |s| s.closed_time(group))
+        self.inner.call(py, |s| s.closed_time(group))
     }
 
     /// Closes the shards.
     fn close(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
         let timeout = args::duration("timeout", timeout)?;
-        self.call(py, |s| s.close(timeout))
+        self.inner.call(py, |s| s.close(timeout))
     }
 }

@@ -7,31 +7,15 @@ use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use tenure::node::{self, PeerChange, WatchEvent};
 
-use crate::errors::{gets_signals, guard};
-use crate::fork_safe::ForkSafe;
+use crate::errors::gets_signals;
+use crate::fork_safe::NodeBound;
 use crate::inbox::{self, InboxItem};
 use crate::session::{SIGNAL_CHECK, UNDISTURBED};
 
 /// Part that watches of all kinds have in common.
-struct BaseWatch<E: 'static> {
-    inner: ForkSafe<node::Watch<E>>,
-    node: ForkSafe<node::Node>,
-}
+struct BaseWatch<E: 'static>(NodeBound<node::Watch<E>>);
 
 impl<E: Send + 'static> BaseWatch<E> {
-    fn new(inner: node::Watch<E>, node: node::Node) -> BaseWatch<E> {
-        BaseWatch { inner: ForkSafe::new(inner), node: ForkSafe::new(node) }
-    }
-
-    fn call<T: Send>(
-        &self,
-        py: Python<'_>,
-        f: impl FnOnce(&node::Watch<E>) -> tenure::base::Result<T> + Send,
-    ) -> PyResult<T> {
-        let watch = self.inner.get(py)?;
-        guard(py, |why| self.node.poison(why), || py.detach(|| f(watch)))
-    }
-
     /// Waits for the next event, in slices, so that Ctrl-C can end the wait. Returns `None` when
     /// no event came in time. The timeout `None` waits as long as it takes, 0 not at all.
     fn next(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<Option<E>> {
@@ -41,10 +25,10 @@ impl<E: Send + 'static> BaseWatch<E> {
         loop {
             let left = timeout.map(|t| t.saturating_sub(started.elapsed()));
             if left == Some(Duration::ZERO) {
-                return self.call(py, node::Watch::try_next);
+                return self.0.call(py, node::Watch::try_next);
             }
             let turn = left.map_or(look, |l| l.min(look));
-            if let Some(told) = self.call(py, |w| w.next(Some(turn)))? {
+            if let Some(told) = self.0.call(py, |w| w.next(Some(turn)))? {
                 return Ok(Some(told));
             }
             py.check_signals()?;
@@ -56,13 +40,13 @@ impl<E: Send + 'static> BaseWatch<E> {
 
     /// Puts `("ready", tag)` into the inbox whenever an event arrives and none was waiting.
     fn ring(&self, py: Python<'_>, tag: u64) -> PyResult<()> {
-        self.inner.get(py)?.on_ready(Arc::new(move || inbox::push(InboxItem::Ready { tag })));
+        self.0.object.get(py)?.on_ready(Arc::new(move || inbox::push(InboxItem::Ready { tag })));
         Ok(())
     }
 
     /// Ends the watch. Does nothing in a forked child.
     fn close(&self, py: Python<'_>) {
-        if let Ok(watch) = self.inner.get(py) {
+        if let Ok(watch) = self.0.object.get(py) {
             py.detach(|| watch.close());
         }
     }
@@ -74,7 +58,7 @@ pub struct Watch(BaseWatch<WatchEvent>);
 
 impl Watch {
     pub fn new(inner: node::Watch, node: node::Node) -> Watch {
-        Watch(BaseWatch::new(inner, node))
+        Watch(BaseWatch(NodeBound::new(inner, node)))
     }
 }
 
@@ -117,7 +101,7 @@ pub struct PeerWatch(BaseWatch<PeerChange>);
 
 impl PeerWatch {
     pub fn new(inner: node::Watch<PeerChange>, node: node::Node) -> PeerWatch {
-        PeerWatch(BaseWatch::new(inner, node))
+        PeerWatch(BaseWatch(NodeBound::new(inner, node)))
     }
 }
 
