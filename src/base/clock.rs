@@ -186,6 +186,7 @@ impl VirtualClock {
 
     /// Simulates slewing by time synchronisation: RAW moves on by `ns`, the other clocks by
     /// `slewed_ns`.
+    #[cfg(test)]
     pub fn slew(&self, ns: u64, slewed_ns: u64) {
         self.0.raw.fetch_add(ns, SeqCst);
         self.0.boottime.fetch_add(slewed_ns, SeqCst);

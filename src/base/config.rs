@@ -522,11 +522,6 @@ impl Config {
         merged
     }
 
-    /// Returns whether the setting was given a value.
-    pub fn is_set(&self, name: &str) -> bool {
-        self.values.contains_key(name)
-    }
-
     /// A [`SettingType::Number`] setting's value.
     ///
     /// # Errors
@@ -623,7 +618,7 @@ mod tests {
         let mut c = Config::new();
         for name in ["data_dir", "connect", "peers", "tls_ca", "node_id"] {
             assert_eq!(c.set(name, "").unwrap_err().status(), Status::InvalidArgument, "{name}");
-            assert!(!c.is_set(name), "{name}");
+            assert_eq!(c.get(name).unwrap(), "", "{name}");
         }
         c.set("gate.watchdog", "").unwrap();
     }

@@ -62,11 +62,13 @@ impl DurationSummary {
 
     /// Returns the upper bound of the class in which the quantile `p` lies; `None` without
     /// durations. For the last class it is the lower bound.
+    #[cfg(test)]
     pub fn quantile_s(&self, p: f64) -> Option<f64> {
         self.nth_s((self.count() as f64 * p).ceil() as u64)
     }
 
-    /// As [`DurationSummary::quantile_s`], for the `nth` duration, the shortest one first.
+    /// Returns the upper bound of the class in which the `nth` shortest duration lies; `None`
+    /// without so many durations. For the last class it is the lower bound.
     pub fn nth_s(&self, nth: u64) -> Option<f64> {
         let (mut seen, mut below) = (0, 0.0);
         for (bound, count) in &self.buckets {

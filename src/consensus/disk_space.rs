@@ -44,12 +44,6 @@ struct DiskSpaceState {
 #[derive(Clone, Default)]
 pub struct DiskSpace(Option<Arc<DiskSpaceState>>);
 
-impl std::fmt::Debug for DiskSpace {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("DiskSpace").field("is_short", &self.is_short()).finish()
-    }
-}
-
 /// Returns whether an operation could not begin for want of space, file descriptors or memory.
 pub(super) fn lacks_room(error: &Error) -> bool {
     error.status() == Status::Limit && is_shortage(error.os_errno())

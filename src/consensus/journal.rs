@@ -270,6 +270,7 @@ impl JournalIndex {
     }
 
     /// Index after the last entry whose record has at most this number.
+    #[cfg(test)]
     pub fn end_upto(&self, number: u64) -> u64 {
         self.first + self.slots.partition_point(|slot| slot.number <= number) as u64
     }

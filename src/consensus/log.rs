@@ -66,17 +66,10 @@ enum LogJob {
 }
 
 /// Carries out the jobs of the log.
-#[derive(Debug)]
 enum LogWriter {
     Thread(Sender<LogJob>),
     /// The calling thread carries out each job. For simulations, which have one thread.
     Inline(Box<LogWriterState>),
-}
-
-impl Debug for LogJob {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Job")
-    }
 }
 
 struct RaftLogState {
@@ -346,12 +339,6 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     /// that fails ends the log. The snapshot that replaces the entries is durable already.
     async fn purge(&mut self, upto: RaftEntryId) -> io::Result<()> {
         self.mark(true, |index| index.purge(upto.into()), Box::new(|_| ()))
-    }
-}
-
-impl Debug for LogWriterState {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Writing").field("dead", &self.dead).finish_non_exhaustive()
     }
 }
 

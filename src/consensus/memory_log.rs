@@ -76,10 +76,6 @@ impl LogStore for MemoryLog {
         Ok(())
     }
 
-    fn truncate_after(&mut self, _index: u64) -> Result<()> {
-        Err(Status::Internal.into())
-    }
-
     fn purge_upto(&mut self, index: u64) -> Result<()> {
         self.sync()?;
         self.with(|r| {
@@ -109,10 +105,6 @@ impl LogStore for MemoryLog {
 
     fn last_index(&self) -> u64 {
         self.with(|r| r.first + r.all.len() as u64)
-    }
-
-    fn max_record(&self) -> usize {
-        64 << 20
     }
 
     fn max_batch(&self) -> usize {

@@ -26,14 +26,6 @@ impl Default for ElectionTiming {
     }
 }
 
-impl ElectionTiming {
-    /// Returns shorter times, for machines whose disks and schedulers are fast enough for them.
-    pub fn tuned() -> ElectionTiming {
-        let ms = Duration::from_millis;
-        ElectionTiming { heartbeat: ms(16), election_min: ms(50), election_max: ms(100) }
-    }
-}
-
 /// Options of a member.
 #[derive(Clone, Debug)]
 pub struct ConsensusOptions {

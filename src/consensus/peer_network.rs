@@ -120,12 +120,6 @@ pub struct PeerNetwork {
     peers: Mutex<BTreeMap<(String, String), Peer>>,
 }
 
-impl std::fmt::Debug for PeerNetwork {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("PeerNetwork").field("net", &self.net).finish_non_exhaustive()
-    }
-}
-
 impl PeerNetwork {
     /// Listens at the addresses `doors`. `server` answers the requests of nodes, and `clients`
     /// those of clients. Must be called inside the member's runtime. Also returns the address

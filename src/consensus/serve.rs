@@ -34,12 +34,6 @@ use crate::ledger::Request;
 #[derive(Clone, Default)]
 pub struct PeerServer(Arc<OnceLock<Weak<MemberCore>>>);
 
-impl std::fmt::Debug for PeerServer {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("PeerServer").field("started", &self.0.get().is_some()).finish()
-    }
-}
-
 impl PeerServer {
     /// Answers one request. `from` is the name and the disk of the node at the other end of the
     /// connection, if they are known. The future must be polled inside the member's runtime.

@@ -190,7 +190,7 @@ pub(super) fn store_with(
     })?;
     let bytes = parts.iter().map(|p| p.len() as u64).sum();
     let head = SnapshotHead { index: last.index, clock_ms: state.ledger.clock_ms() };
-    store.save_snapshot_with(head, &mut parts.into_iter().map(Ok), values)?;
+    store.save_snapshot(head, &mut parts.into_iter().map(Ok), values)?;
     Ok(bytes)
 }
 

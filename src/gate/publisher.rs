@@ -181,11 +181,6 @@ impl Publisher {
         self.options.clock == ClockPolicy::Tsc && !self.calibration.failed()
     }
 
-    /// The gate's settings.
-    pub fn options(&self) -> &GateOptions {
-        &self.options
-    }
-
     /// Changes the behaviour of the gate while it is closed. `disabled` lets every write in at
     /// once.
     ///

@@ -200,6 +200,7 @@ impl Ledger {
     }
 
     /// Returns the grants of a session, ordered by token.
+    #[cfg(test)]
     pub fn held_by(&self, session: SessionId) -> Vec<SessionGrant> {
         self.first_grants(session, usize::MAX)
     }
@@ -416,6 +417,7 @@ impl Ledger {
     }
 
     /// Answers a query of the orchestrator's state.
+    #[cfg(test)]
     pub fn ask(&self, query: &schedules::OrchQuery) -> schedules::OrchQueryResult {
         lock(&self.common.components.schedules).ask(query, self.clock.now())
     }

@@ -201,6 +201,7 @@ impl Detector {
     }
 
     /// Returns the state of a peer.
+    #[cfg(test)]
     pub fn state_of(&self, name: &str) -> Option<PeerState> {
         self.table.find(name).filter(|peer| *peer != OWN).map(|peer| self.table[peer].state)
     }
@@ -212,6 +213,7 @@ impl Detector {
     }
 
     /// Returns this process's own incarnation.
+    #[cfg(test)]
     pub fn incarnation(&self) -> u64 {
         self.table[OWN].incarnation
     }

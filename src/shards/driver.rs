@@ -10,7 +10,7 @@ use crate::base::mutant::mutant;
 use crate::base::text::truncated;
 use crate::base::{Error, Result, SessionId, Status, Token};
 use crate::ledger::routes::{
-    DriveOp, GroupRow, KeptData, MISSING_MAX, MoveKind, MoveRow, MoveStep, NOTE_MAX, NodeState,
+    DriveOp, GroupRow, KeptData, MISSING_MAX, MoveKind, MoveRow, MoveStep, NOTE_MAX,
     RECOVERY_REVISIONS, RouteOutcome, RoutePage, RouteTable, ShardRun,
 };
 
@@ -294,6 +294,7 @@ impl ShardDriver {
     }
 
     /// Returns the leader of a group, as far as this node knows.
+    #[cfg(test)]
     pub fn leader(&self, group: &str) -> Option<&GroupLeader> {
         self.leaders.get(group)
     }
@@ -313,6 +314,7 @@ impl ShardDriver {
     }
 
     /// Returns the office under which this node leads a group, once its gate is open.
+    #[cfg(test)]
     pub fn office(&self, group: u32) -> Option<Token> {
         self.groups.get(self.table.group_name(group)).and_then(GroupDuty::leads)
     }
@@ -533,11 +535,6 @@ impl ShardDriver {
         let (commands, wake_us) = (view.commands, view.wake_us);
         let overdue_us = self.calls.values().map(|call| call.until_us).min();
         (commands, wake_us.min(overdue_us.unwrap_or(u64::MAX)))
-    }
-
-    /// Returns whether this node is drained, or about to leave.
-    pub fn is_drained(&self) -> bool {
-        self.table.nodes.get(&self.name).is_some_and(|node| node.state != NodeState::Active)
     }
 }
 

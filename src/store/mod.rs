@@ -42,7 +42,7 @@ pub trait LogStore: Send {
     /// After [`LogStore::sync`] they also survive a crash of the machine.
     ///
     /// # Errors
-    /// [`crate::base::Status::Limit`] when a record is longer than [`LogStore::max_record`] or
+    /// [`crate::base::Status::Limit`] when a record is longer than the store allows or
     /// there is no space. The log is then unchanged and stays usable, unless the batch was
     /// larger than [`LogStore::max_batch`]. [`crate::base::Status::Io`] when writing failed.
     /// Every later call then fails with [`crate::base::Status::Poisoned`].
@@ -65,13 +65,6 @@ pub trait LogStore: Send {
     fn sync_data(&mut self) -> Result<()> {
         self.sync()
     }
-
-    /// Removes the records after `index`. Durable after [`LogStore::sync`].
-    ///
-    /// # Errors
-    /// As [`LogStore::append`]; [`crate::base::Status::Internal`] for an index before the last
-    /// purged record or after [`LogStore::last_index`].
-    fn truncate_after(&mut self, index: u64) -> Result<()>;
 
     /// Removes the records up to `index`, which are no longer needed. Durable on return. A
     /// segment that holds no other records is reused for a later segment.
@@ -96,9 +89,6 @@ pub trait LogStore: Send {
 
     /// Index of the newest record; one less than [`LogStore::first_index`] when there is none.
     fn last_index(&self) -> u64;
-
-    /// Length of the longest record that can be appended, bytes.
-    fn max_record(&self) -> usize;
 
     /// Size of the largest batch that is appended as a whole or not at all, in bytes of
     /// records. If space runs out, a part of a larger batch may be written, which ends the log.
@@ -140,23 +130,12 @@ pub trait StateStore: Send + Sync {
     ) -> Result<Option<SnapshotHead>>;
 
     /// Replaces the stored snapshot. Durable on return. On an error the old snapshot stays.
+    /// `values` are stored in the same commit.
     ///
     /// # Errors
     /// [`crate::base::Status::Limit`] for lack of space, [`crate::base::Status::Io`], or an
     /// error in `parts`.
     fn save_snapshot(
-        &self,
-        head: SnapshotHead,
-        parts: &mut dyn Iterator<Item = Result<Vec<u8>>>,
-    ) -> Result<()> {
-        self.save_snapshot_with(head, parts, &[])
-    }
-
-    /// As [`StateStore::save_snapshot`], and sets the values of these keys in the same commit.
-    ///
-    /// # Errors
-    /// As [`StateStore::save_snapshot`].
-    fn save_snapshot_with(
         &self,
         head: SnapshotHead,
         parts: &mut dyn Iterator<Item = Result<Vec<u8>>>,

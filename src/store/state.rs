@@ -360,7 +360,7 @@ impl StateStore for RedbState {
         })
     }
 
-    fn save_snapshot_with(
+    fn save_snapshot(
         &self,
         head: SnapshotHead,
         parts: &mut dyn Iterator<Item = Result<Vec<u8>>>,
@@ -435,7 +435,7 @@ mod tests {
 
     fn save(state: &RedbState, index: u64) -> Result<()> {
         let (head, parts) = snapshot(index);
-        state.save_snapshot(head, &mut parts.into_iter().map(Ok))
+        state.save_snapshot(head, &mut parts.into_iter().map(Ok), &[])
     }
 
     fn load(state: &RedbState) -> Result<Option<u64>> {
@@ -590,7 +590,7 @@ mod tests {
         save(&state, 3).unwrap();
         disk.set_capacity(disk.used() + 1000);
         let (head, big) = (snapshot(3).0, vec![1; 8 << 20]);
-        let e = state.save_snapshot(head, &mut std::iter::once(Ok(big))).unwrap_err();
+        let e = state.save_snapshot(head, &mut std::iter::once(Ok(big)), &[]).unwrap_err();
         assert_eq!(e.status(), Status::Limit, "{e}");
         assert_eq!(load(&state).unwrap(), Some(3));
         disk.set_capacity(u64::MAX);

@@ -86,7 +86,7 @@ impl StateStore for MemoryState {
         parts.iter().try_for_each(|p| each(p))?;
         Ok(Some(*head))
     }
-    fn save_snapshot_with(
+    fn save_snapshot(
         &self,
         head: SnapshotHead,
         parts: &mut dyn Iterator<Item = Result<Vec<u8>>>,

@@ -354,6 +354,23 @@ impl Wal {
     }
 }
 
+#[cfg(test)]
+impl Wal {
+    /// Removes the records after `index`.
+    fn truncate_after(&mut self, index: u64) -> Result<()> {
+        self.alive()?;
+        if index + 1 < self.first || index > self.last_index() {
+            return Err(Error::new(
+                Status::Internal,
+                format!("truncation to {index} of {}..={}", self.first, self.last_index()),
+            ));
+        }
+        self.write(WalFrameKind::Truncate, index, &[&[]])?;
+        self.places.truncate((index + 1 - self.first) as usize);
+        Ok(())
+    }
+}
+
 impl LogStore for Wal {
     fn append(&mut self, first_index: u64, records: &[&[u8]]) -> Result<()> {
         self.alive()?;
@@ -379,19 +396,6 @@ impl LogStore for Wal {
     fn sync_data(&mut self) -> Result<()> {
         self.alive()?;
         if self.unsynced { self.sync_frames() } else { Ok(()) }
-    }
-
-    fn truncate_after(&mut self, index: u64) -> Result<()> {
-        self.alive()?;
-        if index + 1 < self.first || index > self.last_index() {
-            return Err(Error::new(
-                Status::Internal,
-                format!("truncation to {index} of {}..={}", self.first, self.last_index()),
-            ));
-        }
-        self.write(WalFrameKind::Truncate, index, &[&[]])?;
-        self.places.truncate((index + 1 - self.first) as usize);
-        Ok(())
     }
 
     fn purge_upto(&mut self, index: u64) -> Result<()> {
@@ -459,10 +463,6 @@ impl LogStore for Wal {
 
     fn last_index(&self) -> u64 {
         self.first + self.places.len() as u64 - 1
-    }
-
-    fn max_record(&self) -> usize {
-        RECORD_MAX
     }
 
     fn max_batch(&self) -> usize {

@@ -394,11 +394,11 @@ fn without_space_an_append_is_refused_whole_and_later_done() {
 fn a_record_too_long_is_refused_and_a_longest_one_is_not() {
     let disk = CrashDisk::new(8);
     let mut wal = create(&disk, 8).unwrap();
-    let longest = vec![7; wal.max_record()];
+    let longest = vec![7; super::RECORD_MAX];
     wal.append(1, &[b"x"]).unwrap();
     wal.append(2, &[&longest, &longest]).unwrap();
     assert_eq!(
-        wal.append(4, &[&vec![7; wal.max_record() + 1]]).unwrap_err().status(),
+        wal.append(4, &[&vec![7; super::RECORD_MAX + 1]]).unwrap_err().status(),
         Status::Limit
     );
     wal.append(4, &[b"y"]).unwrap();
