@@ -14,7 +14,7 @@ use bytes::{Bytes, BytesMut};
 use crate::base::codec::{self, Encode, EnvelopeKind};
 use crate::base::{Config, Key, SeededRng, SessionId, Token};
 use crate::ledger::{
-    GrantMode, Ledger, LogEntry, LogId, Op, Params, RenewalMode, Request, Restore, Spec, Stamp,
+    Ledger, LockMode, LogEntry, LogId, Op, Params, RenewalMode, Request, Restore, Spec, Stamp,
 };
 use crate::membership;
 use crate::net::{ConnectionRefusal, DatagramSealer, Hello, frame};
@@ -294,9 +294,9 @@ fn entry_seeds() -> Vec<Vec<u8>> {
 fn operation(b: &[u8]) -> Request {
     let session = SessionId(u64::from(b[1] % 7));
     let mode = match b[3] % 5 {
-        0 => GrantMode::Shared,
-        1 => GrantMode::Permits { count: u32::from(b[4] % 3), limit: 2 },
-        _ => GrantMode::Exclusive,
+        0 => LockMode::Shared,
+        1 => LockMode::Permits { count: u32::from(b[4] % 3), limit: 2 },
+        _ => LockMode::Exclusive,
     };
     let renew = if b[3].is_multiple_of(7) { RenewalMode::Manual } else { RenewalMode::Session };
     let (ttl_ms, lock_delay_ms) = (100 + u32::from(b[3]) * 5, u32::from(b[4] % 4) * 100);

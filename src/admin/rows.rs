@@ -9,7 +9,7 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::{Key, Result, Status};
 use crate::engine::LedgerReader;
 use crate::ledger::schedules::RunInfo;
-use crate::ledger::{GrantMode, LockView};
+use crate::ledger::{LockMode, LockView};
 use crate::node::{LevelReader, Node, PeerState, RangeOverview, next_ticks};
 use crate::ops;
 
@@ -326,9 +326,9 @@ fn held(lock: &LockView, rows: &mut Vec<Row>) {
             SqlValue::text(&holder.name),
             SqlValue::integer(holder.session.0),
             SqlValue::Text(match holder.mode {
-                GrantMode::Exclusive => "exclusive".to_owned(),
-                GrantMode::Shared => "shared".to_owned(),
-                GrantMode::Permits { count, limit } => format!("{count} of {limit}"),
+                LockMode::Exclusive => "exclusive".to_owned(),
+                LockMode::Shared => "shared".to_owned(),
+                LockMode::Permits { count, limit } => format!("{count} of {limit}"),
             }),
             SqlValue::integer(holder.held_ms),
             SqlValue::integer(holder.remaining_ms),

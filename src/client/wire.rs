@@ -370,7 +370,7 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::ledger::{GrantMode, Outcome, WaiterView};
+    use crate::ledger::{LockMode, Outcome, WaiterView};
     use proptest::prelude::*;
 
     #[test]
@@ -399,7 +399,7 @@ mod tests {
             session: SessionId(1),
             name: "w".into(),
             req,
-            mode: GrantMode::Exclusive,
+            mode: LockMode::Exclusive,
             waited_ms: 1,
             metadata: vec![7; 1_024],
         };

@@ -155,12 +155,10 @@ impl MemoryEngine {
         self.delivery.deliver();
     }
 
+    /// Locks the stripe that has the keys with this hash.
     #[inline]
     fn cell(&self, hash: u64) -> Result<MutexGuard<'_, Stripe>> {
-        self.cells[stripe_of(hash, self.cells.len())]
-            .0
-            .lock()
-            .map_err(|_| self.refusal_after_panic())
+        self.stripe(&self.cells[stripe_of(hash, self.cells.len())])
     }
 
     #[cold]
@@ -471,13 +469,7 @@ impl Backend for MemoryEngine {
                 }
                 KeyPattern::Prefix(prefix) => {
                     for cell in &self.cells {
-                        changes.extend(
-                            cell.0.lock().map_err(|_| self.refusal_after_panic())?.changes(
-                                &cx,
-                                prefix,
-                                usize::MAX,
-                            ),
-                        );
+                        changes.extend(self.stripe(cell)?.changes(&cx, prefix, usize::MAX));
                     }
                 }
             }

@@ -7,7 +7,7 @@ use crate::base::{
     Clock, Key, Rng, SeededRng, SessionId, Status, SystemClock, Token, VirtualClock,
 };
 use crate::ledger::{
-    Event, GrantMode, Op, Outcome, Params, Refusal, RenewalMode, Request, Spec, TerminationReason,
+    Event, LockMode, Op, Outcome, Params, Refusal, RenewalMode, Request, Spec, TerminationReason,
     WaitEnd,
 };
 
@@ -367,7 +367,7 @@ fn threads_and_time_leave_nothing_behind() {
             while !stop.load(SeqCst) {
                 engine.tick().unwrap();
                 for lock in engine.locks(b"", None, 100).unwrap() {
-                    let exclusive = lock.holders.iter().any(|h| h.mode == GrantMode::Exclusive);
+                    let exclusive = lock.holders.iter().any(|h| h.mode == LockMode::Exclusive);
                     assert!(!exclusive || lock.holders.len() == 1, "{lock:?}");
                 }
                 thread::yield_now();
@@ -391,9 +391,9 @@ fn threads_and_time_leave_nothing_behind() {
                 let name = |rng: &mut SeededRng| key(&format!("k{}", rng.below(6)));
                 let spec = Spec {
                     mode: [
-                        GrantMode::Exclusive,
-                        GrantMode::Shared,
-                        GrantMode::Permits { count: 1, limit: 2 },
+                        LockMode::Exclusive,
+                        LockMode::Shared,
+                        LockMode::Permits { count: 1, limit: 2 },
                     ][rng.below(3) as usize],
                     ttl_ms: [20, 150, 400][rng.below(3) as usize],
                     renew: [RenewalMode::Session, RenewalMode::Manual][rng.below(2) as usize],

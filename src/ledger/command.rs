@@ -34,19 +34,21 @@ pub struct Request {
     pub op: Op,
 }
 
-/// Exclusion between the holders of a lock.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub enum GrantMode {
+/// Sharing mode of a lock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LockMode {
     /// One holder.
     #[default]
     Exclusive,
-    /// Any number of shared holders, but no exclusive holder at the same time.
+    /// Any number of shared holders, or one exclusive one.
     Shared,
-    /// A semaphore: `count` of `limit` permits. Every user of the key states the same limit.
+    /// A semaphore: this grant takes `count` of `limit` permits. All users of one name state the
+    /// same limit.
     Permits {
         /// Permits taken by this grant, at least 1.
         count: u32,
-        /// Permits of the semaphore.
+        /// Total number of permits.
         limit: u32,
     },
 }
@@ -69,7 +71,7 @@ pub enum RenewalMode {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Spec {
     /// Exclusive, shared or permits.
-    pub mode: GrantMode,
+    pub mode: LockMode,
     /// Time that the grant lives without a renewal, ms.
     pub ttl_ms: u32,
     /// Renewals that keep the grant alive.
@@ -87,7 +89,7 @@ pub struct Spec {
 impl Default for Spec {
     fn default() -> Spec {
         Spec {
-            mode: GrantMode::Exclusive,
+            mode: LockMode::Exclusive,
             ttl_ms: 10_000,
             renew: RenewalMode::Session,
             lock_delay_ms: 0,

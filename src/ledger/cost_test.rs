@@ -19,18 +19,18 @@ use crate::base::{Key, SessionId, Token, codec, work};
 
 const SIZES: [u64; 2] = [100, 100_000];
 const TTL_MS: u32 = 3_600_000;
-const SHARED: GrantMode = GrantMode::Shared;
-const PERMIT: GrantMode = GrantMode::Permits { count: 1, limit: 1_000_000 };
+const SHARED: LockMode = LockMode::Shared;
+const PERMIT: LockMode = LockMode::Permits { count: 1, limit: 1_000_000 };
 
 fn key(name: impl AsRef<[u8]>) -> Key {
     Key::new(name.as_ref()).unwrap()
 }
 
-fn spec(mode: GrantMode) -> Spec {
+fn spec(mode: LockMode) -> Spec {
     Spec { mode, ttl_ms: TTL_MS, ..Spec::default() }
 }
 
-fn acquire(name: impl AsRef<[u8]>, mode: GrantMode, wait_ms: WaitLimit, req: u64) -> Op {
+fn acquire(name: impl AsRef<[u8]>, mode: LockMode, wait_ms: WaitLimit, req: u64) -> Op {
     Op::Acquire { key: key(name), spec: spec(mode), wait_ms, req }
 }
 
@@ -56,18 +56,18 @@ impl ScaledLedger {
         for request in probe::preparation() {
             fixture.apply(request.session, request.op);
         }
-        fixture.granter.term = fixture.hold("granter", GrantMode::Exclusive);
+        fixture.granter.term = fixture.hold("granter", LockMode::Exclusive);
         fixture.ledger.watched().add(&KeyPattern::Key(key("shared")));
         let waiter = fixture.new_session();
         for n in 0..size {
             let name = format!("lock/{n:06}");
-            fixture.apply(SESSION, acquire(&name, GrantMode::Exclusive, None, n));
+            fixture.apply(SESSION, acquire(&name, LockMode::Exclusive, None, n));
             fixture.apply(SESSION, acquire("shared", SHARED, None, n));
             fixture.apply(SESSION, acquire("permits", PERMIT, None, n));
             // The remaining tables have lower limits.
             if n % 8 == 0 {
                 fixture.new_session();
-                fixture.apply(waiter, acquire(&name, GrantMode::Exclusive, Some(u64::MAX), n));
+                fixture.apply(waiter, acquire(&name, LockMode::Exclusive, Some(u64::MAX), n));
                 fixture.apply(SESSION, ScaledLedger::claim(&name));
                 fixture.apply(SESSION, fixture.promote(&name));
                 fixture.ledger.watched().add(&KeyPattern::Prefix(format!("w{n:06}").into()));
@@ -106,7 +106,7 @@ impl ScaledLedger {
     }
 
     /// Takes a lock, and so becomes its last holder, which a linear search would find last.
-    fn hold(&mut self, name: &str, mode: GrantMode) -> Token {
+    fn hold(&mut self, name: &str, mode: LockMode) -> Token {
         match self.apply(SESSION, acquire(name, mode, None, u64::MAX)) {
             Outcome::Granted { token, .. } => token,
             other => unreachable!("{other:?}"),
@@ -165,10 +165,10 @@ fn operations() -> Vec<CostRow<Op>> {
             predecessor_exited: true,
         };
         Op::Acquire { .. } =>
-            acquire("free", GrantMode::Exclusive, None, 1),
+            acquire("free", LockMode::Exclusive, None, 1),
             acquire("shared", SHARED, None, 1),
             acquire("permits", PERMIT, None, 1),
-            acquire("lock/000001", GrantMode::Exclusive, Some(1_000), 1);
+            acquire("lock/000001", LockMode::Exclusive, Some(1_000), 1);
         Op::AcquireAll { .. } => Op::AcquireAll {
             keys: vec![key("shared"), key("other")], spec: spec(SHARED), wait_ms: None, req: 2,
         };
@@ -185,7 +185,7 @@ fn operations() -> Vec<CostRow<Op>> {
             Op::Annotate { key: key("shared"), token: f.shared(), metadata: vec![1] };
         Op::HandOver { .. } =>
             Op::HandOver {
-                key: key("own"), token: f.hold("own", GrantMode::Exclusive), to: text(),
+                key: key("own"), token: f.hold("own", LockMode::Exclusive), to: text(),
             };
         Op::Tick => Op::Tick;
 

@@ -50,7 +50,7 @@ pub use bounds::{
 pub(crate) use bounds_probe::{FIELDS, SECRET, SESSION, asked, preparation};
 pub use claims::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimQuery};
 pub use clock::{ClockRun, LedgerTime, Stamp};
-pub use command::{GrantMode, LogEntry, Op, RenewalMode, Request, Spec, WHY_MAX, WaitLimit};
+pub use command::{LockMode, LogEntry, Op, RenewalMode, Request, Spec, WHY_MAX, WaitLimit};
 pub use components::{ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult};
 pub use event::Event;
 pub use gates::{

@@ -22,12 +22,12 @@ use super::outcome::Outcome;
 use super::params::Params;
 use super::reads::{Query, QueryResult};
 use super::rights::{ClientUsage, RightsTable};
-use super::schedules;
 use super::view::{
     BusiestLocks, KeyPattern, LedgerCounts, LockView, SessionGrant, SessionInfo, SessionStanding,
     WatchStart,
 };
 use super::view::{GrantId, GrantStatus};
+use super::{HashedKey, schedules};
 
 /// Number by which a recovery raises the last token: more tokens than can have been granted by
 /// entries that the state lacks.
@@ -186,11 +186,8 @@ impl Ledger {
     pub(crate) fn limited_watch_start(&self, pattern: &KeyPattern, limit: usize) -> WatchStart {
         let changes = match pattern {
             KeyPattern::Key(key) => {
-                let probe = self.common.hash_key(key.borrowed());
-                vec![
-                    self.stripes[stripe_of(probe.hash, self.stripes.len())]
-                        .change(&self.cx(), &probe),
-                ]
+                let (stripe, probe) = self.locate(key);
+                vec![stripe.change(&self.cx(), &probe)]
             }
             KeyPattern::Prefix(prefix) => {
                 self.stripes.iter().flat_map(|s| s.changes(&self.cx(), prefix, limit)).collect()
@@ -215,8 +212,7 @@ impl Ledger {
 
     /// Returns the status of a grant as of the last applied entry.
     pub fn grant_status(&self, grant: &GrantId) -> GrantStatus {
-        let probe = self.common.hash_key(grant.key.borrowed());
-        let stripe = &self.stripes[stripe_of(probe.hash, self.stripes.len())];
+        let (stripe, probe) = self.locate(&grant.key);
         stripe.grant_status(&self.cx(), &probe, grant)
     }
 
@@ -314,6 +310,12 @@ impl Ledger {
         self.common.sessions.find(session).map_or(0, |slot| slot.shortest())
     }
 
+    /// Returns the stripe that has `key`, and the key with its hash.
+    fn locate<'k>(&self, key: &'k Key) -> (&Stripe, HashedKey<'k>) {
+        let probe = self.common.hash_key(key.borrowed());
+        (&self.stripes[stripe_of(probe.hash, self.stripes.len())], probe)
+    }
+
     fn cx(&self) -> OpContext<'_> {
         OpContext::new(&self.common, OpTime::At(self.clock.now()), false)
     }
@@ -321,8 +323,8 @@ impl Ledger {
     /// Returns a lock with its holders, its waiters and its lock-delay; `None` when it has none
     /// of them.
     pub fn lock(&self, key: &Key) -> Option<LockView> {
-        let probe = self.common.hash_key(key.borrowed());
-        self.stripes[stripe_of(probe.hash, self.stripes.len())].lock_info(&mut self.cx(), &probe)
+        let (stripe, probe) = self.locate(key);
+        stripe.lock_info(&mut self.cx(), &probe)
     }
 
     /// Returns the largest token that was ever granted.
@@ -334,13 +336,8 @@ impl Ledger {
     /// it once more meanwhile, as it could a reentrant one. The time is not checked, because a grant
     /// that has run out does not block the lock either.
     pub fn frees(&self, key: &Key, session: SessionId, token: Token) -> bool {
-        let probe = self.common.hash_key(key.borrowed());
-        self.stripes[stripe_of(probe.hash, self.stripes.len())].frees(
-            &self.cx(),
-            &probe,
-            session,
-            token,
-        )
+        let (stripe, probe) = self.locate(key);
+        stripe.frees(&self.cx(), &probe, session, token)
     }
 
     /// Returns whether a request was made before, so that it has no second effect.
@@ -383,8 +380,7 @@ impl Ledger {
         let parts = self.stripes.iter().map(|stripe| stripe.busiest(prefix, limit, all));
         let (waiting, keys) = query::join_busiest(parts, limit);
         let lock = |key: &Key| {
-            let probe = self.common.hash_key(key.borrowed());
-            let stripe = &self.stripes[stripe_of(probe.hash, self.stripes.len())];
+            let (stripe, probe) = self.locate(key);
             Some((self.lock(key)?, stripe.first_ttl(&probe)))
         };
         BusiestLocks { waiting, locks: keys.iter().filter_map(lock).collect() }

@@ -4,7 +4,7 @@
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Key, SessionId, Token};
 
-use super::command::{GrantMode, RenewalMode};
+use super::command::{LockMode, RenewalMode};
 
 /// A grant as queries return it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -16,7 +16,7 @@ pub struct HolderView {
     /// The fencing token.
     pub token: Token,
     /// Exclusive, shared or permits.
-    pub mode: GrantMode,
+    pub mode: LockMode,
     /// Time that the grant lives from now without a renewal, ms.
     pub remaining_ms: u64,
     /// Time since the grant was made, ms.
@@ -74,7 +74,7 @@ pub struct WaiterView {
     /// Number of the request.
     pub req: u64,
     /// Mode that the request asks for.
-    pub mode: GrantMode,
+    pub mode: LockMode,
     /// Time since the request joined the queue, ms.
     pub waited_ms: u64,
     /// Metadata of the request, chosen by the waiter.

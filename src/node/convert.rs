@@ -3,7 +3,7 @@
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use super::options::{LockMode, LockTerms, Renew};
+use super::options::{LockTerms, Renew};
 use super::wake::Deadline;
 use crate::base::interrupt::{is_interrupted, slice};
 use crate::base::sync::lock;
@@ -30,11 +30,7 @@ pub(super) fn several(keys: &[&[u8]]) -> Result<Vec<Key>> {
 #[inline]
 pub(super) fn spec(terms: &LockTerms<'_>) -> Spec {
     Spec {
-        mode: match terms.mode {
-            LockMode::Exclusive => ledger::GrantMode::Exclusive,
-            LockMode::Shared => ledger::GrantMode::Shared,
-            LockMode::Permits { count, limit } => ledger::GrantMode::Permits { count, limit },
-        },
+        mode: terms.mode,
         ttl_ms: terms.ttl_ms as u32,
         renew: match terms.renew {
             Renew::Auto => ledger::RenewalMode::Session,

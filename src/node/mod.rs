@@ -70,7 +70,7 @@ pub use crate::client::Member;
 pub use crate::consensus::SurvivorStatus;
 #[cfg(feature = "cluster")]
 pub use crate::engine::{SurvivorReport, inspect_survivor, recover_survivor};
-pub use crate::ledger::{ClientUsage, RIGHTS_MAX, WHY_MAX};
+pub use crate::ledger::{ClientUsage, LockMode, RIGHTS_MAX, WHY_MAX};
 #[cfg(feature = "cluster")]
 pub use crate::membership::{PeerChange, PeerState};
 pub use clocks::ClockStatus;
@@ -89,7 +89,7 @@ pub use history::{EventScope, RecentEvent};
 pub use ledger_events::{LedgerEvent, LedgerEvents};
 pub use once::{JobTick, TICK_AHEAD_MAX};
 pub use options::{
-    Contenders, Holder, LOCK_DELAY_MAX, LocalHolder, LockInfo, LockMode, LockOptions, LockTerms,
+    Contenders, Holder, LOCK_DELAY_MAX, LocalHolder, LockInfo, LockOptions, LockTerms,
     METADATA_MAX, Renew, TTL_MAX, TTL_MIN, Waiter,
 };
 #[cfg(feature = "cluster")]

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use crate::base::{Error, Key, Result, SessionId, Token};
-use crate::ledger;
+use crate::ledger::{self, LockMode};
 
 /// Shortest ttl of a grant.
 pub const TTL_MIN: Duration = Duration::from_millis(100);
@@ -14,25 +14,6 @@ pub const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 pub const LOCK_DELAY_MAX: Duration = Duration::from_secs(3600);
 /// Most bytes of metadata on a grant.
 pub const METADATA_MAX: usize = 1024;
-
-/// Sharing mode of a lock.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum LockMode {
-    /// One holder.
-    #[default]
-    Exclusive,
-    /// Any number of shared holders, or one exclusive one.
-    Shared,
-    /// A semaphore: this grant takes `count` of `limit` permits. All users of one name state the
-    /// same limit.
-    Permits {
-        /// Permits taken by this grant, at least 1.
-        count: u32,
-        /// Total number of permits.
-        limit: u32,
-    },
-}
 
 /// Renewal mode of a grant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
@@ -262,20 +243,12 @@ pub struct LockInfo {
     pub holders: Vec<Holder>,
 }
 
-fn mode(mode: ledger::GrantMode) -> LockMode {
-    match mode {
-        ledger::GrantMode::Exclusive => LockMode::Exclusive,
-        ledger::GrantMode::Shared => LockMode::Shared,
-        ledger::GrantMode::Permits { count, limit } => LockMode::Permits { count, limit },
-    }
-}
-
 /// Converts the ledger's view of a lock, with its queue.
 pub(super) fn contenders(info: ledger::LockView) -> Contenders {
     let waiter = |w: &ledger::WaiterView| Waiter {
         node: w.name.clone(),
         session: w.session,
-        mode: mode(w.mode),
+        mode: w.mode,
         waited: Duration::from_millis(w.waited_ms),
         metadata: w.metadata.clone(),
     };
@@ -291,7 +264,7 @@ pub(super) fn holders(info: ledger::LockView) -> Vec<Holder> {
         node: h.name,
         session: h.session,
         token: h.token,
-        mode: mode(h.mode),
+        mode: h.mode,
         remaining: Duration::from_millis(h.remaining_ms),
         held_for: Duration::from_millis(h.held_ms),
         metadata: h.metadata,

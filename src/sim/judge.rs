@@ -8,7 +8,7 @@ use super::host::{OFFICE, Up};
 use super::load::KEYS;
 use super::world::World;
 use crate::base::Key;
-use crate::ledger::{GrantMode, Ledger};
+use crate::ledger::{Ledger, LockMode};
 
 /// State of a process when it was last checked.
 #[derive(Default)]
@@ -121,10 +121,10 @@ impl Judge {
             }
             for name in KEYS {
                 let Some(lock) = ledger.lock(&key(name)) else { continue };
-                let exclusive = lock.holders.iter().any(|h| h.mode == GrantMode::Exclusive);
+                let exclusive = lock.holders.iter().any(|h| h.mode == LockMode::Exclusive);
                 assert!(!exclusive || lock.holders.len() == 1, "I-07: {}: {lock:?}", up.name);
                 let permits = |h: &crate::ledger::HolderView| {
-                    if let GrantMode::Permits { count, limit } = h.mode {
+                    if let LockMode::Permits { count, limit } = h.mode {
                         Some((count, limit))
                     } else {
                         None

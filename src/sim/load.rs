@@ -337,10 +337,9 @@ impl Client {
         while self.world.trace.now() < until {
             let seq = self.number();
             let spec = match name {
-                "permits" => Spec {
-                    mode: ledger::GrantMode::Permits { count: 3, limit: 3 },
-                    ..Spec::default()
-                },
+                "permits" => {
+                    Spec { mode: LockMode::Permits { count: 3, limit: 3 }, ..Spec::default() }
+                }
                 _ => Spec::default(),
             };
             let op = Op::Acquire { key: key.clone(), spec, wait_ms: None, req: seq };
@@ -402,13 +401,8 @@ impl Client {
         let world = self.world.clone();
         let (name, options, line) = choose(&world, &mut self.rng);
         let key = Key::new(name.as_bytes()).unwrap();
-        let mode = match options.mode {
-            LockMode::Exclusive => ledger::GrantMode::Exclusive,
-            LockMode::Shared => ledger::GrantMode::Shared,
-            LockMode::Permits { count, limit } => ledger::GrantMode::Permits { count, limit },
-        };
         let spec = Spec {
-            mode,
+            mode: options.mode,
             ttl_ms: options.ttl.as_millis() as u32,
             renew: ledger::RenewalMode::Manual,
             reentrant: options.reentrant,

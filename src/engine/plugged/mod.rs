@@ -26,7 +26,7 @@ use crate::base::{
     Clock, Error, Key, Moment, NodeId, Result, Rng, SessionId, Status, Token, process,
 };
 use crate::ledger::{
-    GrantMode, HolderView, KeyPattern, LockView, Params, Query, QueryResult, Request,
+    HolderView, KeyPattern, LockMode, LockView, Params, Query, QueryResult, Request,
 };
 use crate::plug::{AcquireOutcome, Capabilities, LockService, ReportedHolder, unsupported};
 
@@ -241,7 +241,7 @@ impl PluggedEngine {
             session: SessionId(0),
             name: holding.node,
             token: Token(token),
-            mode: GrantMode::Exclusive,
+            mode: LockMode::Exclusive,
             remaining_ms: holding
                 .remaining
                 .map_or(0, |left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)),

@@ -16,7 +16,7 @@ use crate::base::sync::lock;
 use crate::base::{Error, Key, Moment, Result, Rng, SessionId, Status, Token};
 use crate::engine::Completion;
 use crate::ledger::{
-    ComponentOp, Event, GrantMode, LedgerCounts, LimitKind, Obstacle, Op, Outcome, Params, Refusal,
+    ComponentOp, Event, LedgerCounts, LimitKind, LockMode, Obstacle, Op, Outcome, Params, Refusal,
     RenewalMode, Request, RequestFault, SessionInfo, Spec, WaitEnd, WaiterView,
 };
 use crate::plug::{AcquireOutcome, Capabilities, unsupported};
@@ -406,12 +406,12 @@ impl ServiceLocks {
     /// Returns the error for terms that the service cannot offer.
     fn refusal(&self, spec: &Spec) -> Option<Error> {
         let missing = match spec.mode {
-            GrantMode::Shared => Some("shared locks"),
-            GrantMode::Permits { .. } => Some("semaphores"),
-            GrantMode::Exclusive if spec.lock_delay_ms > 0 => Some("lock_delay"),
-            GrantMode::Exclusive if spec.reentrant => Some("reentrant"),
-            GrantMode::Exclusive if !spec.metadata.is_empty() => Some("metadata"),
-            GrantMode::Exclusive => None,
+            LockMode::Shared => Some("shared locks"),
+            LockMode::Permits { .. } => Some("semaphores"),
+            LockMode::Exclusive if spec.lock_delay_ms > 0 => Some("lock_delay"),
+            LockMode::Exclusive if spec.reentrant => Some("reentrant"),
+            LockMode::Exclusive if !spec.metadata.is_empty() => Some("metadata"),
+            LockMode::Exclusive => None,
         };
         let ttl = Duration::from_millis(u64::from(spec.ttl_ms));
         match missing {
@@ -611,7 +611,7 @@ impl ServiceLocks {
             session: a.session,
             name: self.name(a.session).to_owned(),
             req: a.req,
-            mode: GrantMode::Exclusive,
+            mode: LockMode::Exclusive,
             waited_ms: a.since.elapsed_ns(now) / NS_PER_MS,
             metadata: Vec::new(),
         };

@@ -11,7 +11,7 @@ use hashbrown::DefaultHashBuilder;
 use crate::base::sync::lock;
 use crate::base::{Key, KeyRef, SessionId, Token};
 
-use super::super::command::{GrantMode, Spec};
+use super::super::command::{LockMode, Spec};
 use super::super::component::Eligibility;
 use super::super::components::Components;
 use super::super::event::Event;
@@ -217,12 +217,12 @@ impl Common {
         if spec.lock_delay_ms > p.max_ttl_ms {
             return Err(Refusal::Invalid(RequestFault::LockDelay));
         }
-        if let GrantMode::Permits { count, limit } = spec.mode
+        if let LockMode::Permits { count, limit } = spec.mode
             && (count == 0 || count > limit || limit > AMOUNT_MAX)
         {
             return Err(Refusal::Invalid(RequestFault::Permits));
         }
-        if spec.reentrant && (keys != 1 || spec.mode != GrantMode::Exclusive) {
+        if spec.reentrant && (keys != 1 || spec.mode != LockMode::Exclusive) {
             return Err(Refusal::Invalid(RequestFault::Reentrant));
         }
         if spec.metadata.len() > p.max_metadata as usize {

@@ -125,7 +125,7 @@ impl Stripe {
                 let (ends, why) = Self::deadline(r, slot);
                 if now < ends {
                     let permits =
-                        matches!(r.mode(limit), super::super::command::GrantMode::Permits { .. });
+                        matches!(r.mode(limit), super::super::command::LockMode::Permits { .. });
                     info.holders.push(HolderView {
                         session: slot.id(),
                         name: slot.body().name.clone(),

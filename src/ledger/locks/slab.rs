@@ -6,7 +6,7 @@ use crate::base::codec::{Decode, Encode};
 use crate::base::key::RESERVED;
 use crate::base::{Key, KeyRef, work};
 
-use super::super::command::{GrantMode, RenewalMode, Spec};
+use super::super::command::{LockMode, RenewalMode, Spec};
 
 /// Number that stands for no record.
 pub(crate) const NONE: u32 = u32::MAX;
@@ -330,11 +330,11 @@ impl LockRecord {
         self.amount_flags = self.amount_flags & !AMOUNT_MAX | amount & AMOUNT_MAX;
     }
 
-    pub(crate) fn mode(&self, limit: u32) -> GrantMode {
+    pub(crate) fn mode(&self, limit: u32) -> LockMode {
         match self.kind() {
-            SHARED => GrantMode::Shared,
-            PERMITS => GrantMode::Permits { count: self.amount(), limit },
-            _ => GrantMode::Exclusive,
+            SHARED => LockMode::Shared,
+            PERMITS => LockMode::Permits { count: self.amount(), limit },
+            _ => LockMode::Exclusive,
         }
     }
 
@@ -431,9 +431,9 @@ impl<'a> GrantTerms<'a> {
     #[inline]
     pub(crate) fn of(spec: &'a Spec, more: u8) -> GrantTerms<'a> {
         let (kind, amount, limit) = match spec.mode {
-            GrantMode::Exclusive => (0, 1, 0),
-            GrantMode::Shared => (SHARED, 1, 0),
-            GrantMode::Permits { count, limit } => (PERMITS, count, limit),
+            LockMode::Exclusive => (0, 1, 0),
+            LockMode::Shared => (SHARED, 1, 0),
+            LockMode::Permits { count, limit } => (PERMITS, count, limit),
         };
         let renewal = match spec.renew {
             RenewalMode::Session => 0,

@@ -3,7 +3,7 @@
 
 use tenure::base::codec::{self, EnvelopeKind};
 use tenure::base::{SessionId, Status, Token};
-use tenure::ledger::{GrantMode, LogEntry, Op, Params, RenewalMode, Request, Restore, Spec, Stamp};
+use tenure::ledger::{LockMode, LogEntry, Op, Params, RenewalMode, Request, Restore, Spec, Stamp};
 
 use super::harness::{Bench, acquire, key, manual};
 
@@ -60,9 +60,9 @@ fn corrupt_snapshot_is_rejected() {
 fn golden_bytes_of_an_entry() {
     let (key, spec, token, req) =
         (key("k"), Spec { metadata: vec![7], ..Spec::default() }, Token(300), 5);
-    let shared = Spec { mode: GrantMode::Shared, renew: RenewalMode::Manual, ..Spec::default() };
+    let shared = Spec { mode: LockMode::Shared, renew: RenewalMode::Manual, ..Spec::default() };
     let permits = Spec {
-        mode: GrantMode::Permits { count: 1, limit: 2 },
+        mode: LockMode::Permits { count: 1, limit: 2 },
         lock_delay_ms: 1,
         reentrant: true,
         ..Spec::default()
@@ -106,7 +106,7 @@ fn golden_digest_of_a_snapshot() {
         a,
         "s",
         &Spec {
-            mode: GrantMode::Permits { count: 1, limit: 2 },
+            mode: LockMode::Permits { count: 1, limit: 2 },
             lock_delay_ms: 9_000,
             ..manual(700)
         },

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tenure::base::{SessionId, Status, Token};
 use tenure::ledger::{
-    Event, GrantMode, LimitKind, Obstacle, Op, Outcome, Params, Refusal, Request, RequestFault,
+    Event, LimitKind, LockMode, Obstacle, Op, Outcome, Params, Refusal, Request, RequestFault,
     Spec, Stamp, TerminationReason, WaitEnd,
 };
 
@@ -624,7 +624,7 @@ fn queue_position_lasts_as_long_as_its_session() {
 fn waiters_are_served_in_order_and_readers_together() {
     let mut b = Bench::new(Params::default());
     let s: Vec<SessionId> = (0..6).map(|n| b.open(n, 60_000)).collect();
-    let shared = Spec { mode: GrantMode::Shared, ..Spec::default() };
+    let shared = Spec { mode: LockMode::Shared, ..Spec::default() };
     let token = b.hold(s[0], "k", &Spec::default());
     for (i, spec) in [(1, &shared), (2, &shared), (3, &Spec::default()), (4, &shared)] {
         assert!(matches!(
@@ -751,13 +751,10 @@ fn what_makes_no_sense_is_refused_by_its_name() {
         (with(|s| s.ttl_ms = 0), RequestFault::Ttl),
         (with(|s| s.ttl_ms = u32::MAX), RequestFault::Ttl),
         (with(|s| s.lock_delay_ms = u32::MAX), RequestFault::LockDelay),
-        (with(|s| s.mode = GrantMode::Permits { count: 0, limit: 1 }), RequestFault::Permits),
-        (with(|s| s.mode = GrantMode::Permits { count: 3, limit: 2 }), RequestFault::Permits),
-        (
-            with(|s| s.mode = GrantMode::Permits { count: 1, limit: u32::MAX }),
-            RequestFault::Permits,
-        ),
-        (with(|s| (s.mode, s.reentrant) = (GrantMode::Shared, true)), RequestFault::Reentrant),
+        (with(|s| s.mode = LockMode::Permits { count: 0, limit: 1 }), RequestFault::Permits),
+        (with(|s| s.mode = LockMode::Permits { count: 3, limit: 2 }), RequestFault::Permits),
+        (with(|s| s.mode = LockMode::Permits { count: 1, limit: u32::MAX }), RequestFault::Permits),
+        (with(|s| (s.mode, s.reentrant) = (LockMode::Shared, true)), RequestFault::Reentrant),
     ] {
         assert_eq!(b.try_acquire(a, "k", &spec), invalid(fault), "{spec:?}");
     }
@@ -774,8 +771,8 @@ fn what_makes_no_sense_is_refused_by_its_name() {
             invalid(RequestFault::Name)
         );
     }
-    b.hold(a, "sem", &Spec { mode: GrantMode::Permits { count: 1, limit: 3 }, ..Spec::default() });
-    let other = Spec { mode: GrantMode::Permits { count: 1, limit: 4 }, ..Spec::default() };
+    b.hold(a, "sem", &Spec { mode: LockMode::Permits { count: 1, limit: 3 }, ..Spec::default() });
+    let other = Spec { mode: LockMode::Permits { count: 1, limit: 4 }, ..Spec::default() };
     assert_eq!(b.try_acquire(a, "sem", &other), invalid(RequestFault::PermitLimit));
     assert_eq!(b.ledger.counts().locks, 1);
 }
@@ -784,7 +781,7 @@ fn what_makes_no_sense_is_refused_by_its_name() {
 fn a_semaphore_gives_its_permits_and_no_more() {
     let mut b = Bench::new(Params::default());
     let (a, c) = (b.open(1, 10_000), b.open(2, 10_000));
-    let permits = |count| Spec { mode: GrantMode::Permits { count, limit: 5 }, ..Spec::default() };
+    let permits = |count| Spec { mode: LockMode::Permits { count, limit: 5 }, ..Spec::default() };
     let two = b.hold(a, "s", &permits(2));
     b.hold(c, "s", &permits(2));
     assert!(matches!(b.try_acquire(c, "s", &permits(2)), Outcome::Held(_)));

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use tenure::base::{Key, SessionId, Token, VirtualClock};
 use tenure::engine::{Backend, EventSink, LedgerReader, MemoryEngine};
 use tenure::ledger::{
-    Event, GrantMode, GranterLock, HolderChange, KeyPattern, Ledger, LockView, LogEntry, LogId, Op,
+    Event, GranterLock, HolderChange, KeyPattern, Ledger, LockMode, LockView, LogEntry, LogId, Op,
     Outcome, Params, PromiseOp, RenewalMode, Request, Restore, SessionInfo, Spec, Stamp,
 };
 
@@ -49,9 +49,9 @@ struct Step {
 
 fn spec() -> impl Strategy<Value = Spec> {
     let mode = prop_oneof![
-        4 => Just(GrantMode::Exclusive),
-        2 => Just(GrantMode::Shared),
-        2 => (0u32..4, 2u32..4).prop_map(|(count, limit)| GrantMode::Permits { count, limit }),
+        4 => Just(LockMode::Exclusive),
+        2 => Just(LockMode::Shared),
+        2 => (0u32..4, 2u32..4).prop_map(|(count, limit)| LockMode::Permits { count, limit }),
     ];
     (
         mode,
@@ -538,7 +538,7 @@ proptest! {
                 copy = restored(&copy, 1 + i % 5, 1 + i * 37);
             }
             for lock in one.locks(b"", None, 100) {
-                let exclusive = lock.holders.iter().filter(|h| h.mode == GrantMode::Exclusive).count();
+                let exclusive = lock.holders.iter().filter(|h| h.mode == LockMode::Exclusive).count();
                 prop_assert!(exclusive == 0 || lock.holders.len() == 1, "I-07: {:?}", lock);
                 let alive = one.sessions();
                 prop_assert!(lock.holders.iter().all(|h| alive.iter().any(|s| s.id == h.session)), "I-08: {:?}", lock);

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tenure::base::{Key, SessionId, Token};
 use tenure::ledger::{
-    Event, GrantMode, HolderView, LockView, Outcome, Params, RenewalMode, Request, SessionInfo,
+    Event, HolderView, LockMode, LockView, Outcome, Params, RenewalMode, Request, SessionInfo,
     Spec, Stamp, TerminationReason, WaitEnd, WaiterView,
 };
 
@@ -323,16 +323,12 @@ impl Model {
             .holds
             .iter()
             .map(|h| {
-                if let GrantMode::Permits { count, .. } = h.spec.mode {
-                    u64::from(count)
-                } else {
-                    0
-                }
+                if let LockMode::Permits { count, .. } = h.spec.mode { u64::from(count) } else { 0 }
             })
             .sum();
         match (lock.holds.first().map(|h| h.spec.mode), spec.mode) {
-            (None, _) | (Some(GrantMode::Shared), GrantMode::Shared) => true,
-            (Some(GrantMode::Permits { .. }), GrantMode::Permits { count, limit }) => {
+            (None, _) | (Some(LockMode::Shared), LockMode::Shared) => true,
+            (Some(LockMode::Permits { .. }), LockMode::Permits { count, limit }) => {
                 used + u64::from(count) <= u64::from(limit)
             }
             _ => false,

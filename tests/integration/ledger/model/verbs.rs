@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tenure::base::{Key, SessionId, Token};
 use tenure::ledger::{
-    Event, GrantMode, LimitKind, Obstacle, Op, Outcome, Refusal, Request, RequestFault, Spec,
+    Event, LimitKind, LockMode, Obstacle, Op, Outcome, Refusal, Request, RequestFault, Spec,
     TerminationReason, WaitEnd, WaitLimit,
 };
 
@@ -313,10 +313,10 @@ impl Model {
         if spec.lock_delay_ms > p.max_ttl_ms {
             return refuse(Refusal::Invalid(RequestFault::LockDelay));
         }
-        if matches!(spec.mode, GrantMode::Permits { count, limit } if count == 0 || count > limit) {
+        if matches!(spec.mode, LockMode::Permits { count, limit } if count == 0 || count > limit) {
             return refuse(Refusal::Invalid(RequestFault::Permits));
         }
-        if spec.reentrant && (keys.len() != 1 || spec.mode != GrantMode::Exclusive) {
+        if spec.reentrant && (keys.len() != 1 || spec.mode != LockMode::Exclusive) {
             return refuse(Refusal::Invalid(RequestFault::Reentrant));
         }
         if spec.metadata.len() > p.max_metadata as usize {
@@ -351,17 +351,17 @@ impl Model {
                 .chain(lock.queue.iter().map(|p| p.spec.mode));
             let limit = limits
                 .filter_map(|m| {
-                    if let GrantMode::Permits { limit, .. } = m { Some(limit) } else { None }
+                    if let LockMode::Permits { limit, .. } = m { Some(limit) } else { None }
                 })
                 .next();
-            if let (GrantMode::Permits { limit: mine, .. }, Some(theirs)) = (spec.mode, limit)
+            if let (LockMode::Permits { limit: mine, .. }, Some(theirs)) = (spec.mode, limit)
                 && mine != theirs
             {
                 return refuse(Refusal::Invalid(RequestFault::PermitLimit));
             }
             if !all && spec.reentrant {
                 let first = lock.holds.first().filter(|h| {
-                    h.session == id && h.spec.reentrant && h.spec.mode == GrantMode::Exclusive
+                    h.session == id && h.spec.reentrant && h.spec.mode == LockMode::Exclusive
                 });
                 if first.is_some() {
                     let h = &mut self.locks.get_mut(key).unwrap().holds[0];
@@ -529,7 +529,7 @@ impl Model {
         let Some(hold) = lock.holds.iter().find(|h| h.id == token.0 && h.session == id) else {
             return Outcome::NotHolder { current: Token(lock.holds.first().map_or(0, |h| h.id)) };
         };
-        if hold.spec.mode != GrantMode::Exclusive {
+        if hold.spec.mode != LockMode::Exclusive {
             return Outcome::Refused(Refusal::Invalid(RequestFault::Exclusive));
         }
         let queue = lock.queue.clone();
