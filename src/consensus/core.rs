@@ -285,10 +285,7 @@ impl MemberCore {
 
     /// Returns whether a node is a member, by its name and data directory.
     pub fn is_member(&self, name: &str, disk: u128) -> bool {
-        let Ok(raft) = self.raft() else { return false };
-        let metrics = raft.server_metrics();
-        let metrics = metrics.borrow_watched();
-        metrics.membership_config.get_node(&number_of(disk)).is_some_and(|m| m.name == name)
+        self.member(number_of(disk)).is_some_and(|member| member.name == name)
     }
 
     /// The members, as far as this node knows them.

@@ -59,7 +59,7 @@ pub struct MemberStatus {
 }
 
 /// Status of the cluster, as one member sees it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConsensusStatus {
     /// Node id of the leader, if this member knows one.
     pub leader: Option<String>,
@@ -633,27 +633,7 @@ pub(super) async fn linearize(core: &Arc<MemberCore>) -> Result<()> {
     loop {
         let raft = core.raft()?;
         let term = raft.metrics().borrow_watched().current_term;
-        let from = match core.role() {
-            RaftRole::Leader { .. } => serve::read_index(core).await,
-            RaftRole::Follower { leader } => match core.member(leader) {
-                Some(member) => match core
-                    .ask(
-                        &member,
-                        MessageLane::Client,
-                        &PeerRequest::ReadIndex,
-                        &[],
-                        core.options.timeout,
-                    )
-                    .await
-                {
-                    Ok(PeerResponse::ReadFrom(index)) => Ok(index),
-                    Ok(_) => Err(unavailable("the leader has changed")),
-                    Err(error) => Err(error),
-                },
-                None => Err(unavailable("the leader is not known")),
-            },
-            RaftRole::Leaderless => Err(unavailable("there is no leader")),
-        };
+        let from = read_index(core).await;
         let left = deadline.saturating_duration_since(now());
         match from {
             Ok(index) => {
@@ -677,6 +657,21 @@ pub(super) async fn linearize(core: &Arc<MemberCore>) -> Result<()> {
     }
 }
 
+/// Asks the leader for the index that has to be applied before a read.
+async fn read_index(core: &Arc<MemberCore>) -> Result<u64> {
+    let leader = match core.role() {
+        RaftRole::Leader { .. } => return serve::read_index(core).await,
+        RaftRole::Follower { leader } => core.member(leader),
+        RaftRole::Leaderless => return Err(unavailable("there is no leader")),
+    };
+    let leader = leader.ok_or_else(|| unavailable("the leader is not known"))?;
+    let timeout = core.options.timeout;
+    match core.ask(&leader, MessageLane::Client, &PeerRequest::ReadIndex, &[], timeout).await? {
+        PeerResponse::ReadFrom(index) => Ok(index),
+        _ => Err(unavailable("the leader has changed")),
+    }
+}
+
 pub(super) fn status(core: &MemberCore) -> ConsensusStatus {
     let pending = core.queue.counts();
     let ended = core.ended().borrow().clone();
@@ -684,23 +679,15 @@ pub(super) fn status(core: &MemberCore) -> ConsensusStatus {
     let (applied_end, marked) =
         (live.state.applied.map_or(0, |p| p.index + 1), live.state.roster.marks());
     drop(live);
-    let (members, refused, turned_away) =
-        (Vec::new(), core.refusal_texts(), core.admission.turned_away());
     let mut status = ConsensusStatus {
-        leader: None,
-        leads: false,
-        is_led: false,
-        term: 0,
-        log_end: 0,
         applied_end,
-        purged_end: 0,
         pending,
-        members,
-        refused,
-        turned_away,
+        refused: core.refusal_texts(),
+        turned_away: core.admission.turned_away(),
         marked,
         leader_changes: core.leader_changes.load(std::sync::atomic::Ordering::Relaxed),
         ended,
+        ..ConsensusStatus::default()
     };
     let leads = core.leads_majority();
     let Some(raft) = core.raft.get() else { return status };

@@ -38,7 +38,7 @@ impl OutcomeDelivery {
             sink,
             parked: Mutex::default(),
             outbox: Mutex::default(),
-            watches: Arc::new(KeyWatches::new()),
+            watches: Arc::new(KeyWatches::default()),
         }
     }
 

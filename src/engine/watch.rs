@@ -107,6 +107,7 @@ impl WatchFeed {
 type UnwatchedCallback = Box<dyn Fn(&KeyPattern) + Send + Sync>;
 
 /// The watches of one engine.
+#[derive(Default)]
 pub(crate) struct KeyWatches {
     watched: RwLock<Arc<WatchRegistry>>,
     /// Feeds by pattern, and within a pattern by serial number.
@@ -118,16 +119,6 @@ pub(crate) struct KeyWatches {
 }
 
 impl KeyWatches {
-    pub(crate) fn new() -> KeyWatches {
-        KeyWatches {
-            watched: RwLock::default(),
-            feeds: RwLock::default(),
-            last_serial: AtomicU64::new(0),
-            on_unwatched: OnceLock::new(),
-            ended: Mutex::default(),
-        }
-    }
-
     /// Sets the callback for patterns whose last watch is closed. Called once, before the first
     /// watch is opened.
     pub(crate) fn on_unwatched(&self, callback: UnwatchedCallback) {
@@ -356,7 +347,7 @@ mod tests {
     #[test]
     fn cost_of_a_change_does_not_depend_on_unrelated_watches() {
         let steps = [100, 100_000].map(|count| {
-            let watches = Arc::new(KeyWatches::new());
+            let watches = Arc::new(KeyWatches::default());
             let pattern = |n: u32| match n % 2 {
                 0 => KeyPattern::Key(key(&format!("k{n:06}"))),
                 _ => KeyPattern::Prefix(format!("p{n:06}").into_bytes()),
@@ -371,7 +362,7 @@ mod tests {
 
     #[test]
     fn it_begins_with_the_present_and_goes_on_in_order() {
-        let watches = Arc::new(KeyWatches::new());
+        let watches = Arc::new(KeyWatches::default());
         let watch = open(&watches, KeyPattern::Key(key("a")), 4, vec![change(4, "a", 3)]);
         // One change that the initial state includes, one of another key, and three new ones;
         // the last one changes nothing.
@@ -389,7 +380,7 @@ mod tests {
 
     #[test]
     fn changes_count_for_more_than_an_older_initial_state() {
-        let watches = Arc::new(KeyWatches::new());
+        let watches = Arc::new(KeyWatches::default());
         let held = vec![change(1, "a", 1), change(2, "b", 2), change(3, "c", 3)];
         let start = |_: &KeyPattern| {
             // After the state was read: one lock is free, another one has changed hands.
@@ -409,7 +400,7 @@ mod tests {
 
     #[test]
     fn who_is_slow_misses_some_states_and_never_the_last() {
-        let watches = Arc::new(KeyWatches::new());
+        let watches = Arc::new(KeyWatches::default());
         let watch = open(&watches, KeyPattern::Prefix(Vec::new()), 0, vec![]);
         for n in 0..50_000u64 {
             watches.feed(&change(n + 1, ["a", "b", "c"][n as usize % 3], n + 1));
@@ -425,7 +416,7 @@ mod tests {
 
     #[test]
     fn after_a_gap_it_tells_what_has_become_different() {
-        let watches = Arc::new(KeyWatches::new());
+        let watches = Arc::new(KeyWatches::default());
         let watch = open(
             &watches,
             KeyPattern::Prefix(b"k".to_vec()),
@@ -444,7 +435,7 @@ mod tests {
 
     #[test]
     fn it_ends_with_its_engine_and_is_forgotten_when_dropped() {
-        let watches = Arc::new(KeyWatches::new());
+        let watches = Arc::new(KeyWatches::default());
         let watch = open(&watches, KeyPattern::Key(key("a")), 0, vec![change(0, "a", 1)]);
         let rung = Arc::new(AtomicUsize::new(0));
         let bell = rung.clone();

@@ -28,12 +28,10 @@ const LONGEST_NS: u64 = 1_000 * NS_PER_MS;
 const PLANS: usize = 16;
 
 /// Operation that a planner proposes to the ledger.
-pub(super) trait Proposal: Clone {
+pub(super) trait Proposal: Clone + Into<Op> {
     type Answer: Send + 'static;
     /// True if the ledger has to know the session that proposes.
     const NAMES_SESSION: bool = false;
-
-    fn into_op(self) -> Op;
 
     /// Returns the answer in an outcome, or the error for an outcome that has none.
     fn answer(outcome: Outcome) -> Result<Self::Answer>;
@@ -313,7 +311,7 @@ pub(super) fn propose<O: Proposal>(
     let mut once =
         OnceCallback(Some(move |answer: Result<Outcome>| done(answer.and_then(O::answer))));
     let told = move |answer| once.tell(answer);
-    engine.submit_op(session, op.into_op(), Box::new(told));
+    engine.submit_op(session, op, Box::new(told));
 }
 
 #[cfg(test)]

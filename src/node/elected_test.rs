@@ -10,12 +10,14 @@ use crate::node::{Env, Node};
 #[derive(Clone)]
 struct FreeLock(&'static [u8]);
 
+impl From<FreeLock> for Op {
+    fn from(lock: FreeLock) -> Op {
+        Op::ForceRelease { key: Key::new(lock.0).unwrap(), token: None, delay_ms: Some(0) }
+    }
+}
+
 impl Proposal for FreeLock {
     type Answer = u64;
-
-    fn into_op(self) -> Op {
-        Op::ForceRelease { key: Key::new(self.0).unwrap(), token: None, delay_ms: Some(0) }
-    }
 
     fn answer(outcome: Outcome) -> Result<u64> {
         match outcome {

@@ -10,7 +10,7 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Result, Token};
 use crate::ledger::schedules::{OrchAnswer, OrchOp, Schedule};
-use crate::ledger::{ComponentOutcome, Op, Outcome};
+use crate::ledger::{ComponentOutcome, Outcome};
 use crate::node::convert::unexpected;
 use crate::node::elected::{ElectedPlanner, LOOK_NS, Proposal};
 use crate::orchestrator::planner::{LedgerChanges, Planner};
@@ -69,10 +69,6 @@ impl ScheduleDriver {
 
 impl Proposal for OrchOp {
     type Answer = OrchAnswer;
-
-    fn into_op(self) -> Op {
-        Op::from(self)
-    }
 
     fn answer(outcome: Outcome) -> Result<OrchAnswer> {
         match outcome {

@@ -30,7 +30,7 @@ use super::options::{Holder, LockOptions, ttl_ms};
 use crate::base::clock::NS_PER_MS;
 use crate::base::clock::holder_ttl;
 use crate::base::interrupt::receive;
-use crate::base::{Error, Key, KeyRef, Moment, Result, SessionId, Status, Token};
+use crate::base::{Error, Key, KeyRef, Result, SessionId, Status, Token};
 use crate::ledger::{self, Op, Outcome, Request};
 
 /// A session: an identity under which locks are held. Clones are the same session; any thread may
@@ -274,7 +274,7 @@ impl Session {
                 let ttl_ns = ttl.as_nanos() as u64;
                 self.state.grants.confirmed(token, sent);
                 self.state.grants.grant_renewed(token, ttl_ns, sent);
-                let spent = sent.elapsed_ns(Moment::now(&*self.context.clock));
+                let spent = sent.elapsed_ns(self.context.now());
                 let own = holder_ttl(ttl_ns.min(remaining_ms.saturating_mul(NS_PER_MS)))
                     .saturating_sub(spent);
                 Ok(Duration::from_nanos(own))
@@ -376,21 +376,19 @@ impl Session {
         if self.check().is_err() {
             return Duration::ZERO;
         }
-        if let Some(ns) = self.state.grants.remaining_ns(token, Moment::now(&*self.context.clock)) {
+        if let Some(ns) = self.state.grants.remaining_ns(token, self.context.now()) {
             return Duration::from_nanos(ns);
         }
         if self.context.engine.counts_each_grant() || self.state.loss(token).is_some() {
             return Duration::ZERO;
         }
-        let sent = Moment::now(&*self.context.clock);
+        let sent = self.context.now();
         let Ok(Some(info)) = Key::new(key).and_then(|k| self.context.engine.lock(&k)) else {
             return Duration::ZERO;
         };
         let mine = info.holders.iter().find(|h| h.token == token && h.session == self.id());
         let left = Duration::from_millis(mine.map_or(0, |h| holder_ttl(h.remaining_ms)));
-        left.saturating_sub(Duration::from_nanos(
-            sent.elapsed_ns(Moment::now(&*self.context.clock)),
-        ))
+        left.saturating_sub(Duration::from_nanos(sent.elapsed_ns(self.context.now())))
     }
 
     /// Returns whether a grant that the node renews is held, by the local clocks alone. Never
@@ -400,7 +398,7 @@ impl Session {
             && self
                 .state
                 .grants
-                .remaining_ns(token, Moment::now(&*self.context.clock))
+                .remaining_ns(token, self.context.now())
                 .is_some_and(|left| left > 0)
     }
 

@@ -346,7 +346,7 @@ impl SessionState {
 
     /// Opens the ledger session behind this one, and waits for it.
     pub(in crate::node) fn open(self: &Arc<SessionState>) -> Result<()> {
-        let sent = Moment::now(&*self.context.clock);
+        let sent = self.context.now();
         let outcome = self.context.engine.execute(&self.opening()?)?;
         self.opened(sent, outcome)
     }

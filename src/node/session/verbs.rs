@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::Session;
 use super::election::Election;
-use crate::base::{Error, Key, Moment, Result, Status, Token};
+use crate::base::{Error, Key, Result, Status, Token};
 use crate::ledger::{KeyPattern, Op, Outcome};
 use crate::node::convert::{not_holder, unexpected};
 use crate::node::event::LossReason;
@@ -172,7 +172,7 @@ impl Session {
             return Some(reason);
         }
         // The grant may have expired since the keeper thread's last round.
-        let left = self.state.grants.remaining_ns(token, Moment::now(&*self.context.clock));
+        let left = self.state.grants.remaining_ns(token, self.context.now());
         (left == Some(0)).then_some(LossReason::Expired)
     }
 }

@@ -16,7 +16,7 @@ use crate::ledger::routes::{
     self, MoveKind, MoveRecord, RouteOp, RouteOrder, RouteOutcome, RouteSettings, RouteTable,
     ShardRun,
 };
-use crate::ledger::{ComponentOp, GranterLock, Op, Outcome};
+use crate::ledger::{GranterLock, Outcome};
 use crate::node::elected::{ElectedPlanner, PlannerElection, Proposal};
 use crate::node::options::LockOptions;
 use crate::node::session::Session;
@@ -276,10 +276,6 @@ struct ElectedBalancer {
 impl Proposal for RouteOp {
     type Answer = RouteOutcome;
     const NAMES_SESSION: bool = true;
-
-    fn into_op(self) -> Op {
-        Op::Component(ComponentOp::Routes(self))
-    }
 
     fn answer(outcome: Outcome) -> Result<RouteOutcome> {
         super::core::outcome(Ok(outcome))
