@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
-from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from tenure._aio_grant import Grant
@@ -56,13 +55,8 @@ class Leadership(Bound):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        await self.grant.__aexit__(kind, error, trace)
+    async def __aexit__(self, *exc_info: Any) -> None:
+        await self.grant.__aexit__(*exc_info)
 
 
 class Election(Bound):
@@ -156,15 +150,10 @@ class Election(Bound):
         self._leading = leading
         return leading
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *exc_info: Any) -> None:
         leading, self._leading = self._leading, None
         if leading is not None:
-            await leading.__aexit__(kind, error, trace)
+            await leading.__aexit__(*exc_info)
 
 
 class LocksAndElections(Locks):

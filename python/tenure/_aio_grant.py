@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from types import TracebackType
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from tenure._bound import Bound
 from tenure._grant import BaseGrant
@@ -99,16 +99,8 @@ class Lost(Bound):
 
     async def wait(self) -> None:
         """Waits until the grant is lost."""
-        loop = asyncio.get_running_loop()
         lost = asyncio.Event()
-
-        def tell(_: _Lost) -> None:
-            try:
-                loop.call_soon_threadsafe(lost.set)
-            except RuntimeError:
-                # The loop is closed, so no task waits any more.
-                return
-
+        tell: Callable[[_Lost], None] = on_loop(asyncio.get_running_loop(), lambda _: lost.set())
         self._lost.add_callback(tell)
         try:
             await lost.wait()
@@ -216,13 +208,8 @@ class Grants(tuple[Grant, ...]):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        await _all(grant.__aexit__(kind, error, trace) for grant in self)
+    async def __aexit__(self, *exc_info: Any) -> None:
+        await _all(grant.__aexit__(*exc_info) for grant in self)
 
 
 async def _all(releases: Iterable[Awaitable[None]]) -> None:

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
-from types import TracebackType
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from tenure._aio_grant import Grant, Grants, Request
 from tenure._aio_watch import Watch
@@ -227,12 +226,7 @@ class LockContext(Bound):
         self._grant = grant
         return grant
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *exc_info: Any) -> None:
         grant, self._grant = self._grant, None
         if grant is not None:
-            await grant.__aexit__(kind, error, trace)
+            await grant.__aexit__(*exc_info)

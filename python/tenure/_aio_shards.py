@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from tenure._aio_orchestrator import on_loop
 from tenure._bound import Bound
@@ -15,13 +15,9 @@ from tenure.shards import METHODS, SLOTS, ReadDecision, ShardLocation, ShardRead
 from tenure.shards import Shards as _SyncShards
 
 if TYPE_CHECKING:
-    from typing_extensions import ParamSpec, Self
+    from typing_extensions import Self
 
     from tenure._core import Permit
-
-    P = ParamSpec("P")
-
-T = TypeVar("T")
 
 
 class Host:
@@ -46,9 +42,6 @@ class Shards(Bound):
 
     def __init__(self, shards: _SyncShards) -> None:
         self._sync = shards
-
-    async def _run(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        return await asyncio.to_thread(call, *args, **kwargs)
 
     def enter(self, shard: int, *others: int) -> Permit:
         """Lets a write to a shard in: ``with shards.enter(shard) as permit:``.
@@ -83,121 +76,121 @@ class Shards(Bound):
 
         See :meth:`tenure.Shards.may_copy`.
         """
-        await self._run(self._sync.may_copy, move, epoch)
+        await asyncio.to_thread(self._sync.may_copy, move, epoch)
 
     async def where(self, shard: int | Key) -> ShardLocation:
         """Returns the place to which requests for a shard go. See :meth:`tenure.Shards.where`."""
-        return await self._run(self._sync.where, shard)
+        return await asyncio.to_thread(self._sync.where, shard)
 
     async def begin_read(self, level: str) -> ShardRead:
         """Begins a read at a member that need not lead the shard's group.
 
         See :meth:`tenure.Shards.begin_read`.
         """
-        return await self._run(self._sync.begin_read, level)
+        return await asyncio.to_thread(self._sync.begin_read, level)
 
     async def may_read(self, read: ShardRead, shard: int, applied: int) -> ReadDecision:
         """Decides whether this member may answer a read. See :meth:`tenure.Shards.may_read`."""
-        return await self._run(self._sync.may_read, read, shard, applied)
+        return await asyncio.to_thread(self._sync.may_read, read, shard, applied)
 
     async def ask_reads(self, peer: str) -> bytes:
         """Returns a question to the leader ``peer``, for its :meth:`answer_reads`.
 
         See :meth:`tenure.Shards.ask_reads`.
         """
-        return await self._run(self._sync.ask_reads, peer)
+        return await asyncio.to_thread(self._sync.ask_reads, peer)
 
     async def answer_reads(self, question: bytes) -> bytes:
         """Returns the answer to a member's question, for its :meth:`hear_reads`."""
-        return await self._run(self._sync.answer_reads, question)
+        return await asyncio.to_thread(self._sync.answer_reads, question)
 
     async def hear_reads(self, answer: bytes) -> None:
         """Takes the answer of a leader."""
-        await self._run(self._sync.hear_reads, answer)
+        await asyncio.to_thread(self._sync.hear_reads, answer)
 
     async def closed_time(self, group: str) -> datetime | None:
         """Returns the time up to which a group has no write in flight, by the leader's clock.
 
         See :meth:`tenure.Shards.closed_time`.
         """
-        return await self._run(self._sync.closed_time, group)
+        return await asyncio.to_thread(self._sync.closed_time, group)
 
     async def order(self, **order: Any) -> int:
         """Carries out an order: ``await shards.order(move="0-4095", to="g4")``.
 
         See :meth:`tenure.Shards.order`.
         """
-        return await self._run(lambda: self._sync.order(**order))
+        return await asyncio.to_thread(lambda: self._sync.order(**order))
 
     async def plan(self, **order: Any) -> dict[str, list[Any]]:
         """Tries an order without carrying it out. See :meth:`tenure.Shards.plan`."""
-        return await self._run(lambda: self._sync.plan(**order))
+        return await asyncio.to_thread(lambda: self._sync.plan(**order))
 
     async def define(self, shards: int = SLOTS) -> None:
         """Sets the number of shards, once for all."""
-        await self._run(self._sync.define, shards)
+        await asyncio.to_thread(self._sync.define, shards)
 
     async def wait(self, move: int, timeout: Duration | None = None) -> None:
         """Waits until a move has ended, as this node sees it.
 
         The wait takes a thread of the loop's pool. See :meth:`tenure.Shards.wait`.
         """
-        await self._run(self._sync.wait, move, timeout)
+        await asyncio.to_thread(self._sync.wait, move, timeout)
 
     async def drain(self, node: str, timeout: Duration | None = 60.0) -> None:
         """Takes a node out of service until :meth:`undrain`, and waits until it leads no group.
 
         See :meth:`tenure.Shards.drain`.
         """
-        await self._run(self._sync.drain, node, timeout)
+        await asyncio.to_thread(self._sync.drain, node, timeout)
 
     async def undrain(self, node: str) -> None:
         """Takes a node back into service after :meth:`drain`."""
-        await self._run(self._sync.undrain, node)
+        await asyncio.to_thread(self._sync.undrain, node)
 
     async def leave(self, nodes: str | Iterable[str], timeout: Duration | None = None) -> None:
         """Takes nodes out for good, and waits until their memberships have moved to others.
 
         See :meth:`tenure.Shards.leave`.
         """
-        await self._run(self._sync.leave, nodes, timeout)
+        await asyncio.to_thread(self._sync.leave, nodes, timeout)
 
     async def wait_node(self, node: str, timeout: Duration | None = None) -> None:
         """Waits until a node that is drained leads no group, or one that leaves has gone.
 
         See :meth:`tenure.Shards.wait_node`.
         """
-        await self._run(self._sync.wait_node, node, timeout)
+        await asyncio.to_thread(self._sync.wait_node, node, timeout)
 
     async def ranges(self) -> list[dict[str, Any]]:
         """Returns the shards in runs, each with its group, its leader and the leader's address."""
-        return await self._run(self._sync.ranges)
+        return await asyncio.to_thread(self._sync.ranges)
 
     async def groups(self) -> list[dict[str, Any]]:
         """Returns the groups with their leaders and members."""
-        return await self._run(self._sync.groups)
+        return await asyncio.to_thread(self._sync.groups)
 
     async def nodes(self) -> list[dict[str, Any]]:
         """Returns the nodes with their states and groups."""
-        return await self._run(self._sync.nodes)
+        return await asyncio.to_thread(self._sync.nodes)
 
     async def moves(self) -> dict[str, list[dict[str, Any]]]:
         """Returns the moves that are ``open``, and the latest ones that have ``ended``."""
-        return await self._run(self._sync.moves)
+        return await asyncio.to_thread(self._sync.moves)
 
     async def why(self, name: str = "", move: int = 0) -> list[dict[str, Any]]:
         """Returns the reasons why something does not go on, each with what it is ``about``.
 
         See :meth:`tenure.Shards.why`.
         """
-        return await self._run(self._sync.why, name, move)
+        return await asyncio.to_thread(self._sync.why, name, move)
 
     async def close(self, timeout: Duration = 5.0) -> None:
         """Closes the gates of all groups, and gives their offices back after the last write.
 
         See :meth:`tenure.Shards.close`.
         """
-        await self._run(self._sync.close, timeout)
+        await asyncio.to_thread(self._sync.close, timeout)
 
     async def __aenter__(self) -> Self:
         return self

@@ -7,8 +7,7 @@ import logging
 import time
 from collections.abc import Callable
 from datetime import timedelta
-from types import TracebackType
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from tenure import _waiting
 from tenure._bound import Bound
@@ -126,13 +125,8 @@ class Leadership(Bound):
         return self
 
     @releasing
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        self.grant.__exit__(kind, error, trace)
+    def __exit__(self, *exc_info: Any) -> None:
+        self.grant.__exit__(*exc_info)
 
 
 class Election(Bound):
@@ -237,15 +231,10 @@ class Election(Bound):
         raise MisuseError("this election() object is in use by another block")
 
     @releasing_held
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *exc_info: Any) -> None:
         leadership, self._held = self._held, None
         if leadership is not None:
-            leadership.__exit__(kind, error, trace)
+            leadership.__exit__(*exc_info)
 
 
 class LocksAndElections(Locks):

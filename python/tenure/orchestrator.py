@@ -28,7 +28,7 @@ import logging
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, TypeVar, Union
+from typing import TYPE_CHECKING, Any, TypeVar, Union, cast
 
 from tenure import _core
 from tenure._bound import Bound
@@ -387,8 +387,7 @@ class Orchestrator(Bound):
 
     def get_themis(self, schedule_id: str) -> dict[str, Any]:
         """Returns a schedule in ThemisDB's JSON form."""
-        found: dict[str, Any] = json.loads(self._core.ask("themis", schedule_id, 0))
-        return found
+        return cast("dict[str, Any]", self._ask("themis", schedule_id, 0))
 
     def patch_themis(self, schedule_id: str, **fields: Any) -> int:
         """Changes some fields of a schedule, by their names in ThemisDB.
@@ -402,17 +401,11 @@ class Orchestrator(Bound):
 
         ``None`` if there is no such schedule.
         """
-        found: dict[str, Any] | None = _readable(
-            json.loads(self._core.ask("schedule", schedule_id, 0))
-        )
-        return found
+        return cast("dict[str, Any] | None", self._read("schedule", schedule_id, 0))
 
     def schedules(self, after: str = "", limit: int = 1000) -> list[dict[str, Any]]:
         """Returns the schedules whose ids come after ``after``, sorted by id, at most ``limit``."""
-        found: list[dict[str, Any]] = _readable(
-            json.loads(self._core.ask("schedules", after, limit))
-        )
-        return found
+        return cast("list[dict[str, Any]]", self._read("schedules", after, limit))
 
     def remove(self, schedule_id: str, expected: int | None = None) -> None:
         """Removes a schedule and its history. Its runs are cancelled."""
@@ -502,23 +495,18 @@ class Orchestrator(Bound):
 
         ``None`` if there is no such schedule.
         """
-        found: list[dict[str, Any]] | None = _readable(
-            json.loads(self._core.ask("history", schedule_id, limit))
-        )
-        return found
+        return cast("list[dict[str, Any]] | None", self._read("history", schedule_id, limit))
 
     def run(self, run: int) -> dict[str, Any] | None:
         """Returns a run. ``None`` if it is not known.
 
         A run that has ended is known as long as a schedule's history remembers it.
         """
-        found: dict[str, Any] | None = _readable(json.loads(self._core.ask("run", "", run)))
-        return found
+        return cast("dict[str, Any] | None", self._read("run", "", run))
 
     def runs(self, limit: int = 1000) -> list[dict[str, Any]]:
         """Returns the runs that have not ended."""
-        found: list[dict[str, Any]] = _readable(json.loads(self._core.ask("runs", "", limit)))
-        return found
+        return cast("list[dict[str, Any]]", self._read("runs", "", limit))
 
     def next_fires(
         self, schedule_id: str, count: int = 10, after: datetime | None = None
@@ -540,18 +528,15 @@ class Orchestrator(Bound):
 
         ``status`` is ``healthy``, ``degraded`` or ``unhealthy``. ``reasons`` says why.
         """
-        found: dict[str, Any] = json.loads(self._core.ask("health", "", 0))
-        return found
+        return cast("dict[str, Any]", self._ask("health", "", 0))
 
     def themis_job(self, run: int) -> dict[str, Any] | None:
         """Returns a run in the form of a ThemisDB job. ``None`` if it is not known."""
-        found: dict[str, Any] | None = json.loads(self._core.ask("themis_job", "", run))
-        return found
+        return cast("dict[str, Any] | None", self._ask("themis_job", "", run))
 
     def status(self) -> dict[str, Any]:
         """Returns workers, budgets, counts, start lags, and the node that assigns the runs."""
-        found: dict[str, Any] = json.loads(self._core.ask("status", "", 0))
-        return found
+        return cast("dict[str, Any]", self._ask("status", "", 0))
 
     @property
     def handlers(self) -> list[str]:
@@ -584,6 +569,13 @@ class Orchestrator(Bound):
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    def _ask(self, what: str, name: str, number: int) -> Any:
+        return json.loads(self._core.ask(what, name, number))
+
+    def _read(self, what: str, name: str, number: int) -> Any:
+        """As :meth:`_ask`, with instants converted to datetimes."""
+        return _readable(self._ask(what, name, number))
 
     def _deliver(self, core: _core.Task) -> None:
         handler = self._handlers.get(core.kind)
