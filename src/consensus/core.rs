@@ -376,6 +376,13 @@ impl MemberCore {
 
     /// Ends this node's part in the cluster, until the node is opened again.
     pub fn end(&self, why: &Error) {
+        // openraft buries a log failure in its own details, and C callers see only 256 bytes.
+        let failure =
+            (why.status() == Status::Poisoned).then(|| self.shared.log.failure()).flatten();
+        let failure = failure.map(|cause| {
+            Error::new(Status::Poisoned, cause.message().to_owned()).with_errno(cause.os_errno())
+        });
+        let why = failure.as_ref().unwrap_or(why);
         let first = self.ended.send_if_modified(|ended| {
             let first = ended.is_none();
             ended.get_or_insert_with(|| why.clone());

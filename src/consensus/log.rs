@@ -11,7 +11,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -75,6 +75,8 @@ enum LogWriter {
 struct RaftLogState {
     index: JournalIndex,
     writer: LogWriter,
+    /// First I/O error of the writer.
+    failure: Arc<OnceLock<Error>>,
     /// Number of entries appended since `append` last wrote a state record.
     unmarked: u64,
     #[cfg(test)]
@@ -112,21 +114,23 @@ impl RaftLog {
             synced: sight::SyncedState::read(&index, store.as_ref()),
             store,
             room,
-            dead: None,
+            dead: Arc::default(),
             preparing: WorkerPool::new("tenure-log-prep", 1),
         };
+        let failure = writing.dead.clone();
         if inline {
-            return Ok((RaftLog::of(index, LogWriter::Inline(Box::new(writing))), None));
+            return Ok((RaftLog::of(index, LogWriter::Inline(Box::new(writing)), failure), None));
         }
         let (jobs, queue) = channel();
         let thread = process::spawn("tenure-log", move || run(writing, &queue))?;
-        Ok((RaftLog::of(index, LogWriter::Thread(jobs)), Some(thread)))
+        Ok((RaftLog::of(index, LogWriter::Thread(jobs), failure), Some(thread)))
     }
 
-    fn of(index: JournalIndex, writer: LogWriter) -> RaftLog {
+    fn of(index: JournalIndex, writer: LogWriter, failure: Arc<OnceLock<Error>>) -> RaftLog {
         RaftLog(Arc::new(Mutex::new(RaftLogState {
             index,
             writer,
+            failure,
             unmarked: 0,
             #[cfg(test)]
             sync_time: Duration::ZERO,
@@ -146,6 +150,11 @@ impl RaftLog {
     /// Returns the position of the last entry that is only in a snapshot.
     pub fn purged(&self) -> Option<LogPosition> {
         self.lock().index.marks.purged
+    }
+
+    /// Returns the I/O error that has made the log unusable, if any.
+    pub fn failure(&self) -> Option<Error> {
+        self.lock().failure.get().cloned()
     }
 
     /// Returns the stored vote.
@@ -346,7 +355,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
 struct LogWriterState {
     store: Box<dyn LogStore>,
     room: DiskSpace,
-    dead: Option<Error>,
+    dead: Arc<OnceLock<Error>>,
     /// Prepares the log's next segment. It writes to the data directory, so it must finish before
     /// the log is closed.
     preparing: Arc<WorkerPool>,
@@ -417,7 +426,7 @@ impl LogWriterState {
                 LogJob::Close { tell } => {
                     self.flush(&mut records, &mut tells, &mut give_up);
                     self.preparing.finish(Duration::MAX);
-                    let done = match &self.dead {
+                    let done = match self.dead.get() {
                         None => self.store.close(),
                         Some(e) => Err(e.clone()),
                     };
@@ -448,7 +457,7 @@ impl LogWriterState {
 
     /// Makes the write that [`LogStore::sync_data`] has left, after the callers have their answers.
     fn finish_sync(&mut self) {
-        if self.dead.is_none() && !mutant!("replica-acknowledges-before-sync") {
+        if self.dead.get().is_none() && !mutant!("replica-acknowledges-before-sync") {
             let done = self.store.sync();
             self.note(&done);
         }
@@ -457,15 +466,14 @@ impl LogWriterState {
     /// Takes note of the result of a write. The first failure ends the log.
     fn note(&mut self, done: &Result<()>) {
         if let Err(error) = done
-            && self.dead.is_none()
+            && self.dead.set(error.clone()).is_ok()
         {
             tracing::error!(%error, "the log failed; this node's part in the cluster is over until it is opened again");
-            self.dead = Some(error.clone());
         }
     }
 
     fn write(&mut self, records: &[Bytes], give_up: Option<u64>, room: &DiskSpace) -> Result<()> {
-        if let Some(error) = &self.dead {
+        if let Some(error) = self.dead.get() {
             return Err(error.clone());
         }
         let mut left: Vec<&[u8]> = records.iter().map(|r| &r[..]).collect();

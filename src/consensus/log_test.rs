@@ -19,7 +19,7 @@ fn much_that_gathered_does_not_end_the_log_when_space_runs_out_within_it() {
     let mut writing = LogWriterState {
         store: Box::new(store),
         room: DiskSpace::default(),
-        dead: None,
+        dead: Arc::default(),
         preparing: WorkerPool::new("test", 1),
         synced,
     };
