@@ -1,8 +1,9 @@
-//! Log entries, snapshots and messages of all releases, which every later one has to read.
+//! Backward compatibility tests: this build must read the log entries, snapshots and messages of
+//! every earlier release.
 //!
-//! `tests/compat/RELEASE/messages.txt` has one in each line: its kind and its bytes. This writes the
-//! file of the present release, which must not change any more once the release is out:
-//! `RECORD_COMPAT=1 cargo test --lib compat_test`
+//! Each line of `tests/compat/RELEASE/messages.txt` holds one sample: its kind and hex bytes.
+//! To record the current release, run `RECORD_COMPAT=1 cargo test --lib compat_test`. Never change
+//! the file after the release is published.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::fmt::Write;
@@ -23,7 +24,7 @@ use crate::net::{
     RefusalReason, frame,
 };
 
-/// Kind of what a release stores or sends.
+/// A persisted or wire format under test.
 struct RecordedKind {
     name: &'static str,
     samples: fn() -> Vec<Vec<u8>>,
@@ -54,7 +55,7 @@ fn entry(request: Request) -> LogEntry {
     LogEntry { stamp: Stamp { term: 1, instance: 2, ticks_ms: 3 }, ops: vec![request] }
 }
 
-/// Entries with every operation that has a field of variable length, among others.
+/// Returns setup requests, followed by every operation that has a variable-length field.
 fn requests() -> Vec<Request> {
     let fields = FIELDS.iter().map(|field| asked((field.op)(1)));
     preparation().into_iter().chain(fields).collect()

@@ -1,9 +1,9 @@
-//! Fuzz targets for everything that decodes bytes from outside. `make fuzz` runs them; the tests
-//! run each of them briefly with a seeded generator.
+//! Fuzz targets for every decoder of external input. `make fuzz` runs them under a fuzzer, and the
+//! unit tests run each one briefly with a seeded generator.
 //!
-//! A target must accept or refuse any bytes. A panic, an endless loop or an allocation out of
-//! all proportion is a defect (I-30). Where a checksum would refuse random bytes, the target
-//! first wraps them in a valid envelope, so that the decoder behind the checksum is reached too.
+//! A target must accept or reject any input. A panic, an infinite loop or a disproportionate
+//! allocation is a bug (I-30). Where a checksum would reject random bytes, the target wraps them in
+//! a valid envelope so that they reach the decoder.
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
 
@@ -22,17 +22,17 @@ use crate::store::crash_disk::CrashDisk;
 use crate::store::disk::Disk;
 use crate::store::{LogStore, Wal};
 
-/// A fuzz target: its name, its function, and valid inputs to begin with.
+/// A fuzz target and its seed inputs.
 pub struct FuzzTarget {
-    /// Name of the target, and of its corpus in `tests/fuzz/corpus`.
+    /// Name of the target and of its corpus directory in `tests/fuzz/corpus`.
     pub name: &'static str,
-    /// Runs the target on any bytes.
+    /// Runs the target on one input.
     pub run: fn(&[u8]),
-    /// Returns inputs that get past the first checks, from which mutations are made.
+    /// Returns seed inputs that pass the initial validation.
     pub seeds: fn() -> Vec<Vec<u8>>,
 }
 
-/// Every target.
+/// All fuzz targets.
 pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "frame", run: frame, seeds: frame_seeds },
     FuzzTarget { name: "hello", run: hello, seeds: hello_seeds },
@@ -54,7 +54,7 @@ pub const TARGETS: &[FuzzTarget] = &[
 
 fn sealed(kind: EnvelopeKind, body: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
-    // A body that is too long for an envelope can never arrive: `out` then stays empty.
+    // An oversized body could never be received, so leave `out` empty in that case.
     let _ = codec::seal_into(kind, &[body], &mut out);
     out
 }
@@ -63,8 +63,8 @@ fn body<T: Encode>(kind: EnvelopeKind, value: &T) -> Vec<u8> {
     codec::encode(kind, value).unwrap()[codec::HEADER..].to_vec()
 }
 
-/// Decodes frames from a connection whose bytes arrive in two pieces. The bytes are used once as
-/// they are, and once as the body of a valid envelope.
+/// Decodes frames from a stream that arrives in two chunks. Tries the input both raw and wrapped in
+/// a valid envelope.
 fn frame(data: &[u8]) {
     let kinds = [
         EnvelopeKind::NetRequest,
@@ -99,7 +99,7 @@ fn frame_seeds() -> Vec<Vec<u8>> {
     vec![whole, prelude]
 }
 
-/// Decodes the [`Hello`] with which a connection begins, and the refusal of a connection.
+/// Decodes the [`Hello`] handshake and the connection rejection message.
 fn hello(data: &[u8]) {
     for bytes in [data, &sealed(EnvelopeKind::NetHello, data)] {
         if let Ok(hello) = Hello::decode(EnvelopeKind::NetHello, bytes) {
@@ -134,7 +134,7 @@ fn hello_seeds() -> Vec<Vec<u8>> {
     vec![body(EnvelopeKind::NetHello, &hello)]
 }
 
-/// Decodes messages between members.
+/// Decodes messages between Raft members.
 fn message(data: &[u8]) {
     crate::consensus::survive_message(Bytes::copy_from_slice(data));
     let head = sealed(EnvelopeKind::Consensus, data);
@@ -174,8 +174,8 @@ fn apply(ledgers: &mut [Ledger], index: u64, entry: &LogEntry) {
     }
 }
 
-/// Checks I-13 and I-14: the same entries give the same state whatever the number of shards, and
-/// a snapshot restores exactly that state.
+/// Checks I-13 and I-14: the same entries produce the same state for any number of lock-table
+/// stripes, and a snapshot restores exactly that state.
 fn judge(ledgers: &[Ledger]) {
     let hash = ledgers[0].state_hash().unwrap();
     for (shards, ledger) in [1, 8].into_iter().zip(ledgers) {
@@ -211,7 +211,7 @@ fn client_seeds() -> Vec<Vec<u8>> {
     crate::client::samples().iter().map(|message| message[codec::HEADER..].to_vec()).collect()
 }
 
-/// Returns two processes that seal datagrams for each other.
+/// Returns a pair of datagram sealers that share a key.
 fn sealers() -> [DatagramSealer; 2] {
     [("a", 1), ("b", 2)].map(|(own, boot)| {
         let mut sealer = DatagramSealer::new("c", own, boot);
@@ -220,7 +220,7 @@ fn sealers() -> [DatagramSealer; 2] {
     })
 }
 
-/// Opens a datagram: the bytes as they are, and once more as a message that was sealed.
+/// Opens the input as a raw datagram, then round-trips it as the payload of a sealed datagram.
 fn datagram(data: &[u8]) {
     let [mut sender, mut receiver] = sealers();
     if let Ok(message) = receiver.open(&mut data.to_vec()) {
@@ -240,7 +240,7 @@ fn datagram_seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Reads a schedule in ThemisDB's JSON, and applies the same JSON to it as a patch.
+/// Parses a schedule in ThemisDB's JSON format, then applies the same JSON to it as a patch.
 fn themis(data: &[u8]) {
     let Ok(value) = crate::base::json::parse_object("schedule", data) else { return };
     if let Ok(schedule) = crate::orchestrator::themis::from_json(&value) {
@@ -290,7 +290,7 @@ fn entry_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Makes a request from five bytes: kind of operation, session, key, ttl, request number.
+/// Builds a request from five bytes: operation, session, key, TTL and request number.
 fn operation(b: &[u8]) -> Request {
     let session = SessionId(u64::from(b[1] % 7));
     let mode = match b[3] % 5 {
@@ -339,8 +339,8 @@ fn operation(b: &[u8]) -> Request {
     Request { session, seq: u64::from(b[3] % 3) * u64::from(b[4]), op }
 }
 
-/// Applies a sequence of requests, each made from six bytes. The sixth byte is the time that
-/// passes before the request.
+/// Applies a sequence of requests, each built from six bytes. The sixth byte sets the delay before
+/// the request.
 fn program(data: &[u8]) {
     let mut ledgers = [Ledger::with_stripes(small(), 1), Ledger::with_stripes(small(), 8)];
     let mut ticks_ms = 0;
@@ -362,8 +362,7 @@ fn program_seeds() -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// Restores a ledger from a snapshot: once from the bytes as they are, and once from parts that
-/// are wrapped in valid envelopes.
+/// Restores a ledger from the raw input, then from the input split into valid envelopes.
 fn snapshot(data: &[u8]) {
     let mut plain = Restore::new();
     if plain.push(data).is_ok() {
@@ -425,8 +424,8 @@ fn log(records: u8) -> CrashDisk {
     disk
 }
 
-/// Opens a log whose segment was partly overwritten. The input is an offset (u16), followed by
-/// the bytes that are written there.
+/// Opens a WAL with a partly overwritten segment. The input is a `u16` offset followed by the bytes
+/// to write there.
 fn segment(data: &[u8]) {
     let Some((at, bytes)) = data.split_first_chunk::<2>() else { return };
     let disk = log(20);
@@ -476,8 +475,8 @@ mod tests {
     use super::*;
     use crate::base::Rng;
 
-    /// Makes a few random changes: bits are flipped, bytes get special values, pieces are
-    /// deleted, doubled or copied from another input.
+    /// Applies a few random mutations: bit flips, boundary values, deletion, duplication, splicing
+    /// from `other`, and truncation.
     fn mutate(bytes: &mut Vec<u8>, other: &[u8], rng: &mut SeededRng) {
         for _ in 0..=rng.below(4) {
             let at = rng.below(bytes.len() as u64 + 1) as usize;
@@ -520,7 +519,7 @@ mod tests {
             let inputs = [(target.seeds)(), corpus(target.name)].concat();
             assert!(!inputs.is_empty(), "{} has nothing to begin with", target.name);
             inputs.iter().for_each(|i| (target.run)(i));
-            // One run of `conversation` takes as long as a hundred runs of another target.
+            // `conversation` is about 100 times slower than the other targets.
             for _ in 0..if target.name == "conversation" { 40 } else { 400 } {
                 let mut bytes = inputs[rng.below(inputs.len() as u64) as usize].clone();
                 mutate(&mut bytes, &inputs[rng.below(inputs.len() as u64) as usize], &mut rng);

@@ -1,8 +1,8 @@
-//! Leases, write gates and fencing locks for a database process. They answer one question fast and
-//! truthfully: is my lease still valid, that is, *do I still hold office?*
+//! Leases, write gates and distributed locks with fencing tokens, for embedding in a database
+//! process. The core operation is a fast, safe check that this process still holds its lease.
 //!
-//! A host starts with [`node::Node`]. `docs/architecture.md` lists the layers of the crate and the
-//! dependencies between them.
+//! Start with [`node::Node`]. `docs/architecture.md` describes the crate's layers and their
+//! dependencies.
 #![deny(unsafe_code)]
 #![cfg_attr(any(test, tenure_fuzz), allow(clippy::disallowed_methods, clippy::disallowed_types))]
 // The full build checks these lints. The minimal one omits the only users of many shared items.

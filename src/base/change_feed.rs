@@ -1,5 +1,5 @@
-//! [`ChangeFeed`]: changes on their way to a reader. A slow reader may miss changes in between, never
-//! the last one of a subject.
+//! [`ChangeFeed`]: a coalescing queue of change notifications. A slow reader may miss intermediate
+//! changes, but always receives the latest change for each subject.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
@@ -10,43 +10,42 @@ use super::error::{Error, Result};
 use super::status::Status;
 use super::sync::lock;
 
-/// Number of queued changes from which on a subject's newer change is merged into its older one.
+/// Queue length at which a new change starts to be merged into its subject's pending change.
 pub const PENDING_MAX: usize = 1_024;
 
-/// Called when the first change is put into an empty queue, or the feed ends while the queue is
-/// empty. Called on any thread; must not block.
+/// Called when an empty queue receives a change or is closed. May run on any thread, and must not
+/// block.
 pub type FeedReadyCallback = Arc<dyn Fn() + Send + Sync>;
 
-/// A change of a subject.
+/// A change notification for one subject.
 pub trait FeedItem: Sized {
-    /// Name of the subject.
+    /// The key by which changes are coalesced.
     type Subject: Clone + Eq + Hash;
 
     /// Returns the subject.
     fn subject(&self) -> &Self::Subject;
 
-    /// Merges a newer change of the same subject into this one, which nobody has taken yet.
+    /// Merges a newer change for the same subject into this undelivered one.
     fn merge(&mut self, newer: Self) {
         *self = newer;
     }
 }
 
-/// Changes that were not taken yet, and the state `S` of whoever puts them in.
+/// Undelivered changes, together with the producer's state `S`.
 pub struct ChangeQueue<T: FeedItem, S> {
     items: VecDeque<T>,
-    /// Number of changes taken out so far. The number of an item is this plus its index in
-    /// `items`.
+    /// Total changes dequeued. An item's sequence number is this plus its index in `items`.
     taken: u64,
-    /// Number of the newest item of each subject in `items`.
+    /// Sequence number of each subject's newest queued item.
     newest: HashMap<T::Subject, u64>,
     ended: Option<Error>,
     ready: Option<FeedReadyCallback>,
-    /// State of whoever puts the changes in.
+    /// Producer state, protected by the queue's lock.
     pub state: S,
 }
 
 impl<T: FeedItem, S> ChangeQueue<T, S> {
-    /// Appends a change.
+    /// Enqueues a change, or coalesces it if the queue has reached [`PENDING_MAX`].
     pub fn push(&mut self, item: T) {
         let number = self.taken + self.items.len() as u64;
         if self.items.len() >= PENDING_MAX
@@ -60,7 +59,7 @@ impl<T: FeedItem, S> ChangeQueue<T, S> {
         self.items.push_back(item);
     }
 
-    /// Ends the feed with an error, which readers receive after the changes.
+    /// Closes the feed with an error, which readers receive after the queued changes.
     pub fn end(&mut self, error: Error) {
         self.ended = Some(error);
     }
@@ -77,7 +76,7 @@ impl<T: FeedItem, S> ChangeQueue<T, S> {
     }
 }
 
-/// Changes on their way to a reader. Any thread may use it.
+/// A thread-safe, coalescing queue of change notifications.
 pub struct ChangeFeed<T: FeedItem, S = ()> {
     queue: Mutex<ChangeQueue<T, S>>,
     filled: Condvar,
@@ -98,7 +97,7 @@ impl<T: FeedItem, S: Default> Default for ChangeFeed<T, S> {
 }
 
 impl<T: FeedItem, S> ChangeFeed<T, S> {
-    /// Lets `put` change the queue, and tells the reader. Does nothing once the feed has ended.
+    /// Runs `put` under the queue's lock, then wakes readers. Does nothing if the feed is closed.
     pub fn change(&self, put: impl FnOnce(&mut ChangeQueue<T, S>)) {
         let mut queue = lock(&self.queue);
         if queue.ended.is_some() {
@@ -111,6 +110,7 @@ impl<T: FeedItem, S> ChangeFeed<T, S> {
         } else {
             None
         };
+        // Unlock before the callback, so that it can read from the feed.
         drop(queue);
         self.filled.notify_all();
         if let Some(ready) = ready {
@@ -118,18 +118,19 @@ impl<T: FeedItem, S> ChangeFeed<T, S> {
         }
     }
 
-    /// Returns the next change, if there is one.
+    /// Returns the next change without blocking.
     ///
     /// # Errors
-    /// The error that ended the feed, after all earlier changes were taken.
+    /// The error that closed the feed, once the queue is empty.
     pub fn try_next(&self) -> Result<Option<T>> {
         lock(&self.queue).take()
     }
 
-    /// Waits at most `timeout` for the next change; `None` if none came.
+    /// Waits for the next change. Returns `None` on timeout; without a `timeout`, waits
+    /// indefinitely.
     ///
     /// # Errors
-    /// As [`ChangeFeed::try_next`].
+    /// Same as [`ChangeFeed::try_next`].
     pub fn next(&self, timeout: Option<Duration>) -> Result<Option<T>> {
         let queue = lock(&self.queue);
         let quiet = |q: &mut ChangeQueue<T, S>| q.items.is_empty() && q.ended.is_none();
@@ -145,8 +146,8 @@ impl<T: FeedItem, S> ChangeFeed<T, S> {
         queue.take()
     }
 
-    /// Calls `ready` whenever the empty queue receives a change or the feed ends; also once now
-    /// if something is there already.
+    /// Registers `ready` to be called whenever an empty queue receives a change or is closed. Calls
+    /// it immediately if a change or an error is already pending.
     pub fn on_ready(&self, ready: FeedReadyCallback) {
         let mut queue = lock(&self.queue);
         queue.ready = Some(ready.clone());
@@ -157,7 +158,7 @@ impl<T: FeedItem, S> ChangeFeed<T, S> {
         }
     }
 
-    /// Ends the feed, and drops what was not taken: readers that wait receive [`Status::Closed`].
+    /// Closes the feed and discards undelivered changes. Readers receive [`Status::Closed`].
     pub fn close(&self) {
         self.change(|queue| {
             queue.items.clear();

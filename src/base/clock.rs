@@ -1,40 +1,37 @@
-//! Clocks, passed as arguments so that tests and simulations control the time. Apart from this
-//! file, only the gate's hot path and the timeouts of network and cluster read the system's
-//! clocks.
+//! Injectable clocks, so that tests and simulations control time. The only other code that reads
+//! the system clocks is the gate's write path and the network and cluster timeouts.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 
-/// Nanoseconds of a millisecond.
+/// Nanoseconds per millisecond.
 pub const NS_PER_MS: u64 = 1_000_000;
 
-/// A set of clocks, each read in nanoseconds.
+/// A set of clocks, all in nanoseconds.
 ///
-/// Any thread may read at any time. Readings of one clock never decrease, except those of
-/// `realtime_ns`.
+/// Safe to read from any thread. Every clock except `realtime_ns` is monotonic.
 pub trait Clock: Send + Sync + fmt::Debug {
-    /// CLOCK_BOOTTIME: counts time spent suspended.
+    /// CLOCK_BOOTTIME: includes time spent suspended.
     fn boottime_ns(&self) -> u64;
-    /// CLOCK_MONOTONIC_RAW: not slewed by time synchronisation.
+    /// CLOCK_MONOTONIC_RAW: not slewed by NTP.
     fn raw_ns(&self) -> u64;
-    /// CLOCK_MONOTONIC: stands still while suspended.
+    /// CLOCK_MONOTONIC: excludes time spent suspended.
     fn monotonic_ns(&self) -> u64;
-    /// CLOCK_REALTIME, counted from 1970: for people and calendars, never for safety.
+    /// CLOCK_REALTIME, since the Unix epoch. For display and calendars only, never for safety.
     fn realtime_ns(&self) -> u64;
-    /// Id of this run of the clocks; a restart of the machine begins a new run. Readings that
-    /// two processes took can be compared only if both have the same id. 0: not known.
+    /// Identifies the clocks' origin, which changes on reboot. Readings from two processes are
+    /// comparable only if their IDs match. 0 means unknown.
     fn run_id(&self) -> u64 {
         0
     }
-    /// Returns whether these are the machine's own clocks. The gate's hot path may then read
-    /// them directly.
+    /// Returns whether these are the system clocks, which the gate's write path may read directly.
     fn is_system(&self) -> bool {
         false
     }
 }
 
-/// An instant, read from the two clocks by which a holder measures its lease.
+/// A reading of the two clocks that a holder uses to measure its lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moment {
     /// CLOCK_BOOTTIME, ns.
@@ -44,15 +41,15 @@ pub struct Moment {
 }
 
 impl Moment {
-    /// Reads the present instant from `clock`.
+    /// Reads the current time from `clock`.
     #[inline]
     pub fn now(clock: &dyn Clock) -> Moment {
         Moment { boottime_ns: clock.boottime_ns(), raw_ns: clock.raw_ns() }
     }
 
-    /// Returns the nanoseconds from `self` to `later`. The two clocks may disagree: the *longer*
-    /// time counts, because a holder must never think that less time has passed than has. A
-    /// clock that went back counts as zero.
+    /// Returns the nanoseconds from `self` to `later`. If the clocks disagree, returns the *larger*
+    /// value, because a holder must never underestimate elapsed time. A clock that moved backwards
+    /// counts as zero.
     #[inline]
     pub fn elapsed_ns(self, later: Moment) -> u64 {
         let boottime = later.boottime_ns.saturating_sub(self.boottime_ns);
@@ -61,12 +58,12 @@ impl Moment {
     }
 }
 
-/// Returns the part of a ttl during which a holder may rely on its lease, in the unit of `ttl`.
-/// The holder counts it from the sending of its request. It ends before the ledger's own count
-/// of the ttl, even if both clocks are wrong by up to 1 %.
+/// Returns how long a holder may rely on a lease, in the same unit as `ttl`. The holder measures
+/// this from the time it sent the request. It then expires before the ledger's TTL does, even if
+/// each side's clock drifts by up to 1%.
 #[inline]
 pub fn holder_ttl(ttl: u64) -> u64 {
-    // ttl * (1 - e) / (1 + e) for e = 1/100, in parts that do not overflow.
+    // ttl * (1 - e) / (1 + e) with e = 1/100, split to avoid overflow.
     ttl / 101 * 99 + ttl % 101 * 99 / 101
 }
 
@@ -74,7 +71,7 @@ pub fn holder_ttl(ttl: u64) -> u64 {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 
-/// Converts a time to nanoseconds. A wall clock before 1970 reads as 1970.
+/// Converts to nanoseconds. Negative seconds (before 1970) are clamped to 0.
 #[inline]
 fn nanoseconds(t: &libc::timespec) -> u64 {
     u64::try_from(t.tv_sec).unwrap_or(0).wrapping_mul(1_000_000_000).wrapping_add(t.tv_nsec as u64)
@@ -85,12 +82,12 @@ fn nanoseconds(t: &libc::timespec) -> u64 {
 #[expect(clippy::disallowed_methods, reason = "implements the system clock")]
 fn read(id: libc::clockid_t) -> u64 {
     let mut t = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `t` is a live timespec; the ids used here exist on every supported kernel.
+    // SAFETY: `t` is writable, and every supported kernel has the clock IDs used here.
     unsafe { libc::clock_gettime(id, &mut t) };
     nanoseconds(&t)
 }
 
-/// Hashes an identity to a number below 2^63 that is not 0 (FNV-1a).
+/// FNV-1a hash, reduced to the range `1..2^63`.
 fn digest(bytes: &[u8]) -> u64 {
     let hash = bytes
         .iter()
@@ -98,13 +95,12 @@ fn digest(bytes: &[u8]) -> u64 {
     (hash >> 1).max(1)
 }
 
-/// Returns an id made from the kernel's boot id and the offsets of this process's time
-/// namespace. The offsets belong to it because each namespace has its own CLOCK_MONOTONIC.
+/// Derives the run ID from the kernel's boot ID and this process's time namespace offsets. The
+/// offsets are included because each time namespace has its own CLOCK_MONOTONIC.
 fn run_of_the_clocks() -> Option<u64> {
     let namespace = |which: &str| std::fs::read_link(format!("/proc/self/ns/{which}")).ok();
     if namespace("time") != namespace("time_for_children") {
-        // The readable offsets are those of the namespace of future children, not of this
-        // process.
+        // `timens_offsets` describes the namespace of future children, which differs from ours.
         return None;
     }
     let mut identity = std::fs::read("/proc/sys/kernel/random/boot_id").ok()?;
@@ -139,8 +135,7 @@ impl Clock for SystemClock {
     }
 }
 
-/// A clock that moves only when told to, for tests, simulations and virtual time. Clones share
-/// the same time.
+/// A manually advanced clock for tests and simulations. Clones share the same time.
 #[derive(Clone, Debug, Default)]
 pub struct VirtualClock(Arc<VirtualClockState>);
 
@@ -154,8 +149,8 @@ struct VirtualClockState {
 }
 
 impl VirtualClock {
-    /// Starts all clocks at `ns`. Clones are clocks of the same machine; another call makes the
-    /// clocks of another machine.
+    /// Starts all clocks at `ns`. Each call simulates a separate machine; clones belong to the same
+    /// machine.
     pub fn new(ns: u64) -> VirtualClock {
         let clock = VirtualClock::default();
         clock.advance(ns);
@@ -163,14 +158,13 @@ impl VirtualClock {
         clock
     }
 
-    /// Simulates a restart of the machine: earlier readings can no longer be compared with later
-    /// ones.
+    /// Simulates a reboot by changing the run ID, so earlier and later readings are not comparable.
     pub fn restart(&self) {
         static RUNS: AtomicU64 = AtomicU64::new(1);
         self.0.run.store(RUNS.fetch_add(1, SeqCst), SeqCst);
     }
 
-    /// Moves every clock on by `ns`.
+    /// Advances every clock by `ns`.
     pub fn advance(&self, ns: u64) {
         self.0.boottime.fetch_add(ns, SeqCst);
         self.0.raw.fetch_add(ns, SeqCst);
@@ -178,14 +172,13 @@ impl VirtualClock {
         self.0.realtime.fetch_add(ns, SeqCst);
     }
 
-    /// Simulates a suspend of `ns`: only BOOTTIME and the wall clock move on.
+    /// Simulates a suspend of `ns`: only BOOTTIME and the wall clock advance.
     pub fn suspend(&self, ns: u64) {
         self.0.boottime.fetch_add(ns, SeqCst);
         self.0.realtime.fetch_add(ns, SeqCst);
     }
 
-    /// Simulates slewing by time synchronisation: RAW moves on by `ns`, the other clocks by
-    /// `slewed_ns`.
+    /// Simulates NTP slewing: RAW advances by `ns`, and the other clocks by `slewed_ns`.
     #[cfg(test)]
     pub fn slew(&self, ns: u64, slewed_ns: u64) {
         self.0.raw.fetch_add(ns, SeqCst);

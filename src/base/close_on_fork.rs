@@ -1,6 +1,6 @@
-//! Closes descriptors in forked children that must not keep them, such as the lock of a data
-//! directory, a listening port or a connection. Otherwise the lock or the port stays taken for as long
-//! as the child lives, and the other end of the connection does not see that the parent has died.
+//! Closes selected file descriptors in forked children, such as the data directory lock, listening
+//! sockets and connections. Otherwise a child would keep the lock or port until it exits, and peers
+//! would not see the connection close when the parent dies.
 
 #![allow(unsafe_code)]
 
@@ -9,25 +9,25 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::*};
 
 use super::descriptor::identity;
 
-/// Descriptors from this number on stay open in children.
+/// Only descriptors below this limit are tracked. Higher ones stay open in children.
 const DESCRIPTORS: usize = 1 << 16;
 
-/// Identity of the file that is registered for a descriptor. The host may have closed the descriptor
-/// and opened another file under the same number; the identity shows that.
+/// Device and inode of a registered descriptor. Used to detect that the host has closed the
+/// descriptor and reused its number.
 struct RegisteredFile {
     device: AtomicU64,
-    /// 0 for none.
+    /// 0 if nothing is registered.
     inode: AtomicU64,
 }
 
-/// The registered files, by the number of their descriptors. Pages that are not used take no memory.
+/// Registrations, indexed by descriptor. Untouched pages use no memory.
 static FILES: [RegisteredFile; DESCRIPTORS] =
     [const { RegisteredFile { device: AtomicU64::new(0), inode: AtomicU64::new(0) } }; DESCRIPTORS];
-/// Number above all descriptors that were ever registered.
+/// One past the highest descriptor ever registered.
 static END: AtomicUsize = AtomicUsize::new(0);
 
-/// Registration of a descriptor that is closed in every child forked from now on. Drop the
-/// registration before the descriptor is closed.
+/// While this guard exists, its descriptor is closed in every newly forked child. Drop the guard
+/// before closing the descriptor.
 #[derive(Debug)]
 pub struct CloseOnFork {
     fd: RawFd,
@@ -39,8 +39,8 @@ fn registered(fd: RawFd) -> Option<&'static RegisteredFile> {
 }
 
 impl CloseOnFork {
-    /// Registers the descriptor of `file`. It must be above 2 and stay open for as long as the
-    /// registration lives.
+    /// Registers the descriptor of `file`. The descriptor must be greater than 2 and must outlive
+    /// the guard.
     pub fn new(file: &impl AsFd) -> CloseOnFork {
         super::process::watch_forks();
         let fd = file.as_fd().as_raw_fd();
@@ -57,14 +57,14 @@ impl CloseOnFork {
 impl Drop for CloseOnFork {
     fn drop(&mut self) {
         if let Some(file) = registered(self.fd) {
-            // The number may be that of another file by now, which has a registration of its own.
+            // The number may have been reused and registered again. Clear only our own entry.
             let _ = file.inode.compare_exchange(self.inode, 0, AcqRel, Relaxed);
         }
     }
 }
 
-/// Closes the registered descriptors in a child that was just forked. Each number is then opened
-/// on `/dev/null`, because the child's copies of the parent's objects may still close it.
+/// Closes the registered descriptors in a newly forked child. Each number is redirected to
+/// `/dev/null` to keep it reserved, because objects inherited from the parent may still close it.
 pub(super) fn close_in_child() {
     let mut null = None;
     for (fd, file) in (0..).zip(&FILES[..END.load(Acquire)]) {
@@ -73,8 +73,8 @@ pub(super) fn close_in_child() {
         if inode == 0 || identity(fd).ok() != Some(ours) {
             continue;
         }
-        // SAFETY: async-signal-safe calls; the descriptor is the copy of one of ours, and this is
-        // the only thread.
+        // SAFETY: the calls are async-signal-safe, the descriptor is an inherited copy of ours, and
+        // the child has no other thread.
         unsafe {
             if let Some(null) = null {
                 libc::dup3(null, fd, libc::O_CLOEXEC);
@@ -96,10 +96,10 @@ pub(super) fn close_in_child() {
 mod tests {
     use super::*;
 
-    /// Returns whether a child of this process still has the file.
+    /// Returns whether `file` is still open in a forked child.
     fn is_inherited(file: &std::fs::File) -> bool {
         let (fd, was) = (file.as_raw_fd(), identity(file.as_raw_fd()).unwrap());
-        // SAFETY: the child makes two system calls and leaves without handlers.
+        // SAFETY: the child makes two system calls and exits without running exit handlers.
         let child = unsafe { libc::fork() };
         if child == 0 {
             let kept = identity(fd).ok();
@@ -107,7 +107,7 @@ mod tests {
             unsafe { libc::_exit(if kept.is_none() { 2 } else { i32::from(kept == Some(was)) }) };
         }
         let mut code = -1;
-        // SAFETY: waits for the child just made.
+        // SAFETY: `child` was just forked, and `code` is writable.
         unsafe { libc::waitpid(child, &mut code, 0) };
         assert!(libc::WIFEXITED(code) && libc::WEXITSTATUS(code) < 2, "the number stays in use");
         libc::WEXITSTATUS(code) == 1

@@ -1,12 +1,12 @@
-//! Encoding of everything that the library stores or sends, by bincode. Every value is wrapped
-//! in an envelope with version, kind, length and checksum:
+//! bincode serialization for everything the library stores or sends. Each value is wrapped in an
+//! envelope with a version, kind, length and checksum:
 //!
 //! ```text
 //! magic u16 | version u8 | kind u8 | length u32 | crc32c u32 | body      (integers little-endian)
 //! ```
-//! The checksum covers version, kind, length and body, and is checked before the body is
-//! decoded. A body longer than the caller's bound is refused unread. A body with bytes left over
-//! after decoding is refused too.
+//! The checksum covers the version, kind, length and body, and is verified before decoding. A body
+//! that exceeds the caller's limit is rejected without being read. Trailing bytes are rejected too,
+//! except by [`decode_extensible`].
 #![expect(clippy::disallowed_methods, reason = "wraps bincode")]
 
 use bincode::enc::write::SizeWriter;
@@ -17,20 +17,18 @@ use super::error::{Error, Result};
 use super::status::Status;
 use crate::base::mutant::mutant;
 
-/// Length of an envelope's header, in bytes.
+/// Envelope header size, in bytes.
 pub const HEADER: usize = 12;
 const MAGIC: u16 = 0x4e54;
-/// The version that this library writes.
+/// Envelope format version written by this build.
 pub const VERSION: u8 = 1;
-/// Most memory that one value may claim while it is decoded, in bytes, whatever the caller's own
-/// bound.
+/// Maximum memory that decoding one value may allocate, in bytes, regardless of the caller's limit.
 const DECODE_LIMIT: usize = 64 << 20;
-/// The same limit for [`decode_large`]. It is higher because a number can take up to eight times
-/// as many bytes in memory as in its encoded form.
+/// Allocation limit for [`decode_large`]. A decoded integer can be up to eight times the size of
+/// its varint encoding.
 const LARGE_LIMIT: usize = 8 * DECODE_LIMIT;
 
-/// Kind of content of an envelope. The numbers are stored: append new ones, never change old
-/// ones.
+/// Envelope payload type. The values are persisted: append new ones and never change existing ones.
 #[repr(u8)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EnvelopeKind {
@@ -38,50 +36,50 @@ pub enum EnvelopeKind {
     Entry = 1,
     /// Ledger snapshot header.
     Snapshot = 2,
-    /// A part of a ledger snapshot.
+    /// A chunk of a ledger snapshot.
     SnapshotPart = 3,
     /// A data directory's identity.
     Identity = 4,
     /// A metadata value.
     Meta = 5,
-    /// A message between members.
+    /// A message between Raft members.
     Consensus = 6,
     /// The highest epoch of each fenced resource.
     EpochFence = 7,
     /// A message between a client and a member.
     Client = 8,
-    /// A question about the log of a group of shards, or its answer. Hosts carry them.
+    /// A request or response about a shard group's log, transported by the host.
     ShardReads = 9,
-    /// The payload of a call between nodes, or its response.
+    /// An RPC request or response between nodes.
     NodeCall = 10,
 
-    // 32..=63 are the frames between processes. `crate::net` describes their content.
-    /// Introduction of the process that dials.
+    // 32..=63 are network frames, documented in `crate::net`.
+    /// Handshake from the connecting process.
     NetHello = 32,
-    /// Introduction of the process that answers; it accepts the connection.
+    /// Handshake response that accepts the connection.
     NetWelcome = 33,
-    /// Refusal of a connection, with the reason.
+    /// Handshake response that rejects the connection, with the reason.
     NetRefusal = 34,
     /// A request.
     NetRequest = 35,
-    /// The answer to a request.
+    /// A successful response.
     NetResponse = 36,
-    /// The failure of a request.
+    /// An error response.
     NetFailure = 37,
-    /// Cancellation of a request: its answer is no longer wanted.
+    /// Cancels a request whose response is no longer needed.
     NetCancel = 38,
-    /// A message without an answer.
+    /// A one-way message.
     NetEvent = 43,
-    /// A question whether the other process is still there.
+    /// A liveness probe.
     NetPing = 44,
-    /// The answer to a [`EnvelopeKind::NetPing`].
+    /// The response to [`EnvelopeKind::NetPing`].
     NetPong = 45,
-    /// Request of the answering process for a proof that the dialling one knows the secret.
+    /// Challenges the connecting process to prove that it knows the shared secret.
     NetChallenge = 46,
-    /// Proof of knowing the secret, from either process.
+    /// Proof of the shared secret, sent by either side.
     NetProof = 47,
-    /// A part of an answer that is too long for one frame. The [`EnvelopeKind::NetResponse`] is the
-    /// last part.
+    /// A non-final chunk of a response that spans several frames. The final chunk is a
+    /// [`EnvelopeKind::NetResponse`].
     NetResponsePart = 48,
 }
 
@@ -93,7 +91,7 @@ fn checksum(head: &[u8], body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(head), body)
 }
 
-/// Returns the header of an envelope whose body is `parts`, of `length` bytes together.
+/// Builds the header for a body made of `parts`, whose total size is `length`.
 fn header(kind: EnvelopeKind, length: usize, parts: &[&[u8]]) -> [u8; HEADER] {
     let mut head = [0; HEADER];
     head[..2].copy_from_slice(&MAGIC.to_le_bytes());
@@ -106,29 +104,28 @@ fn header(kind: EnvelopeKind, length: usize, parts: &[&[u8]]) -> [u8; HEADER] {
     head
 }
 
-/// Returns how many bytes `value` takes in the body of an envelope; `usize::MAX` if it cannot be
-/// encoded.
+/// Returns the encoded size of `value` without the header, or `usize::MAX` if encoding fails.
 pub fn length<T: Encode>(value: &T) -> usize {
     let mut size = SizeWriter::default();
     bincode::encode_into_writer(value, &mut size, config())
         .map_or(usize::MAX, |()| size.bytes_written)
 }
 
-/// Encodes `value` into an envelope of its own.
+/// Encodes `value` into a new envelope.
 ///
 /// # Errors
-/// [`Status::Internal`] when the value cannot be encoded, [`Status::Limit`] when it is too large
-/// for an envelope.
+/// [`Status::Internal`] if encoding fails; [`Status::Limit`] if the value is too large for an
+/// envelope.
 pub fn encode<T: Encode>(kind: EnvelopeKind, value: &T) -> Result<Vec<u8>> {
     let mut out = Vec::with_capacity(128);
     encode_into(kind, value, &mut out)?;
     Ok(out)
 }
 
-/// Appends the envelope of `value` to `out`. On an error `out` is as it was.
+/// Appends an envelope containing `value` to `out`. On error, `out` is unchanged.
 ///
 /// # Errors
-/// As [`encode`].
+/// Same as [`encode`].
 pub fn encode_into<T: Encode>(kind: EnvelopeKind, value: &T, out: &mut Vec<u8>) -> Result<()> {
     let start = out.len();
     out.extend_from_slice(&[0; HEADER]);
@@ -151,11 +148,10 @@ pub fn encode_into<T: Encode>(kind: EnvelopeKind, value: &T, out: &mut Vec<u8>) 
     Ok(())
 }
 
-/// Appends an envelope whose body is the bytes of `parts`, one after the other. On an error
-/// `out` is as it was.
+/// Appends an envelope whose body is the concatenation of `parts`. On error, `out` is unchanged.
 ///
 /// # Errors
-/// [`Status::Limit`] when the body is too large for an envelope.
+/// [`Status::Limit`] if the body is too large for an envelope.
 pub fn seal_into(kind: EnvelopeKind, parts: &[&[u8]], out: &mut Vec<u8>) -> Result<()> {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     if length > DECODE_LIMIT {
@@ -171,23 +167,23 @@ pub fn seal_into(kind: EnvelopeKind, parts: &[&[u8]], out: &mut Vec<u8>) -> Resu
     Ok(())
 }
 
-/// The header of an envelope whose body may not have arrived yet.
+/// A parsed envelope header, for streams where the body may not have arrived yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EnvelopeHeader {
-    /// Number of the body's [`EnvelopeKind`], possibly one that only a newer version knows.
+    /// Raw [`EnvelopeKind`] value. It may be a kind that only newer versions define.
     pub kind: u8,
-    /// Length of the body in bytes, as the header claims.
+    /// Body length in bytes. Unverified until the checksum is checked.
     pub length: usize,
     crc: u32,
     prefix: u32,
 }
 
 impl EnvelopeHeader {
-    /// Reads the first [`HEADER`] bytes of an envelope. Nothing is allocated.
+    /// Parses the first [`HEADER`] bytes of an envelope, without allocating a body.
     ///
     /// # Errors
-    /// [`Status::DataVersion`] for a version newer than ours, [`Status::DataCorrupt`] for bytes
-    /// that are no header.
+    /// [`Status::DataVersion`] for a newer format version; [`Status::DataCorrupt`] for a bad magic
+    /// number.
     pub fn parse(head: &[u8; HEADER]) -> Result<EnvelopeHeader> {
         if head[..2] != MAGIC.to_le_bytes() {
             return Err(Error::new(Status::DataCorrupt, "not one of ours"));
@@ -208,7 +204,7 @@ impl EnvelopeHeader {
         })
     }
 
-    /// Returns whether `body` has the length and the checksum that the header gives.
+    /// Returns whether `body` matches the header's length and checksum.
     pub fn matches(&self, body: &[u8]) -> bool {
         body.len() == self.length
             && (mutant!("message-without-checksum")
@@ -216,7 +212,7 @@ impl EnvelopeHeader {
     }
 }
 
-/// Checks an envelope that fills `bytes` exactly, and returns its body.
+/// Validates that `bytes` is exactly one envelope, and returns its body.
 fn open(kind: EnvelopeKind, bytes: &[u8], cap: usize) -> Result<&[u8]> {
     let bad = |what: &str| Err(Error::new(Status::DataCorrupt, format!("{kind:?}: {what}")));
     if bytes.len() < HEADER {
@@ -236,6 +232,7 @@ fn open(kind: EnvelopeKind, bytes: &[u8], cap: usize) -> Result<&[u8]> {
     if checksum(&head[2..8], body).to_le_bytes() != head[8..12] {
         return bad("checksum mismatch");
     }
+    // Checked after the checksum, so that a corrupted version byte is reported as corruption.
     if head[2] > VERSION {
         return Err(Error::new(
             Status::DataVersion,
@@ -248,7 +245,7 @@ fn open(kind: EnvelopeKind, bytes: &[u8], cap: usize) -> Result<&[u8]> {
     Ok(body)
 }
 
-/// Returns the decoded value, if decoding has used the whole body.
+/// Maps decoding errors, and rejects trailing bytes.
 fn whole<T>(
     kind: EnvelopeKind,
     body: &[u8],
@@ -268,30 +265,30 @@ fn whole<T>(
     }
 }
 
-/// Decodes an envelope that fills `bytes` exactly and whose body is at most `cap` bytes.
+/// Decodes `bytes`, which must be exactly one envelope with a body of at most `cap` bytes.
 ///
 /// # Errors
-/// [`Status::DataVersion`] for a version newer than ours, otherwise [`Status::DataCorrupt`]; the
-/// message says what is wrong. The caller adds the name of the file or the peer.
+/// [`Status::DataVersion`] for data from a newer version, otherwise [`Status::DataCorrupt`]. The
+/// message describes the problem; the caller should add the file or peer name.
 pub fn decode<T: Decode<()>>(kind: EnvelopeKind, bytes: &[u8], cap: usize) -> Result<T> {
     let body = open(kind, bytes, cap)?;
     whole(kind, body, bincode::decode_from_slice(body, config()))
 }
 
-/// As [`decode`], but bytes may be left over: later releases append fields.
+/// Like [`decode`], but ignores trailing bytes so that later releases can append fields.
 ///
 /// # Errors
-/// As [`decode`].
+/// Same as [`decode`].
 pub fn decode_extensible<T: Decode<()>>(kind: EnvelopeKind, bytes: &[u8], cap: usize) -> Result<T> {
     let body = open(kind, bytes, cap)?;
     let decoded = bincode::decode_from_slice(body, config());
     whole(kind, body, decoded.map(|(value, _)| (value, body.len())))
 }
 
-/// As [`decode`], for bodies of many MB: the decoded value may claim more memory.
+/// Like [`decode`], with a higher allocation limit for multi-megabyte bodies.
 ///
 /// # Errors
-/// As [`decode`].
+/// Same as [`decode`].
 pub fn decode_large<T: Decode<()>>(kind: EnvelopeKind, bytes: &[u8], cap: usize) -> Result<T> {
     let body = open(kind, bytes, cap)?;
     whole(
@@ -301,13 +298,12 @@ pub fn decode_large<T: Decode<()>>(kind: EnvelopeKind, bytes: &[u8], cap: usize)
     )
 }
 
-/// Decodes a value from the log. Returns `None` when the bytes are undamaged but cannot be
-/// decoded, or are longer than `cap`. That depends on the bytes alone, so every member decides
-/// alike.
+/// Decodes a value from the log. Returns `None` if the checksum is valid but the body is
+/// undecodable or longer than `cap`. That outcome is deterministic, so all members agree on it.
 ///
 /// # Errors
-/// [`Status::DataCorrupt`] for damaged bytes, [`Status::DataVersion`] for what a newer version
-/// wrote.
+/// [`Status::DataCorrupt`] for corrupted bytes; [`Status::DataVersion`] for data from a newer
+/// version.
 pub fn decode_logged<T: Decode<()>>(
     kind: EnvelopeKind,
     bytes: &[u8],
@@ -362,7 +358,7 @@ mod tests {
 
     #[test]
     fn a_claimed_length_allocates_nothing() {
-        // Nine bytes claim 2^60 items. Without a limit bincode would allocate memory for them.
+        // A 9-byte length prefix declares 2^60 items. Without a limit, bincode would allocate them.
         let mut body = vec![253];
         body.extend_from_slice(&(1u64 << 60).to_le_bytes());
         let mut bytes = encode(EnvelopeKind::Meta, &()).unwrap();

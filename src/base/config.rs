@@ -1,9 +1,9 @@
-//! Settings, addressed by name. One table defines them all: `docs/configuration.md` is generated
-//! from it, and every value is checked against it.
+//! Configuration. [`SETTINGS`] defines every setting: values are validated against it, and
+//! `docs/configuration.md` is generated from it.
 //!
-//! Names and values are text in every language, so a new setting needs no new function. A value
-//! that is out of range or of the wrong form is refused when it is set. The error names the
-//! setting, and the old value stays.
+//! Names and values are strings in every language binding, so adding a setting does not change the
+//! API. Values are validated when they are set. An invalid value returns an error that names the
+//! setting, and leaves the previous value in place.
 
 use std::collections::BTreeMap;
 
@@ -11,30 +11,30 @@ use super::error::{Error, Result};
 use super::ids::NodeId;
 use super::status::Status;
 
-/// Values that a setting accepts.
+/// The type of a setting's value.
 #[derive(Clone, Copy, Debug)]
 pub enum SettingType {
-    /// Any text; the string describes its meaning.
+    /// Free-form text. The string describes the expected format.
     Text(&'static str),
-    /// A node id.
+    /// A node ID.
     NodeId,
-    /// A whole number within both bounds.
+    /// An integer in this inclusive range.
     Number(u64, u64),
-    /// One of these words.
+    /// One of these keywords.
     Choice(&'static [&'static str]),
 }
 
-/// A setting: one row of [`SETTINGS`].
+/// The definition of one setting in [`SETTINGS`].
 #[derive(Clone, Copy, Debug)]
 pub struct Setting {
-    /// The key. `gate.*` settings may be given for the node (as a default for its gates) and for
-    /// one gate.
+    /// The setting's name. `gate.*` settings can be set per gate, or on the node as the default for
+    /// its gates.
     pub name: &'static str,
-    /// Values that the setting accepts.
+    /// The value's type.
     pub form: SettingType,
-    /// Value of the setting when it is not set.
+    /// The default value.
     pub default: &'static str,
-    /// Description of the setting, for the documentation.
+    /// Description for the generated documentation.
     pub text: &'static str,
 }
 
@@ -458,23 +458,23 @@ pub const SETTINGS: &[Setting] = &[
     },
 ];
 
-/// A set of settings. Not shared between threads while it is being filled in.
+/// A set of setting values. Populate it on one thread before sharing it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Config {
     values: BTreeMap<&'static str, String>,
 }
 
 impl Config {
-    /// All settings at their defaults.
+    /// Creates a configuration with all defaults.
     pub fn new() -> Config {
         Config::default()
     }
 
-    /// Sets one setting.
+    /// Validates and sets one value.
     ///
     /// # Errors
-    /// [`Status::UnknownOption`] or [`Status::InvalidArgument`], naming the key; the old value
-    /// stays.
+    /// [`Status::UnknownOption`] or [`Status::InvalidArgument`], naming the setting. The previous
+    /// value is kept.
     pub fn set(&mut self, name: &str, value: &str) -> Result<&mut Config> {
         let setting = find(name)?;
         check(setting, value)?;
@@ -482,7 +482,7 @@ impl Config {
         Ok(self)
     }
 
-    /// The value of a setting, or its default.
+    /// Returns a setting's value, or its default if unset.
     ///
     /// # Errors
     /// [`Status::UnknownOption`].
@@ -491,11 +491,11 @@ impl Config {
         Ok(self.values.get(setting.name).map_or(setting.default, String::as_str))
     }
 
-    /// Reads `key = value` lines; `#` starts a comment line. An error leaves every setting as it
-    /// was.
+    /// Parses `key = value` lines, ignoring lines that start with `#`. On error, no setting is
+    /// changed.
     ///
     /// # Errors
-    /// As [`Config::set`], naming the line.
+    /// Same as [`Config::set`], with the line number.
     pub fn load(&mut self, text: &str) -> Result<()> {
         let mut next = self.clone();
         for (number, line) in text.lines().enumerate() {
@@ -514,25 +514,25 @@ impl Config {
         Ok(())
     }
 
-    /// Returns these settings with those of `over` on top: a gate's own settings take precedence
-    /// over its node's.
+    /// Returns a copy with the values set in `over` applied on top. Used to override a node's
+    /// settings for one gate.
     pub fn overlaid(&self, over: &Config) -> Config {
         let mut merged = self.clone();
         merged.values.extend(over.values.iter().map(|(k, v)| (*k, v.clone())));
         merged
     }
 
-    /// A [`SettingType::Number`] setting's value.
+    /// Returns the value of a [`SettingType::Number`] setting.
     ///
     /// # Errors
-    /// [`Status::UnknownOption`], or [`Status::InvalidArgument`] when the setting is not a number.
+    /// [`Status::UnknownOption`], or [`Status::InvalidArgument`] if the value is not a number.
     pub fn number(&self, name: &str) -> Result<u64> {
         let text = self.get(name)?;
         text.parse()
             .map_err(|_| Error::invalid(name, format_args!("{text:?} is not a whole number")))
     }
 
-    /// Returns whether a yes-or-no setting is on.
+    /// Returns the value of a boolean setting.
     ///
     /// # Errors
     /// [`Status::UnknownOption`].
@@ -557,9 +557,8 @@ fn check(setting: &Setting, value: &str) -> Result<()> {
         SettingType::Text(_) if value.contains('\0') => {
             Err(Error::invalid(setting.name, "holds a NUL byte"))
         }
-        // An empty text is refused: it often comes from an unset variable of the host's, and
-        // would silently give a node in memory, or one without TLS. For one gate it is allowed,
-        // and overrides the node's value.
+        // An empty string often comes from an unset variable in the host, and would silently
+        // disable persistence or TLS. `gate.*` settings allow it, to override the node's value.
         SettingType::Text(_)
             if value.is_empty()
                 && setting.default.is_empty()

@@ -1,10 +1,8 @@
-//! File descriptors of the library, checked before each use because the host may have closed
-//! them.
+//! File descriptors that are validated before each use, because the host may have closed them.
 //!
-//! Some hosts close every descriptor above 2 when they daemonise or start a program. The next
-//! file that such a host opens gets a closed descriptor's number, and the library would write
-//! into the host's file. So each use first checks that the number still names the library's own
-//! file. The check is one fstat(2), a fraction of a microsecond.
+//! Some hosts close every descriptor above 2 when they daemonise or spawn a program. The next file
+//! they open reuses a closed number, so the library would write into the host's file. Each use
+//! therefore checks the device and inode first. This costs one fstat(2), under a microsecond.
 
 #![allow(unsafe_code)]
 
@@ -14,17 +12,17 @@ use std::mem::{ManuallyDrop, MaybeUninit};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::MetadataExt;
 
-/// An open file, device or event of the library.
+/// A file, device or event descriptor owned by the library.
 #[derive(Debug)]
 pub struct Descriptor {
     file: ManuallyDrop<File>,
     /// Device and inode.
     identity: (u64, u64),
-    /// Set if the file had a name when it was opened. Some file systems never tell of one.
+    /// Whether the link count was nonzero at open. Some file systems always report 0.
     has_name: bool,
 }
 
-/// Device and inode of an open file. Async-signal-safe.
+/// Returns the device and inode of an open file. Async-signal-safe.
 pub(super) fn identity(fd: RawFd) -> io::Result<(u64, u64)> {
     let mut found = MaybeUninit::<libc::stat>::uninit();
     // SAFETY: `found` is writable, and read only after success.
@@ -38,20 +36,20 @@ pub(super) fn identity(fd: RawFd) -> io::Result<(u64, u64)> {
 }
 
 impl Descriptor {
-    /// Takes over a file that has just been opened.
+    /// Takes ownership of a newly opened file.
     ///
     /// # Errors
-    /// The error of fstat(2).
+    /// Any error from fstat(2).
     pub fn new(file: File) -> io::Result<Descriptor> {
         let has_name = file.metadata()?.nlink() > 0;
         let identity = identity(file.as_raw_fd())?;
         Ok(Descriptor { identity, has_name, file: ManuallyDrop::new(file) })
     }
 
-    /// Returns the file, if its number still names it.
+    /// Returns the file after checking that the descriptor still refers to it.
     ///
     /// # Errors
-    /// [`io::ErrorKind::Other`] when the host has closed the descriptor.
+    /// [`io::ErrorKind::Other`] if the host has closed the descriptor.
     #[inline]
     pub fn get(&self) -> io::Result<&File> {
         if identity(self.raw()).is_ok_and(|now| now == self.identity) {
@@ -60,11 +58,11 @@ impl Descriptor {
         Err(io::Error::other("this process has closed a descriptor that the library had opened"))
     }
 
-    /// As [`Descriptor::get`], for a file whose name has to exist: what is written to a deleted file
-    /// is lost with the process.
+    /// Like [`Descriptor::get`], but also checks that the file has not been unlinked. Data written
+    /// to an unlinked file is lost when the process exits.
     ///
     /// # Errors
-    /// Those of [`Descriptor::get`]; [`io::ErrorKind::NotFound`] for a deleted file.
+    /// Same as [`Descriptor::get`]; [`io::ErrorKind::NotFound`] if the file was unlinked.
     pub fn get_named(&self) -> io::Result<&File> {
         let file = self.get()?;
         if self.has_name && file.metadata()?.nlink() == 0 {
@@ -76,7 +74,7 @@ impl Descriptor {
         Ok(file)
     }
 
-    /// Returns the descriptor's number. It may name a file of the host's by now.
+    /// Returns the raw descriptor without validation. It may now refer to one of the host's files.
     pub fn raw(&self) -> RawFd {
         self.file.as_raw_fd()
     }
@@ -84,8 +82,9 @@ impl Descriptor {
 
 impl Drop for Descriptor {
     fn drop(&mut self) {
+        // Do not close a number that the host has reused.
         if self.get().is_ok() {
-            // SAFETY: dropped once, here.
+            // SAFETY: this is the only place where `file` is dropped.
             unsafe { ManuallyDrop::drop(&mut self.file) };
         }
     }
@@ -115,16 +114,16 @@ mod tests {
         let held = Descriptor::new(File::create(&ours).unwrap()).unwrap();
         held.get().unwrap().write_all(b"x").unwrap();
         let mut host = File::create(&theirs).unwrap();
-        // SAFETY: both are open; the number of ours names the host's file from here on, as after a
-        // close and an open, but without a moment in which other tests could take it.
+        // SAFETY: both descriptors are open. dup2 simulates a close and reopen atomically, so a
+        // concurrent test cannot take the number in between.
         assert_eq!(unsafe { libc::dup2(host.as_raw_fd(), held.raw()) }, held.raw());
         let refused = held.get().unwrap_err();
         assert!(refused.to_string().contains("closed a descriptor"), "{refused}");
         let number = held.raw();
         drop(held);
-        // Dropping the descriptor has not closed the host's file.
+        // The drop must not have closed the host's file.
         assert!(identity(number).is_ok());
-        // SAFETY: the copy made above.
+        // SAFETY: this closes the duplicate created above.
         unsafe { libc::close(number) };
         host.write_all(b"y").unwrap();
         assert_eq!(

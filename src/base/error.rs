@@ -1,4 +1,4 @@
-//! The error that every layer returns.
+//! The error type shared by all layers.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -8,8 +8,7 @@ use super::status::Status;
 /// Shorthand for a result with [`Error`].
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// A typed failure: a [`Status`] for the program, a message for the person, the operating system's
-/// number where there is one.
+/// An error with a machine-readable [`Status`], a human-readable message and an optional `errno`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Error {
     status: Status,
@@ -20,12 +19,12 @@ pub struct Error {
 }
 
 impl Error {
-    /// An error of `status` whose message names what was wrong.
+    /// Creates an error with the given status and message.
     pub fn new(status: Status, message: impl Into<Cow<'static, str>>) -> Error {
         Error { status, os_errno: 0, token: 0, retry_after_ms: 0, message: message.into() }
     }
 
-    /// [`Status::InvalidArgument`] naming the argument and the reason.
+    /// Creates a [`Status::InvalidArgument`] error that names the argument and the reason.
     pub fn invalid(argument: &str, why: impl fmt::Display) -> Error {
         Error::new(Status::InvalidArgument, format!("{argument}: {why}"))
     }
@@ -37,7 +36,7 @@ impl Error {
         Error::new(Status::Unsupported, text)
     }
 
-    /// [`Status::Io`] for `what` (an operation and a path), keeping the operating system's number.
+    /// Creates a [`Status::Io`] error that preserves `errno`. `what` names the operation and path.
     pub fn io(what: impl fmt::Display, cause: &std::io::Error) -> Error {
         Error {
             os_errno: cause.raw_os_error().unwrap_or(0),
@@ -45,45 +44,45 @@ impl Error {
         }
     }
 
-    /// The same error, carrying the fencing token or epoch that it is about.
+    /// Attaches the relevant fencing token or epoch.
     pub fn with_token(mut self, token: u64) -> Error {
         self.token = token;
         self
     }
 
-    /// The same error, carrying the time after which the same call can succeed, in ms.
+    /// Attaches a retry delay, in milliseconds.
     pub fn with_retry_after(mut self, ms: u64) -> Error {
         self.retry_after_ms = ms;
         self
     }
 
-    /// The same error, carrying the operating system's number of its cause.
+    /// Attaches the `errno` of the underlying failure.
     pub fn with_errno(mut self, os_errno: i32) -> Error {
         self.os_errno = os_errno;
         self
     }
 
-    /// Status of the failure.
+    /// Returns the status code.
     pub fn status(&self) -> Status {
         self.status
     }
 
-    /// `errno` of the failed system call, or 0.
+    /// Returns the `errno` of the failed system call, or 0.
     pub fn os_errno(&self) -> i32 {
         self.os_errno
     }
 
-    /// Fencing token or epoch that the error is about, or 0.
+    /// Returns the relevant fencing token or epoch, or 0.
     pub fn token(&self) -> u64 {
         self.token
     }
 
-    /// Time after which the same call can succeed, in ms; 0 when it is not known.
+    /// Returns the delay in milliseconds after which a retry can succeed, or 0 if unknown.
     pub fn retry_after_ms(&self) -> u64 {
         self.retry_after_ms
     }
 
-    /// One sentence for a person, naming the argument, file, limit or key concerned.
+    /// Returns a one-sentence message that names the affected argument, file, limit or key.
     pub fn message(&self) -> &str {
         &self.message
     }

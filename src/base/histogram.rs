@@ -1,14 +1,14 @@
-//! Histogram of durations, to which any thread may add.
+//! Thread-safe latency histogram.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Upper bounds of the classes, us. One more class has all that are longer.
+/// Inclusive bucket upper bounds. One extra bucket holds longer durations.
 const BOUNDS_US: [u64; 16] = [
     100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000,
     1_000_000, 2_500_000, 10_000_000, 60_000_000,
 ];
 
-/// Numbers of durations by their lengths.
+/// A histogram of durations with fixed buckets.
 #[derive(Debug, Default)]
 pub struct TimeHistogram {
     classes: [AtomicU64; BOUNDS_US.len() + 1],
@@ -16,14 +16,14 @@ pub struct TimeHistogram {
 }
 
 impl TimeHistogram {
-    /// Adds a duration.
+    /// Records a duration in microseconds.
     pub fn add(&self, us: u64) {
         let class = BOUNDS_US.partition_point(|bound| *bound < us);
         self.classes[class].fetch_add(1, Relaxed);
         self.sum_us.fetch_add(us, Relaxed);
     }
 
-    /// Returns the present content.
+    /// Returns a snapshot.
     pub fn summary(&self) -> DurationSummary {
         let bounds = BOUNDS_US.iter().map(|us| *us as f64 / 1e6).chain([f64::INFINITY]);
         let counts = self.classes.iter().map(|count| count.load(Relaxed));
@@ -34,18 +34,17 @@ impl TimeHistogram {
     }
 }
 
-/// Content of a histogram, in seconds.
+/// A histogram snapshot, in seconds.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct DurationSummary {
-    /// Upper bound of each class, and the number of durations in it. The last bound is infinite.
+    /// Upper bound and non-cumulative count of each bucket. The last bound is infinite.
     pub buckets: Vec<(f64, u64)>,
     /// Sum of all durations.
     pub sum_s: f64,
 }
 
 impl DurationSummary {
-    /// Returns the durations that were added after `earlier`, a former content of the same
-    /// histogram.
+    /// Returns the samples recorded since `earlier`, a previous snapshot of the same histogram.
     pub fn since(&self, earlier: &DurationSummary) -> DurationSummary {
         let before = |class: usize| earlier.buckets.get(class).map_or(0, |(_, count)| *count);
         let added = self.buckets.iter().enumerate();
@@ -55,20 +54,20 @@ impl DurationSummary {
         }
     }
 
-    /// Returns the number of durations.
+    /// Returns the number of samples.
     pub fn count(&self) -> u64 {
         self.buckets.iter().map(|(_, count)| count).sum()
     }
 
-    /// Returns the upper bound of the class in which the quantile `p` lies; `None` without
-    /// durations. For the last class it is the lower bound.
+    /// Returns the upper bound of the bucket containing quantile `p`, or the lower bound for the
+    /// last bucket. Returns `None` if there are no samples.
     #[cfg(test)]
     pub fn quantile_s(&self, p: f64) -> Option<f64> {
         self.nth_s((self.count() as f64 * p).ceil() as u64)
     }
 
-    /// Returns the upper bound of the class in which the `nth` shortest duration lies; `None`
-    /// without so many durations. For the last class it is the lower bound.
+    /// Returns the upper bound of the bucket containing the `nth` smallest sample, or the lower
+    /// bound for the last bucket. Returns `None` if there are too few samples.
     pub fn nth_s(&self, nth: u64) -> Option<f64> {
         let (mut seen, mut below) = (0, 0.0);
         for (bound, count) in &self.buckets {

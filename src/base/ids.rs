@@ -1,29 +1,28 @@
-//! Identifiers: node ids, fencing tokens, session ids.
+//! Identifiers: node IDs, fencing tokens and session IDs.
 
 use std::fmt;
 
 use super::codec::{Decode, Encode};
 use super::error::{Error, Result};
 
-/// The longest node id, in bytes.
+/// Maximum length of a node ID, in bytes.
 pub const NODE_ID_MAX: usize = 64;
 
-/// A node's name, chosen by the operator: 1 to [`NODE_ID_MAX`] printable ASCII characters without
-/// space.
+/// An operator-chosen node name: 1 to [`NODE_ID_MAX`] printable ASCII characters, excluding space.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct NodeId(Box<str>);
 
 impl NodeId {
-    /// Makes a node id from a name, after checking the name.
+    /// Validates `name` and creates a node ID.
     ///
     /// # Errors
-    /// [`crate::base::Status::InvalidArgument`] when the name is empty, too long, or has other
-    /// characters.
+    /// [`crate::base::Status::InvalidArgument`] if the name is empty, is too long or contains an
+    /// invalid character.
     pub fn new(name: &str) -> Result<NodeId> {
         NodeId::from_argument("node_id", name)
     }
 
-    /// As [`NodeId::new`], with errors that name `argument`.
+    /// Like [`NodeId::new`], but error messages refer to `argument`.
     pub(crate) fn from_argument(argument: &str, name: &str) -> Result<NodeId> {
         if name.is_empty() || name.len() > NODE_ID_MAX {
             return Err(Error::invalid(
@@ -40,7 +39,7 @@ impl NodeId {
         Ok(NodeId(name.into()))
     }
 
-    /// The name.
+    /// Returns the ID as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -52,8 +51,8 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// A fencing token. Every grant of a ledger has a larger token than all grants before it. Tokens
-/// are below 2^63, and 0 is never granted.
+/// A fencing token. Tokens strictly increase across all grants of a ledger, and are in the range
+/// `1..2^63`.
 #[derive(
     Clone,
     Copy,
@@ -76,7 +75,7 @@ impl fmt::Display for Token {
     }
 }
 
-/// A session's number. The ledger never gives the same number twice. 0 means no session.
+/// A session ID. The ledger never reuses one. 0 means no session.
 #[derive(
     Clone,
     Copy,

@@ -1,8 +1,9 @@
-//! Calls that end early when their caller is told to stop, as by Ctrl-C.
+//! Cooperative interruption of blocking calls, for example on Ctrl-C.
 //!
-//! A language binding makes its calls inside [`interruptible`]. Waits on such a thread end soon
-//! after its question was answered with yes, and so does every later wait of the same call. Ask only
-//! where no lock is held: the answer may run code of the host. Other threads wait as before.
+//! A language binding wraps each call in [`interruptible`] and supplies a poll callback. Once the
+//! callback requests a stop, the current wait returns promptly, as does every later wait in that
+//! call. Other threads are unaffected. Never poll while holding a lock: the callback may run host
+//! code.
 #![expect(clippy::disallowed_methods, reason = "these waits block a real thread in real time")]
 
 use std::cell::Cell;
@@ -11,26 +12,26 @@ use std::time::{Duration, Instant};
 
 use super::{Error, Result, Status};
 
-/// Interval at which a call that waits asks whether to stop.
+/// How often a blocked call polls for interruption.
 const INTERVAL: Duration = Duration::from_millis(50);
 
-/// Answer of a caller to the question whether its call has to end.
+/// Result of the interrupt poll callback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallerAnswer {
-    /// The call goes on, and the caller is asked again.
+    /// Continue the call and keep polling.
     GoOn,
-    /// The call ends.
+    /// Interrupt the call.
     Stop,
-    /// The call goes on, and the caller is not asked again: nothing can stop calls on this thread.
-    /// A thread that wakes only to ask would cost the others time.
+    /// Continue the call and stop polling, because this thread cannot be interrupted. This avoids
+    /// wakeups that would slow down other threads.
     NeverStops,
 }
 
 #[derive(Clone, Copy)]
 enum Caller {
-    /// The caller cannot be told to stop.
+    /// Not interruptible.
     Patient,
-    /// The function tells whether to stop. It was last called at this time.
+    /// Interruptible: the poll callback, and when it was last called.
     Asked(fn() -> CallerAnswer, Option<Instant>),
     Interrupted,
 }
@@ -39,12 +40,12 @@ thread_local! {
     static CALLER: Cell<Caller> = const { Cell::new(Caller::Patient) };
 }
 
-/// Makes a call that ends early once `ask` has returned [`CallerAnswer::Stop`].
+/// Runs `call`, interrupting its waits once `ask` returns [`CallerAnswer::Stop`].
 pub fn interruptible<T>(ask: fn() -> CallerAnswer, call: impl FnOnce() -> T) -> T {
     with(Caller::Asked(ask, None), call)
 }
 
-/// Makes a part of a call that is not interrupted.
+/// Runs `call` with interruption disabled.
 pub fn patiently<T>(call: impl FnOnce() -> T) -> T {
     with(Caller::Patient, call)
 }
@@ -60,7 +61,8 @@ fn with<T>(caller: Caller, call: impl FnOnce() -> T) -> T {
     call()
 }
 
-/// Returns whether the present call has to end. Cheap: the caller is asked 20 times a second at most.
+/// Returns whether the current call has been interrupted. Polls the callback at most 20 times a
+/// second, so it is cheap.
 pub fn is_interrupted() -> bool {
     match CALLER.get() {
         Caller::Patient => false,
@@ -78,11 +80,10 @@ pub fn is_interrupted() -> bool {
     }
 }
 
-/// Returns [`Status::Unavailable`] if the present call has to end. What it has asked for may have
-/// been done.
+/// Fails if the current call has been interrupted.
 ///
 /// # Errors
-/// As said.
+/// [`Status::Unavailable`]. The outcome is unknown: the operation may still have been executed.
 pub fn check() -> Result<()> {
     if !is_interrupted() {
         return Ok(());
@@ -90,23 +91,23 @@ pub fn check() -> Result<()> {
     Err(Error::new(Status::Unavailable, "the caller was told to stop before the answer came"))
 }
 
-/// Returns the longest time to wait before the next [`check`], out of the time that is left.
+/// Returns how long to block before the next [`check`], given the remaining timeout `left`.
 pub fn slice(left: Duration) -> Duration {
     if matches!(CALLER.get(), Caller::Patient) { left } else { left.min(INTERVAL) }
 }
 
-/// Waits for an answer.
+/// Blocks until a value is received.
 ///
 /// # Errors
-/// [`Status::Closed`] if nobody can send it any more, and those of [`check`].
+/// [`Status::Closed`] if all senders were dropped; any error from [`check`].
 pub fn receive<T>(told: &Receiver<T>) -> Result<T> {
     receive_within(told, Duration::MAX)
 }
 
-/// As [`receive`], for at most `timeout`.
+/// Like [`receive`], with a timeout.
 ///
 /// # Errors
-/// As [`receive`]; [`Status::Timeout`].
+/// Same as [`receive`]; [`Status::Timeout`].
 pub fn receive_within<T>(told: &Receiver<T>, timeout: Duration) -> Result<T> {
     let start = Instant::now();
     loop {
@@ -120,10 +121,10 @@ pub fn receive_within<T>(told: &Receiver<T>, timeout: Duration) -> Result<T> {
     }
 }
 
-/// Sleeps.
+/// Sleeps for `time` unless interrupted.
 ///
 /// # Errors
-/// Those of [`check`].
+/// Any error from [`check`].
 pub fn sleep(time: Duration) -> Result<()> {
     let start = Instant::now();
     loop {

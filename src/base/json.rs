@@ -39,7 +39,7 @@ pub fn from_object<T: DeserializeOwned>(object: &JsonObject) -> Result<T> {
 /// Parses a struct of options. Empty text selects the defaults.
 ///
 /// # Errors
-/// As [`parse_object`] and [`from_object`].
+/// Same as [`parse_object`] and [`from_object`].
 pub fn parse_options<T: DeserializeOwned>(argument: &str, text: &str) -> Result<T> {
     from_object(&parse_object(argument, if text.is_empty() { "{}" } else { text })?)
 }
@@ -55,7 +55,7 @@ impl de::Error for Error {
     }
 }
 
-/// Deserializer of an object that prefixes the error of a value with its key.
+/// Object deserializer that prefixes each value's error with its key.
 struct Fields<'a>(Peekable<serde_json::map::Iter<'a>>);
 
 impl<'de> MapAccess<'de> for Fields<'de> {

@@ -11,15 +11,15 @@ use bincode::{BorrowDecode, Decode, Encode};
 
 use super::error::{Error, Result};
 
-/// Maximum length of a lock name, bytes.
+/// Maximum length of a lock name, in bytes.
 pub const KEY_MAX: usize = 1024;
-/// Prefix of the lock names that the library itself uses. A host cannot take such a lock.
+/// Name prefix reserved for the library's internal locks. Hosts cannot acquire these locks.
 pub const RESERVED: &[u8; 7] = b"tenure/";
-/// Maximum length of a name that is held without an allocation, bytes.
+/// Maximum length of a name stored inline, in bytes.
 const INLINE: usize = 22;
 
-/// A lock's name: 1 to [`KEY_MAX`] bytes of any value. Up to 22 bytes are held inline, without an
-/// allocation.
+/// A lock name: 1 to [`KEY_MAX`] arbitrary bytes. Names of up to 22 bytes are stored inline,
+/// without allocating.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key(Repr);
 
@@ -48,36 +48,35 @@ impl Repr {
 }
 
 impl Key {
-    /// Makes a key from a name, after checking the name.
+    /// Validates `name` and creates a key.
     ///
     /// # Errors
-    /// [`crate::base::Status::InvalidArgument`] when the name is empty or longer than
-    /// [`KEY_MAX`].
+    /// [`crate::base::Status::InvalidArgument`] if the name is empty or longer than [`KEY_MAX`].
     pub fn new(name: &[u8]) -> Result<Key> {
         KeyRef::new(name).map(KeyRef::to_key)
     }
 
-    /// Makes the key of a lock that a host wants to hold.
+    /// Like [`Key::new`], for a lock requested by the host.
     ///
     /// # Errors
-    /// As [`Key::new`]; [`crate::base::Status::InvalidArgument`] for a name that begins with
+    /// Same as [`Key::new`]; [`crate::base::Status::InvalidArgument`] if the name starts with
     /// [`RESERVED`].
     pub fn of_host(name: &[u8]) -> Result<Key> {
         KeyRef::of_host(name).map(KeyRef::to_key)
     }
 
-    /// Returns the name without copying it.
+    /// Borrows the key.
     #[inline]
     pub fn borrowed(&self) -> KeyRef<'_> {
         KeyRef(self.as_bytes())
     }
 
-    /// Returns whether the name is one of the library's own, which begin with [`RESERVED`].
+    /// Returns whether the name starts with [`RESERVED`].
     pub fn is_reserved(&self) -> bool {
         is_reserved(self.as_bytes())
     }
 
-    /// Returns the error for a host that wants to hold one of the library's own locks.
+    /// Returns the error for a host's attempt to acquire a reserved lock.
     #[cold]
     pub fn reserved(name: &[u8]) -> Error {
         let name =
@@ -88,10 +87,10 @@ impl Key {
         )
     }
 
-    /// Checks a name as [`Key::new`] does, without making a key.
+    /// Validates `name` without creating a key.
     ///
     /// # Errors
-    /// As [`Key::new`].
+    /// Same as [`Key::new`].
     #[inline]
     pub fn check(name: &[u8]) -> Result<()> {
         Key::check_length(name.len())
@@ -107,7 +106,7 @@ impl Key {
         Error::invalid("key", format_args!("length {len} is not in 1..={KEY_MAX} bytes"))
     }
 
-    /// Makes a key from the words that [`KeyRef::words`] returned.
+    /// Unpacks a key from the result of [`KeyRef::words`].
     pub fn from_words(words: [u64; 3]) -> Key {
         let mut bytes = [0; INLINE];
         for (byte, at) in bytes.iter_mut().zip(0..) {
@@ -116,7 +115,7 @@ impl Key {
         Key(Repr::Inline { len: ((words[2] >> 56) as u8).min(INLINE as u8), bytes })
     }
 
-    /// The name's bytes.
+    /// Returns the name as bytes.
     #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         super::work::count();
@@ -124,25 +123,25 @@ impl Key {
     }
 }
 
-/// A lock's name that was checked as [`Key::new`] does, and not copied.
+/// A validated, borrowed lock name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyRef<'k>(&'k [u8]);
 
 impl<'k> KeyRef<'k> {
-    /// Checks a name.
+    /// Validates `name`.
     ///
     /// # Errors
-    /// As [`Key::new`].
+    /// Same as [`Key::new`].
     #[inline]
     pub fn new(name: &'k [u8]) -> Result<KeyRef<'k>> {
         Key::check(name)?;
         Ok(KeyRef(name))
     }
 
-    /// Checks the name of a lock that a host wants to hold.
+    /// Validates the name of a lock requested by the host.
     ///
     /// # Errors
-    /// As [`Key::of_host`].
+    /// Same as [`Key::of_host`].
     #[inline]
     pub fn of_host(name: &'k [u8]) -> Result<KeyRef<'k>> {
         if is_reserved(name) {
@@ -151,7 +150,7 @@ impl<'k> KeyRef<'k> {
         KeyRef::new(name)
     }
 
-    /// Copies the name.
+    /// Copies the name into an owned key.
     pub fn to_key(self) -> Key {
         Key(if self.0.len() <= INLINE {
             let mut bytes = [0; INLINE];
@@ -162,19 +161,19 @@ impl<'k> KeyRef<'k> {
         })
     }
 
-    /// Returns whether the name is one of the library's own.
+    /// Returns whether the name starts with [`RESERVED`].
     pub fn is_reserved(self) -> bool {
         is_reserved(self.0)
     }
 
-    /// The name's bytes.
+    /// Returns the name as bytes.
     #[inline]
     pub fn as_bytes(self) -> &'k [u8] {
         self.0
     }
 
-    /// Returns a name of up to 22 bytes packed into three words; `None` for a longer name.
-    /// Different names have different words, and the words are never all zero.
+    /// Packs a name of up to 22 bytes into three `u64`s, or returns `None` for a longer name. The
+    /// result is unique per name and never all zero, because it includes the length.
     #[inline]
     pub fn words(self) -> Option<[u64; 3]> {
         let name = self.0;
@@ -194,8 +193,8 @@ impl<'k> KeyRef<'k> {
     }
 }
 
-/// Packs less than 8 bytes into a word, the first one lowest. Reads them in two or three parts that
-/// may overlap, because a copy of a length that the compiler does not know takes a call.
+/// Packs fewer than 8 bytes into a little-endian `u64`. Uses two or three overlapping fixed-size
+/// loads, because a variable-length copy would call `memcpy`.
 #[inline]
 fn word(bytes: &[u8]) -> u64 {
     let len = bytes.len();
@@ -208,7 +207,7 @@ fn word(bytes: &[u8]) -> u64 {
     if len == 0 { 0 } else { at(0) | at(len / 2) | at(len - 1) }
 }
 
-/// Returns whether a name begins with [`RESERVED`]. Compares arrays, which takes no call.
+/// Compares fixed-size arrays to avoid a call to `memcmp`.
 #[inline]
 fn is_reserved(name: &[u8]) -> bool {
     name.first_chunk() == Some(RESERVED)
@@ -244,8 +243,7 @@ impl Ord for Key {
     }
 }
 
-/// Formats the name for logs: everything except printable ASCII is escaped, and the text is cut
-/// to 256 characters.
+/// Formats the name for logs: escapes all but printable ASCII, and truncates to 256 characters.
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = self.as_bytes().escape_ascii().to_string();
@@ -270,8 +268,8 @@ impl Encode for Key {
 
 impl<C> Decode<C> for Key {
     fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> std::result::Result<Key, DecodeError> {
-        // The stored form is that of a slice. A short name is read to where it stays, because a
-        // vector on the way would take longer than all the rest.
+        // The encoding is that of a byte slice. Read short names directly into the inline buffer,
+        // because a temporary `Vec` would dominate the decoding time.
         let len = usize::try_from(u64::decode(decoder)?).unwrap_or(usize::MAX);
         decoder.claim_container_read::<u8>(len)?;
         Key::check_length(len).map_err(|e| DecodeError::OtherString(e.message().to_owned()))?;
@@ -301,7 +299,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Most bytes that a value may claim in these tests.
+    /// Decoding allocation limit for these tests, in bytes.
     const LIMIT: usize = 2 * KEY_MAX;
 
     fn decoded<T: Decode<()>>(bytes: &[u8]) -> std::result::Result<(T, usize), DecodeError> {

@@ -1,23 +1,23 @@
-//! Feature levels: what a release can read.
+//! Feature levels, for rolling upgrades.
 //!
-//! A release reads everything that earlier ones have stored and sent. It cannot read what later ones
-//! add: operations, parts of snapshots, messages. Processes name their level when they connect. An
-//! operation goes into a cluster's log once every member can read it.
+//! A release can read everything that earlier releases stored or sent, but not the operations,
+//! snapshot sections or messages that later releases add. Processes exchange their levels when they
+//! connect. An operation is appended to the cluster's log only if every member can read it.
 
 use super::codec::{Decode, Encode};
 use super::error::Error;
 use super::status::Status;
 
-/// First release of each level. A release that adds something of this kind appends a line, which
+/// The first release of each level. A release that extends a format appends an entry here, which
 /// raises [`FeatureLevel::OWN`].
 const RELEASES: &[&str] = &[
     "0.1.0",
-    // Level of an operation that only unit tests have. There the first release is an older one.
+    // A test-only level, so that unit tests can treat the first release as an older one.
     #[cfg(test)]
     "0.1.0-test",
 ];
 
-/// Feature level of a release, or of what a release has added.
+/// The feature level that a release supports or that an operation requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct FeatureLevel(pub u16);
 
@@ -27,13 +27,13 @@ impl FeatureLevel {
     /// Level of this build.
     pub const OWN: FeatureLevel = FeatureLevel(RELEASES.len() as u16);
 
-    /// Returns the first release of this level.
+    /// Returns the first release that supports this level.
     pub fn release(self) -> &'static str {
         let known = usize::from(self.0).checked_sub(1).and_then(|at| RELEASES.get(at));
         known.copied().unwrap_or("of a later level")
     }
 
-    /// Returns the error for an operation of this level that a member cannot read.
+    /// Returns the error to report when `member` does not support this level.
     pub fn missing_on(self, member: &str) -> Error {
         let release = self.release();
         Error::new(

@@ -1,4 +1,4 @@
-//! The level and the text with which log records are passed to the host.
+//! Level mapping and formatting of log records passed to the host.
 
 use std::fmt::{self, Write};
 

@@ -1,5 +1,5 @@
-//! The lowest layer: ids, errors, configuration, clocks, randomness, the codec. Every other
-//! layer uses it, and it uses none of them.
+//! The lowest layer: IDs, errors, configuration, clocks, randomness and serialization. It depends
+//! on no other layer.
 
 pub mod change_feed;
 pub mod clock;

@@ -1,5 +1,5 @@
-//! Helpers for a library that is a guest in its host's process: detection of forks, threads that
-//! receive no signals, room on the stack, and memory given back to the system.
+//! Utilities for running inside the host's process: fork detection, threads with signals blocked,
+//! stack space checks, and returning memory to the OS.
 
 #![allow(unsafe_code)]
 
@@ -21,27 +21,25 @@ extern "C" fn in_child() {
     super::close_on_fork::close_in_child();
 }
 
-/// Returns a number that is different in a forked child than in its parent. Costs one load.
+/// Returns the fork generation, which is incremented in every forked child. Costs one atomic load.
 ///
-/// An object stores the generation in which it was opened. If the present generation is another
-/// one, the object belongs to the parent process, and the child does not have the threads that
-/// serve it.
+/// Objects record the generation in which they were created. A mismatch means that the object was
+/// inherited from the parent, and its background threads do not exist in this process.
 #[inline]
 pub fn generation() -> u64 {
     GENERATION.load(Relaxed)
 }
 
-/// Starts counting forks. Call this before storing a [`generation`].
+/// Installs the fork handler. Call this before recording a [`generation`].
 pub fn watch_forks() {
     REGISTER.call_once(|| {
-        // SAFETY: the handler makes async-signal-safe calls only. If the registration fails for
-        // lack of memory, a fork is not detected here. The gates still read as closed in the
-        // child, because their pages are wiped.
+        // SAFETY: the handler makes only async-signal-safe calls. If registration fails with
+        // ENOMEM, forks are not detected here, but gates are still wiped in the child.
         unsafe { libc::pthread_atfork(None, None, Some(in_child)) };
     });
 }
 
-/// Checks that the process has not forked since the generation was `opened`.
+/// Checks that `opened` is the current generation, and so was not inherited across a fork.
 ///
 /// # Errors
 /// [`Status::Forked`].
@@ -50,14 +48,14 @@ pub fn check_generation(opened: u64) -> Result<()> {
     if is_generation(opened) { Ok(()) } else { Err(Status::Forked.into()) }
 }
 
-/// Returns whether the process has not forked since the generation was `opened`.
+/// Returns whether `opened` is the current generation.
 #[inline]
 pub fn is_generation(opened: u64) -> bool {
     generation() == opened || mutant!("fork-unnoticed")
 }
 
-/// Gives freed memory back to the system after a large piece of work. Otherwise glibc keeps it
-/// in the heap of the thread that did the work.
+/// Returns freed memory to the OS after a large operation. Otherwise glibc keeps it in the arena of
+/// the thread that did the work.
 pub fn give_back_memory() {
     #[cfg(target_env = "gnu")]
     // SAFETY: callable from any thread at any time.
@@ -66,26 +64,26 @@ pub fn give_back_memory() {
     }
 }
 
-/// Stack size of every thread that the library starts, in bytes.
+/// Stack size of every library thread, in bytes.
 const STACK: usize = 2 << 20;
 
-/// Starts a thread with all signals blocked, so that the host's handlers never run on it.
-/// `name` is at most 15 characters, which is what the kernel keeps.
+/// Spawns a thread with all signals blocked, so that the host's signal handlers never run on it.
+/// `name` must fit the kernel's limit of 15 bytes.
 ///
 /// # Errors
-/// [`Status::Io`] when the system gives no thread.
+/// [`Status::Io`] if the thread cannot be created.
 pub fn spawn(name: &'static str, body: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>> {
     start(name, |thread| thread.spawn(body))
 }
 
-/// Most stack that the library's own work needs in one call, in bytes, in an unoptimised build.
+/// Maximum stack usage of one library call in an unoptimised build, in bytes.
 const ROOM: usize = 512 << 10;
 
-/// Runs a call that needs much stack. It runs on the caller's thread, or on a new thread if the
-/// caller's has less than [`ROOM`] left.
+/// Runs a stack-intensive `body` on the caller's thread, or on a temporary thread if less than
+/// [`ROOM`] bytes of stack remain.
 ///
 /// # Errors
-/// [`Status::Io`] when the system gives no thread.
+/// [`Status::Io`] if the thread cannot be created.
 pub fn with_enough_stack<R: Send>(body: impl FnOnce() -> R + Send) -> Result<R> {
     if stack_left() >= ROOM {
         return Ok(body());
@@ -96,8 +94,7 @@ pub fn with_enough_stack<R: Send>(body: impl FnOnce() -> R + Send) -> Result<R> 
     })
 }
 
-/// Returns how many bytes of stack this thread has left; 0 if it runs on a stack that is not its
-/// own, such as a coroutine's.
+/// Returns the remaining stack in bytes, or 0 on a foreign stack such as a coroutine's.
 fn stack_left() -> usize {
     thread_local! {
         /// The lowest address of the stack, and its size.
@@ -115,8 +112,8 @@ fn stack_left() -> usize {
 fn own_stack() -> Option<(usize, usize)> {
     let mut attributes = MaybeUninit::<libc::pthread_attr_t>::uninit();
     let (mut lowest, mut size) = (std::ptr::null_mut(), 0);
-    // SAFETY: the attributes are read and destroyed only after they were written; the places for
-    // the answer are writable.
+    // SAFETY: `attributes` is read and destroyed only after it is initialised. The output pointers
+    // are writable.
     unsafe {
         if libc::pthread_getattr_np(libc::pthread_self(), attributes.as_mut_ptr()) != 0 {
             return None;
@@ -132,8 +129,8 @@ fn start<T>(name: &'static str, spawn: impl FnOnce(Builder) -> std::io::Result<T
     debug_assert!(name.len() <= 15);
     let mut all = MaybeUninit::<libc::sigset_t>::uninit();
     let mut old = MaybeUninit::<libc::sigset_t>::uninit();
-    // SAFETY: both sets are live; a thread inherits its creator's mask, which is put back right
-    // after.
+    // SAFETY: both sets are writable. The new thread inherits this mask, and the caller's mask is
+    // restored immediately afterwards.
     unsafe {
         libc::sigfillset(all.as_mut_ptr());
         libc::pthread_sigmask(libc::SIG_SETMASK, all.as_ptr(), old.as_mut_ptr());
@@ -169,14 +166,14 @@ mod tests {
     fn a_child_is_of_another_generation() {
         watch_forks();
         let before = generation();
-        // SAFETY: the child only reads an atomic and leaves.
+        // SAFETY: the child only reads an atomic and exits.
         let child = unsafe { libc::fork() };
         if child == 0 {
             // SAFETY: `_exit` runs no handlers of the test process.
             unsafe { libc::_exit(i32::from(generation() == before)) };
         }
         let mut code = -1;
-        // SAFETY: waits for the child just made.
+        // SAFETY: `child` was just forked, and `code` is writable.
         unsafe { libc::waitpid(child, &mut code, 0) };
         assert_eq!(code, 0);
         assert!(check_generation(before).is_ok());

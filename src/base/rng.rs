@@ -1,20 +1,20 @@
-//! Random number generators, passed as arguments so that a simulation can seed them.
+//! Injectable random number generators, so that simulations can seed them.
 
 use super::error::{Error, Result};
 
 /// A source of random numbers.
 pub trait Rng: Send {
-    /// 64 random bits.
+    /// Returns 64 random bits.
     fn next_u64(&mut self) -> u64;
 
-    /// 128 random bits, for instance nonces.
+    /// Returns 128 random bits, for example for a nonce.
     fn next_u128(&mut self) -> u128 {
         (u128::from(self.next_u64()) << 64) | u128::from(self.next_u64())
     }
 
-    /// A number below `bound`; 0 for a bound of 0.
+    /// Returns a number in `0..bound`, or 0 if `bound` is 0.
     fn below(&mut self, bound: u64) -> u64 {
-        // The multiply-shift map: its bias is below bound / 2^64.
+        // Multiply-shift range reduction. The bias is less than bound / 2^64.
         ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64
     }
 }
@@ -26,10 +26,10 @@ pub struct SystemRng {
 }
 
 impl SystemRng {
-    /// Seeds a generator from the operating system.
+    /// Creates a generator, and seeds its fallback from the operating system.
     ///
     /// # Errors
-    /// [`crate::base::Status::Io`] when the system gives no randomness.
+    /// [`crate::base::Status::Io`] if `getrandom(2)` fails.
     pub fn new() -> Result<SystemRng> {
         let mut seed = [0u8; 8];
         fill(&mut seed)?;
@@ -42,8 +42,7 @@ impl Rng for SystemRng {
         let mut bytes = [0u8; 8];
         match fill(&mut bytes) {
             Ok(()) => u64::from_ne_bytes(bytes),
-            // The system gave randomness at construction. If it ever stops, ids must still
-            // differ.
+            // getrandom worked at construction. If it fails later, IDs must still be distinct.
             Err(_) => self.state.next_u64(),
         }
     }
@@ -51,7 +50,7 @@ impl Rng for SystemRng {
 
 #[allow(unsafe_code)]
 fn fill(bytes: &mut [u8]) -> Result<()> {
-    // SAFETY: the pointer and the length are those of a live, writable slice.
+    // SAFETY: the pointer and length come from a mutable slice.
     let got = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };
     if got == bytes.len() as isize {
         Ok(())
@@ -67,7 +66,7 @@ fn fill(bytes: &mut [u8]) -> Result<()> {
 pub struct SeededRng(u64);
 
 impl SeededRng {
-    /// The generator of this seed; equal seeds give equal sequences.
+    /// Creates a generator. The same seed always produces the same sequence.
     pub fn new(seed: u64) -> SeededRng {
         SeededRng(seed)
     }

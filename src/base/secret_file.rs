@@ -1,4 +1,4 @@
-//! Files with a secret or a token, which only their owner may use.
+//! Reads secrets and tokens from files that only their owner can access.
 
 use std::fs::File;
 use std::io::Read;
@@ -7,14 +7,14 @@ use std::path::Path;
 
 use super::{Error, Result, Status};
 
-/// Shortest and longest secret, in bytes.
+/// Allowed secret length, in bytes.
 const LENGTHS: std::ops::RangeInclusive<usize> = 16..=4096;
 
-/// Reads a secret. Line breaks at the end of the file are not part of it.
+/// Reads a secret, stripping trailing newlines.
 ///
 /// # Errors
-/// [`Status::Io`]; [`Status::Refused`] for a file that others may use, or for a secret that does
-/// not have 16 to 4096 bytes.
+/// [`Status::Io`]; [`Status::Refused`] if the file has group or world permissions, or if the secret
+/// is not 16 to 4096 bytes long.
 pub fn read(path: &Path) -> Result<Vec<u8>> {
     let failed = |e: std::io::Error| Error::io(path.display(), &e);
     let refused = |why: &str| Error::new(Status::Refused, format!("{}: {why}", path.display()));

@@ -1,10 +1,9 @@
 //! Suggestions for misspelt words in error messages.
 
-/// Longest words that are compared, bytes.
+/// Maximum word length to compare, in bytes. Bounds the quadratic distance computation.
 const WORD_MAX: usize = 256;
 
-/// Number of single-letter changes that turn one word into the other (Levenshtein distance),
-/// ignoring case.
+/// Case-insensitive Levenshtein distance.
 fn distance(a: &str, b: &str) -> usize {
     let (a, b) = (a.to_ascii_lowercase(), b.to_ascii_lowercase());
     let mut row: Vec<usize> = (0..=b.len()).collect();
@@ -18,8 +17,8 @@ fn distance(a: &str, b: &str) -> usize {
     row.last().copied().unwrap_or(0)
 }
 
-/// Returns `; did you mean "word"?` when one of `words` is similar to `written`, else an empty
-/// text. Words of one letter are similar to none.
+/// Returns `; did you mean "word"?` if one of `words` is similar to `written`, or an empty string
+/// otherwise. A one-letter word matches only if it differs in case alone.
 pub fn did_you_mean<'a>(written: &str, words: impl IntoIterator<Item = &'a str>) -> String {
     let near = |word: &'a str| {
         let (short, long) = (word.len().min(written.len()), word.len().max(written.len()));

@@ -1,9 +1,9 @@
-//! Locks that stay usable after a panic.
+//! Mutex locking that ignores poisoning.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Locks a mutex, also after a panic under it. For data that is consistent at every step, or
-/// whose owner refuses every further call after a panic.
+/// Locks `mutex` even if it is poisoned. Use this only if the data is consistent after every step,
+/// or if its owner rejects all calls after a panic.
 pub fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,7 +1,7 @@
-//! Marks the threads that keep time: the Raft thread, a client's I/O thread and the lease keeper.
+//! Marks timing-critical threads: the Raft thread, a client's I/O thread and the lease keeper.
 //!
-//! If one of them waits for a disk, a slow disk causes missed heartbeats, elections and expired
-//! leases. Debug builds therefore assert that they never sync.
+//! If one of them blocked on a slow disk, it would cause missed heartbeats, elections and expired
+//! leases. Debug builds therefore assert that these threads never call fsync.
 
 use std::cell::Cell;
 
@@ -9,7 +9,7 @@ thread_local! {
     static KEEPS_TIME: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Marks the current thread as one that keeps time, until the value is dropped.
+/// Marks the current thread as timing-critical until dropped.
 #[must_use]
 pub(crate) struct Timekeeping(());
 
@@ -26,7 +26,7 @@ impl Drop for Timekeeping {
     }
 }
 
-/// Asserts in debug builds that the current thread may wait for a disk.
+/// Asserts in debug builds that the current thread is allowed to block on disk I/O.
 pub(crate) fn assert_may_sync() {
     debug_assert!(!KEEPS_TIME.get(), "a thread that keeps time must not sync");
 }

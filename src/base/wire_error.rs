@@ -1,15 +1,15 @@
-//! The form in which errors are sent between processes.
+//! Wire format for errors.
 
 use super::codec::{Decode, Encode};
 use super::error::Error;
 use super::status::Status;
 use super::text::truncated;
 
-/// Longest message that is sent, in bytes; the rest is cut off.
+/// Messages are truncated to this many bytes.
 const MESSAGE_MAX: usize = 1024;
 
-/// The status, token and message of an [`Error`], to be sent to another process. An `errno` is
-/// left out, because it means nothing there.
+/// The serialized status, token and message of an [`Error`]. `errno` is omitted because it is
+/// meaningless to the receiver.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct WireError {
     status: i32,
@@ -28,8 +28,8 @@ impl From<&Error> for WireError {
 }
 
 impl From<WireError> for Error {
-    /// An unknown status, from a newer version, becomes [`Status::Unavailable`], which promises
-    /// the least.
+    /// An unknown status from a newer version maps to [`Status::Unavailable`], which implies
+    /// nothing about the outcome.
     fn from(wire: WireError) -> Error {
         match Status::from_code(wire.status) {
             Some(Status::Ok) | None => {

@@ -9,10 +9,10 @@ use super::Result;
 use super::process;
 use super::sync::lock;
 
-/// Work for a thread of a pool.
+/// A job for a [`WorkerPool`].
 pub type PoolJob = Box<dyn FnOnce() + Send>;
 
-/// Time after which an idle thread ends.
+/// Idle time after which a thread exits.
 const IDLE: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
@@ -25,8 +25,7 @@ struct PoolQueue {
     retired: bool,
 }
 
-/// Threads that run jobs in the order of their arrival. They are started when they are needed, and
-/// end after [`IDLE`] without a job.
+/// A FIFO thread pool. Threads start on demand and exit after being idle for [`IDLE`].
 pub struct WorkerPool {
     name: &'static str,
     most: usize,
@@ -37,7 +36,7 @@ pub struct WorkerPool {
 }
 
 impl WorkerPool {
-    /// Makes a pool of at most `most` threads with this name.
+    /// Creates a pool of at most `most` threads, each named `name`.
     pub fn new(name: &'static str, most: usize) -> Arc<WorkerPool> {
         let (generation, queue, changed) =
             (process::generation(), Mutex::default(), Condvar::new());
@@ -51,15 +50,15 @@ impl WorkerPool {
     }
 
     fn lock(&self) -> MutexGuard<'_, PoolQueue> {
-        // Jobs run without this lock, and no step leaves the data half changed.
+        // Poisoning is safe to ignore: jobs run outside the lock, and updates are never partial.
         lock(&self.queue)
     }
 
-    /// Queues a job. A pool that was stopped drops it.
+    /// Queues a job. A stopped pool silently drops it.
     ///
     /// # Errors
-    /// [`super::Status::Io`] when the system provides no thread, and the pool has none or is
-    /// unbounded; [`super::Status::Forked`] in a forked child.
+    /// [`super::Status::Io`] if a thread cannot be created and the pool is empty or unbounded;
+    /// [`super::Status::Forked`] in a forked child.
     pub fn submit(self: &Arc<WorkerPool>, job: PoolJob) -> Result<()> {
         process::check_generation(self.generation)?;
         let mut queue = self.lock();
@@ -76,7 +75,7 @@ impl WorkerPool {
                     tracing::warn!(pool = self.name, %error, "no further thread")
                 }
                 Err(error) => {
-                    // Dropping a job may submit another one.
+                    // Drop the job outside the lock, because its destructor may submit another job.
                     let job = queue.jobs.pop_back();
                     drop(queue);
                     drop(job);
@@ -94,7 +93,7 @@ impl WorkerPool {
         loop {
             if let Some(job) = queue.jobs.pop_front() {
                 drop(queue);
-                // The panic hook has reported the panic, and the thread must stay accounted for.
+                // The panic hook has already reported it. Unwinding would leave `threads` too high.
                 drop(catch_unwind(AssertUnwindSafe(job)));
                 queue = self.lock();
                 continue;
@@ -119,14 +118,14 @@ impl WorkerPool {
         self.changed.notify_all();
     }
 
-    /// Makes threads exit as soon as they are idle. Jobs are still accepted, for the clean-up that
-    /// follows the close of the pool's owner.
+    /// Makes threads exit as soon as they are idle. Jobs are still accepted, so that cleanup can
+    /// run after the pool's owner has closed.
     pub fn retire(&self) {
         self.lock().retired = true;
         self.changed.notify_all();
     }
 
-    /// Accepts no more jobs, and drops those that have not begun.
+    /// Stops accepting jobs and discards those that have not started.
     pub fn stop(&self) {
         let forgotten = {
             let mut queue = self.lock();
@@ -137,14 +136,14 @@ impl WorkerPool {
         self.changed.notify_all();
     }
 
-    /// Accepts no more jobs, and waits at most `timeout` for the queued ones to finish.
+    /// Stops accepting jobs and waits up to `timeout` for queued jobs to finish.
     pub fn finish(&self, timeout: Duration) {
         self.lock().stopped = true;
         self.changed.notify_all();
         self.wait(timeout);
     }
 
-    /// Waits at most `most` for the threads to end. Threads that hang are left behind.
+    /// Waits up to `most` for all threads to exit. Hung threads are abandoned.
     pub fn wait(&self, most: Duration) {
         let running = |q: &mut PoolQueue| q.threads > 0;
         drop(
@@ -154,7 +153,7 @@ impl WorkerPool {
         );
     }
 
-    /// Returns whether a thread is free for another job.
+    /// Returns whether a new job could start without waiting.
     pub fn has_free(&self) -> bool {
         let queue = self.lock();
         queue.jobs.len() < queue.idle + (self.most - queue.threads)

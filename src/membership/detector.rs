@@ -1,4 +1,4 @@
-//! The failure detector: its inputs and outputs, and everything that has a deadline.
+//! The failure detector's inputs, outputs and timers.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -14,105 +14,106 @@ use super::table::{OWN, PeerIndex, PeerTable};
 use crate::base::mutant::mutant;
 use crate::base::{Rng, SeededRng};
 
-/// Longest pause between two rounds of gossip, ms.
+/// Maximum interval between gossip rounds.
 const GOSSIP_MS: u64 = 200;
-/// Number of peers that are told rumours in one round.
+/// Gossip fanout: the number of peers contacted per round.
 const LISTENERS: usize = 3;
-/// Largest value of the local health, which is 0 when all is well.
+/// Upper bound of the local health score. 0 is healthy.
 const WORST_HEALTH: u64 = 7;
-/// Times and numbers of a detector.
+/// Failure detector settings.
 #[derive(Clone, Debug)]
 pub struct DetectorOptions {
-    /// Time between two pings, ms.
+    /// Probe interval, in milliseconds.
     pub interval_ms: u64,
-    /// Time for the answer to a ping, ms.
+    /// Direct probe timeout, in milliseconds.
     pub direct_ms: u64,
-    /// Time for an answer through helpers, ms.
+    /// Indirect probe timeout, in milliseconds.
     pub indirect_ms: u64,
-    /// Number of helpers that are asked.
+    /// Number of indirect probes.
     pub helpers: usize,
-    /// Length of a suspicion as a multiple of the interval, for up to ten peers.
+    /// Suspicion timeout multiplier, in probe intervals. Above ten processes, it is scaled by the
+    /// base-10 logarithm of the cluster size.
     pub suspicion: u32,
-    /// Shortest length of a suspicion, ms.
+    /// Minimum suspicion timeout, in milliseconds.
     pub suspicion_min_ms: u64,
 }
 
-/// Event that a detector is told of.
+/// An input to the detector.
 #[derive(Debug)]
 pub enum GossipInput<'a> {
-    /// A message has arrived, from a sender that knows the keys.
+    /// An authenticated message has arrived.
     Message(&'a [u8]),
-    /// The ledger's list or its keys have changed.
+    /// The ledger's host list or gossip keys have changed.
     Directory(&'a Directory),
-    /// The time of [`Detector::next_deadline_ms`] has come. Messages that have arrived by then must
-    /// be passed on first.
+    /// [`Detector::next_deadline_ms`] has been reached. Deliver any pending messages first.
     Deadline,
-    /// A peer may be gone, because a connection to it has ended, or because others suspect it and
-    /// this process needs it. It is pinged, and its silence is enough: helpers are not asked.
+    /// Requests an extra probe of this peer, because a connection to it closed, or because it is
+    /// suspected and this process depends on it. If the direct probe fails, the peer is suspected
+    /// without indirect probes.
     Doubt(&'a str),
     /// This process is about to close its session.
     Leave,
 }
 
-/// Reason for which a message or a claim was skipped.
+/// Why a message or gossip update was ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GossipRejection {
-    /// It does not have the format of a message.
+    /// The message could not be decoded.
     Malformed,
-    /// It comes from a former life of its sender, or is about a former life.
+    /// It is from or about a previous session of the peer.
     Former,
-    /// The ledger does not list the name, or not yet this life.
+    /// The directory does not list this name, or does not list this session yet.
     Unlisted,
 }
 
-/// Message that has to be sealed and sent.
+/// A message for the caller to seal and send.
 #[derive(Clone, Debug)]
 pub struct OutgoingGossip {
-    /// Name of the receiver.
+    /// The recipient's name.
     pub to: Arc<str>,
-    /// Address of the receiver, `host:port`.
+    /// The recipient's address, as `host:port`.
     pub address: Arc<str>,
-    /// The message.
+    /// The encoded message.
     pub message: Vec<u8>,
 }
 
-/// Results of an input.
+/// The outputs produced by one input.
 #[derive(Debug, Default)]
 pub struct GossipOutputs {
-    /// Messages to be sent.
+    /// Messages to send.
     pub messages: Vec<OutgoingGossip>,
-    /// Changes of peers, in order.
+    /// Peer state changes, in order.
     pub changes: Vec<PeerChange>,
-    /// Messages and claims that were skipped.
+    /// Reasons for any ignored messages.
     pub rejected: Vec<GossipRejection>,
-    /// Peers that have stopped answering this process, or are dead or gone.
+    /// Peers that have just become unreachable: they failed a local probe, died or left.
     pub silent: Vec<Arc<str>>,
-    /// Peers have had a newer directory for a whole interval: the ledger should be asked for it.
+    /// Peers have had a newer directory for a full probe interval. The caller should fetch it from
+    /// the ledger.
     pub is_behind: bool,
 }
 
-/// Event that the detector has planned for itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum GossipTimer {
-    /// The next peer is to be pinged.
+    /// Probe the next peer.
     Ping,
-    /// A dead peer is to be pinged.
+    /// Probe a random dead peer.
     PingDead,
-    /// Rumours are to be told.
+    /// Run a gossip round.
     Gossip,
-    /// No answer to the ping with this number has come directly.
+    /// Direct probe timeout, by sequence number.
     Unanswered(u32),
-    /// No answer has come through helpers either.
+    /// Indirect probe timeout, by sequence number.
     Silent(u32),
-    /// The ping for another peer has not been answered yet.
+    /// Timeout of a probe sent on behalf of another peer.
     Unrelayed(u32),
-    /// The doubt about this peer is to be checked.
+    /// Run the extra probe requested by [`GossipInput::Doubt`].
     Doubt(PeerIndex),
-    /// The suspicion against this peer may end, if it still is the one with this number.
+    /// Suspicion timeout. Ignored unless the peer's current suspicion has this ID.
     Suspicion(PeerIndex, u64),
 }
 
-/// Failure detector of one process, without I/O.
+/// One process's failure detector. Performs no I/O.
 pub struct Detector {
     pub(super) options: DetectorOptions,
     pub(super) rng: SeededRng,
@@ -120,22 +121,22 @@ pub struct Detector {
     pub(super) table: PeerTable,
     pub(super) rumours: Rumours,
     timers: BinaryHeap<Reverse<(u64, u64, GossipTimer)>>,
-    /// Number of timers and suspicions so far.
+    /// Source of timer and suspicion IDs.
     pub(super) numbers: u64,
     pub(super) pings: PendingPings,
-    /// Local health: 0 is best. A larger value slows down accusations.
+    /// Lifeguard's local health score. 0 is healthy; higher values slow down probing.
     health: u64,
-    /// A round of gossip is planned.
+    /// Whether a gossip round is scheduled.
     gossip_planned: bool,
-    /// No suspicion ends before this time.
+    /// No suspicion times out before this time.
     pub(super) patient_until_ms: u64,
     pub(super) listing: OwnListing,
     pub(super) rev: u64,
     pub(super) lists: u64,
     pub(super) departed: VecDeque<DepartedPeer>,
-    /// Time since which peers have had a newer directory.
+    /// When a peer first reported a newer directory.
     pub(super) behind_since_ms: Option<u64>,
-    /// Number of claims about names or lives that are not listed.
+    /// Number of updates ignored because their name or session is not in the directory.
     pub(super) skipped_claims: u64,
     pub(super) out: GossipOutputs,
 }
@@ -147,7 +148,7 @@ impl std::fmt::Debug for Detector {
 }
 
 impl Detector {
-    /// Creates the detector of the process `own`. It knows nobody yet.
+    /// Creates a detector for the process `own`, with no peers.
     pub fn new(now_ms: u64, options: DetectorOptions, own: &ListedHost, seed: u64) -> Detector {
         let mut rng = SeededRng::new(seed);
         let mut detector = Detector {
@@ -170,6 +171,7 @@ impl Detector {
             behind_since_ms: None,
             out: GossipOutputs::default(),
         };
+        // Randomize the first probes so that processes started together do not probe in lockstep.
         for timer in [GossipTimer::Ping, GossipTimer::PingDead] {
             let pause = detector.rng.below(detector.options.interval_ms);
             detector.plan(pause, timer);
@@ -177,7 +179,7 @@ impl Detector {
         detector
     }
 
-    /// Handles an input. `now_ms` counts time spent suspended, and never decreases.
+    /// Processes one input. `now_ms` must be monotonic and include time spent suspended.
     pub fn on(&mut self, now_ms: u64, input: GossipInput<'_>) -> GossipOutputs {
         self.now_ms = self.now_ms.max(now_ms);
         match input {
@@ -195,7 +197,7 @@ impl Detector {
         self.timers.peek().map(|Reverse((due_ms, ..))| *due_ms)
     }
 
-    /// Returns what is known of each peer, by name.
+    /// Returns all known peers, sorted by name.
     pub fn peers(&self, now_ms: u64) -> Vec<PeerRecord> {
         self.table.records(now_ms)
     }
@@ -206,8 +208,8 @@ impl Detector {
         self.table.find(name).filter(|peer| *peer != OWN).map(|peer| self.table[peer].state)
     }
 
-    /// Returns the time since which a peer has not answered this process, or has been dead or gone.
-    /// `None` while it answers, and while only others suspect it.
+    /// Returns when a peer became unreachable: it failed a local probe, died or left. Returns
+    /// `None` if the peer is healthy or is suspected only by others.
     pub fn silent_since_ms(&self, name: &str) -> Option<u64> {
         self.table.find(name).and_then(|peer| self.table[peer].silent_since_ms)
     }
@@ -218,23 +220,23 @@ impl Detector {
         self.table[OWN].incarnation
     }
 
-    /// Returns the local health, from 0 (best) to 7. Accusations are slower by that factor plus 1.
+    /// Returns the local health score, from 0 (healthy) to 7. The probe interval and the indirect
+    /// probe timeout are multiplied by the score plus 1.
     pub fn health(&self) -> u64 {
         self.health
     }
 
-    /// Returns whether the ledger lists this process.
+    /// Returns this process's status in the directory.
     pub fn listing(&self) -> OwnListing {
         self.listing
     }
 
-    /// Returns the number of claims that were skipped because the ledger does not list the peer, or
-    /// not this life of it.
+    /// Returns the number of updates ignored because their name or session is not in the directory.
     pub fn skipped_claims(&self) -> u64 {
         self.skipped_claims
     }
 
-    /// Returns the revision of the directory in use.
+    /// Returns the current directory revision.
     pub fn rev(&self) -> u64 {
         self.rev
     }
@@ -252,12 +254,12 @@ impl Detector {
         self.timers.push(Reverse((self.now_ms.saturating_add(pause_ms), self.numbers, timer)));
     }
 
-    /// Worsens the local health by `by`, or improves it if that is negative.
+    /// Adds `by` to the local health score. Positive is worse.
     pub(super) fn feel(&mut self, by: i64) {
         self.health = self.health.saturating_add_signed(by).min(WORST_HEALTH);
     }
 
-    /// Adds a rumour about a peer, and plans that it is told.
+    /// Queues a gossip update about `peer`, and schedules a gossip round if none is pending.
     pub(super) fn spread(&mut self, peer: PeerIndex) {
         self.rumours.add(peer);
         if !self.gossip_planned {
@@ -267,8 +269,8 @@ impl Detector {
         }
     }
 
-    /// Sends a message. It begins with the claim against its receiver, if there is one: nobody else
-    /// can refute that.
+    /// Sends a message with piggybacked updates. If the recipient is not considered alive, that
+    /// update is written first, because only the recipient can refute it.
     pub(super) fn send(
         &mut self,
         to: PeerIndex,
@@ -292,7 +294,7 @@ impl Detector {
         if receiver.state != PeerState::Alive && !mutant!("accusation-withheld") {
             writer.claim(&receiver.claim());
         }
-        // A rumour reaches everybody within log n rounds; twice that makes up for losses.
+        // An update reaches all peers in about log2(n) rounds. Double that for packet loss.
         let limit = (2.0 * (table.len() as f64 + 2.0).log2()).ceil() as u32;
         self.rumours.tell(to, limit, |peer| writer.claim(&table[peer].claim()));
         self.out.messages.push(OutgoingGossip {
@@ -305,7 +307,8 @@ impl Detector {
     fn run_timers(&mut self) {
         let late_ms = self.next_deadline_ms().map_or(0, |due| self.now_ms.saturating_sub(due));
         if late_ms > self.options.direct_ms / 2 && !mutant!("standstill-ignored") {
-            // This process stood still. Answers may have been lost meanwhile, refutations too.
+            // This process was paused and may have missed acks or refutations. Discard pending
+            // probes and postpone suspicion timeouts, to avoid declaring healthy peers dead.
             self.pings.clear();
             self.patient_until_ms = self.now_ms + 2 * self.options.direct_ms + self.gossip_ms();
         }
@@ -330,7 +333,7 @@ impl Detector {
                 }
             }
             GossipTimer::PingDead => {
-                // Partitions heal by this, so it is never slowed down.
+                // Recovery from partitions depends on this probe, so local health never slows it.
                 self.plan(interval_ms, GossipTimer::PingDead);
                 if self.is_listed()
                     && let Some(peer) = self.table.any_dead(&mut self.rng)
@@ -375,7 +378,7 @@ impl Detector {
             self.hear(claim);
         }
         match head.kind {
-            // Another process has this address now.
+            // The ping was meant for a previous owner of this address.
             MessageKind::Ping if head.target != &*self.table[OWN].name => {}
             MessageKind::Ping => self.send(sender, MessageKind::Ack, head.number, OWN),
             MessageKind::Ack => self.note_ack(head.number),
@@ -383,12 +386,13 @@ impl Detector {
             MessageKind::Nack => self.note_nack(sender, head.number),
             MessageKind::Gossip => {}
         }
+        // A ping needs no separate notice: its ack already carries the update.
         if head.kind != MessageKind::Ping {
             self.answer_accused(sender);
         }
     }
 
-    /// Tells a sender what is held against it, at most once in the time for an answer.
+    /// Notifies a sender that it is not considered alive, at most once per direct probe timeout.
     fn answer_accused(&mut self, sender: PeerIndex) {
         let peer = &mut self.table[sender];
         let again_ms = peer.answered_ms.map_or(0, |ms| ms + self.options.direct_ms);
@@ -406,7 +410,7 @@ impl Detector {
         }
     }
 
-    /// Returns whether this process sends and receives.
+    /// Returns false once this process has left or been replaced.
     fn takes_part(&self) -> bool {
         self.listing != OwnListing::Replaced && self.table[OWN].state != PeerState::Left
     }

@@ -1,33 +1,33 @@
-//! Everything that the ledger says about the processes that take part in gossip.
+//! The gossip directory: the host list and keys stored in the ledger.
 
 use std::fmt;
 
-/// Process that takes part in gossip, as the ledger lists it.
+/// A gossip participant registered in the ledger.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedHost {
-    /// Name of the process's node.
+    /// The node's name.
     pub name: String,
-    /// Address for datagrams, `host:port`.
+    /// UDP address, as `host:port`.
     pub address: String,
-    /// Id of the process's session.
+    /// The process's session ID.
     pub session: u64,
 }
 
-/// End of a listed host's session.
+/// How a registered host's session ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Departure {
     /// The host closed the session.
     Closed,
-    /// The session ran out.
+    /// The session expired.
     RanOut,
 }
 
-/// Keys that seal datagrams, each with its id.
+/// Keys that protect gossip datagrams.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct KeyRing {
-    /// Keys that open datagrams.
+    /// Keys accepted for incoming datagrams, with their IDs.
     pub keys: Vec<(u32, [u8; 32])>,
-    /// Id of the key that seals datagrams.
+    /// ID of the key used for outgoing datagrams.
     pub in_use: u32,
 }
 
@@ -38,15 +38,15 @@ impl fmt::Debug for KeyRing {
     }
 }
 
-/// Everything that the ledger says about who belongs.
+/// The authoritative list of gossip participants, read from the ledger.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Directory {
-    /// Revision, which grows with every change of hosts or keys.
+    /// Revision. Increases with every change to the hosts or keys.
     pub rev: u64,
-    /// Listed hosts, one for each name.
+    /// Registered hosts. Names are unique.
     pub hosts: Vec<ListedHost>,
-    /// Hosts that are no longer listed: name, session, and end of the session.
+    /// Hosts no longer registered: name, session ID and how the session ended.
     pub departed: Vec<(String, u64, Departure)>,
-    /// Keys of the datagrams.
+    /// Datagram keys.
     pub keys: KeyRing,
 }

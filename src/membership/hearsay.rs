@@ -1,4 +1,4 @@
-//! Claims about peers and about this process: merging, refuting, suspicions.
+//! Handling of gossip updates: merging, suspicion and refutation.
 
 use super::detector::{Detector, GossipRejection, GossipTimer};
 use super::listing::OwnListing;
@@ -7,11 +7,12 @@ use super::peer::{PeerChange, PeerState};
 use super::suspicion::Suspicion;
 use super::table::{OWN, PeerIndex, incarnations_of};
 
-/// Number of living processes below which nobody waits for further accusers.
+/// With fewer live processes than this, suspicions use the minimum timeout without waiting for
+/// confirmations.
 const FEW: usize = 5;
 
 impl Detector {
-    /// Checks the sender of a message. A message shows that its sender is alive.
+    /// Validates a message's sender, and treats the message as an alive update from it.
     pub(super) fn hear_from(&mut self, name: &str, incarnation: u64) -> Option<PeerIndex> {
         match self.current(name, incarnation) {
             Ok(peer) if peer != OWN => {
@@ -29,7 +30,7 @@ impl Detector {
         }
     }
 
-    /// Hears a claim that a message brings.
+    /// Applies one gossip update.
     pub(super) fn hear(&mut self, claim: &PeerClaim<'_>) {
         match self.current(claim.name, claim.incarnation) {
             Ok(OWN) => self.refute(claim),
@@ -38,7 +39,7 @@ impl Detector {
         }
     }
 
-    /// Returns the peer with this name if the incarnation is one of its listed life.
+    /// Looks up a peer, and checks that `incarnation` belongs to its session in the directory.
     fn current(&self, name: &str, incarnation: u64) -> Result<PeerIndex, GossipRejection> {
         let found = self.table.find(name);
         let peer = found.filter(|peer| *peer == OWN || self.table[*peer].is_listed);
@@ -53,7 +54,7 @@ impl Detector {
         }
     }
 
-    /// Takes the next incarnation if this process is accused under its present one.
+    /// Refutes an update that reports this process as not alive, by moving to a higher incarnation.
     fn refute(&mut self, claim: &PeerClaim<'_>) {
         let own = &mut self.table[OWN];
         if claim.state != PeerState::Alive
@@ -61,13 +62,14 @@ impl Detector {
             && is_refutable(own.session, claim.incarnation)
         {
             own.incarnation = claim.incarnation + 1;
+            // Being suspected suggests that this process is slow (Lifeguard).
             self.feel(1);
             self.spread(OWN);
         }
     }
 
-    /// Merges a claim into the table: the larger incarnation counts, and within one the larger
-    /// state.
+    /// Merges an update into the table. The higher incarnation wins, then the higher state. A
+    /// repeated suspicion from a new accuser counts as a confirmation.
     fn merge(&mut self, peer: PeerIndex, incarnation: u64, state: PeerState, accuser: &str) {
         let known = &mut self.table[peer];
         if state != PeerState::Alive && !is_refutable(known.session, incarnation) {
@@ -92,6 +94,7 @@ impl Detector {
         self.change(peer, state);
         self.spread(peer);
         if self.has_few_peers() && !had_few {
+            // The cluster just became too small to expect confirmations, so shorten all timeouts.
             for suspect in self.table.suspects().to_vec() {
                 self.plan_end_of_suspicion(suspect);
             }
@@ -100,7 +103,7 @@ impl Detector {
         }
     }
 
-    /// Sets the state of a peer, and reports the change if there is one.
+    /// Sets a peer's state, and emits a change if it differs.
     pub(super) fn change(&mut self, peer: PeerIndex, state: PeerState) {
         let old = self.table.set_state(peer, state);
         match state {
@@ -120,7 +123,7 @@ impl Detector {
         }
     }
 
-    /// Notes that a peer does not answer.
+    /// Marks a peer as unreachable.
     pub(super) fn note_silence(&mut self, peer: PeerIndex) {
         let known = &mut self.table[peer];
         if known.silent_since_ms.is_none() {
@@ -132,7 +135,7 @@ impl Detector {
     fn end_silence(&mut self, peer: PeerIndex) {
         let known = &mut self.table[peer];
         if known.silent_since_ms.take().is_some() {
-            // A restart is a death and a new life in one step.
+            // A restart goes from dead to alive in one step. Do not report it as unreachable.
             self.out.silent.retain(|name| *name != known.name);
         }
     }
@@ -150,7 +153,7 @@ impl Detector {
         Suspicion::new(self.numbers, self.now_ms, shortest_ms, accuser)
     }
 
-    /// Suspects a peer that was silent under this incarnation.
+    /// Suspects a peer that failed a probe at `incarnation`.
     pub(super) fn suspect(&mut self, peer: PeerIndex, incarnation: u64) {
         let own = self.table[OWN].name.clone();
         self.merge(peer, incarnation, PeerState::Suspect, &own);
@@ -164,7 +167,7 @@ impl Detector {
         }
     }
 
-    /// Declares a suspect dead if its time is over, or else plans the end anew.
+    /// Declares a suspect dead if its timeout has elapsed. Otherwise reschedules the timer.
     pub(super) fn end_suspicion(&mut self, peer: PeerIndex, number: u64) {
         let few_peers = self.has_few_peers();
         let known = &self.table[peer];
@@ -172,7 +175,7 @@ impl Detector {
             return;
         };
         if self.listing != OwnListing::Listed {
-            // Nobody answers a process that is not listed.
+            // Peers ignore an unlisted process, so it would never receive a refutation.
             self.patient_until_ms = self.now_ms + self.options.interval_ms;
         }
         if suspicion.end_ms(few_peers).max(self.patient_until_ms) > self.now_ms {
@@ -183,8 +186,8 @@ impl Detector {
     }
 }
 
-/// Returns whether the accused has a larger incarnation left in its life. What it could not refute
-/// does not count against it.
+/// Returns whether the session's range has a higher incarnation left. Negative updates that cannot
+/// be refuted are ignored; otherwise a single one could evict a live peer.
 fn is_refutable(session: u64, incarnation: u64) -> bool {
     incarnation + 1 < incarnations_of(session).end
 }

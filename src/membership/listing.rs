@@ -1,4 +1,4 @@
-//! Changes of the ledger's list: who belongs, and under which life.
+//! Applies directory changes: hosts that join, restart or depart.
 
 use std::collections::HashMap;
 
@@ -8,23 +8,23 @@ use super::message::is_name;
 use super::peer::{PeerChange, PeerState};
 use super::table::{KnownPeer, OWN, PeerIndex, incarnations_of};
 
-/// Most hosts that are pinged. The ledger lists no more.
+/// Maximum number of hosts to track. The ledger has the same limit.
 const HOSTS_MAX: usize = 16_384;
-/// Time for which a departed peer is remembered, ms.
+/// How long a departed peer stays in the table.
 const REMEMBERED_MS: u64 = 3_600_000;
 
-/// Entry of this process in the ledger's list.
+/// This process's status in the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OwnListing {
-    /// There is none yet, or no longer. This process answers, but accuses nobody.
+    /// Not registered. This process responds to probes but does not suspect other peers.
     Missing,
-    /// The ledger lists this process.
+    /// Registered with its current session.
     Listed,
-    /// The ledger lists a later process under the same name. This one is silent.
+    /// A newer process has registered the same name. This process sends no more messages.
     Replaced,
 }
 
-/// Peer that is no longer listed.
+/// A peer that was removed from the directory, and when to forget it.
 pub(super) struct DepartedPeer {
     forget_ms: u64,
     peer: PeerIndex,
@@ -32,7 +32,7 @@ pub(super) struct DepartedPeer {
 }
 
 impl Detector {
-    /// Adopts a list of the ledger, unless it is older than the present one.
+    /// Applies `directory` unless its revision is older than the current one.
     pub(super) fn list(&mut self, directory: &Directory) {
         if directory.rev < self.rev {
             return;
@@ -58,7 +58,7 @@ impl Detector {
         let own = &mut self.table[OWN];
         self.listing = match host {
             Some(host) if host.session == own.session => OwnListing::Listed,
-            // The row of a former life has not been replaced yet.
+            // The entry of a previous session has not been replaced yet.
             Some(host) if host.session < own.session => OwnListing::Missing,
             Some(host) if *host.address == *own.address => {
                 // This process has opened a new session.
@@ -94,8 +94,8 @@ impl Detector {
         }
     }
 
-    /// Begins a new life of a peer. The end of the former one is reported, even if nobody had
-    /// missed it.
+    /// Switches a peer to a new session. The old session is reported as dead first, so watchers see
+    /// the restart even if no probe failed.
     fn begin_life(&mut self, peer: PeerIndex, session: u64) {
         self.rumours.remove(peer);
         if self.table[peer].state < PeerState::Dead {
@@ -128,7 +128,7 @@ impl Detector {
         }
     }
 
-    /// Forgets the peers that departed long ago and have not come back.
+    /// Removes peers whose retention period has elapsed, unless they have rejoined.
     pub(super) fn forget_departed(&mut self) {
         while self.departed.front().is_some_and(|departed| departed.forget_ms <= self.now_ms) {
             if let Some(DepartedPeer { peer, session, .. }) = self.departed.pop_front()
@@ -140,7 +140,7 @@ impl Detector {
         }
     }
 
-    /// Reports that peers have had a newer directory for a whole interval.
+    /// Sets `is_behind` once peers have had a newer directory for a full probe interval.
     pub(super) fn notice_old_directory(&mut self) {
         if self.behind_since_ms.is_some_and(|ms| ms + self.options.interval_ms <= self.now_ms) {
             self.behind_since_ms = None;

@@ -1,31 +1,32 @@
-//! Format of a message between peers, which travels sealed in a datagram.
+//! Wire format of gossip messages. Each message is sent in one sealed datagram.
 //!
 //! ```text
 //! kind u8 | sender | incarnation u64 | rev u64 | number u32 | target (Ping, Ask) | n u8 | n claims
 //! claim: state u8 | name | incarnation u64 | accuser (Suspect)          names: length u8, bytes
 //! ```
-//! Integers are little-endian. Anything else than exactly this is refused.
+//! A claim is a gossip update about one peer. Integers are little-endian. Decoding is strict: any
+//! deviation, including trailing bytes, is rejected.
 
 use super::peer::PeerState;
 use crate::base::ids::NODE_ID_MAX;
 
-/// Length of the longest message, bytes: a datagram of 1200 without its envelope.
+/// Maximum message size in bytes: a 1200-byte datagram minus the envelope.
 pub const MESSAGE_MAX: usize = 1_163;
-/// First number that is no incarnation.
+/// Exclusive upper bound on incarnations.
 const INCARNATION_END: u64 = 1 << 62;
 
-/// Kind of a message. The numbers are sent.
+/// Message type. The values are part of the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MessageKind {
-    /// Question whether the target answers.
+    /// Direct probe.
     Ping = 1,
-    /// Answer to a ping, also one that a helper passes on.
+    /// Response to a ping, either direct or relayed.
     Ack = 2,
-    /// Request to ping the target, and to pass its answer on.
+    /// Indirect probe request (SWIM's ping-req): ping the target and relay its ack.
     Ask = 3,
-    /// Answer of a helper that has heard nothing from the target yet.
+    /// Response to an indirect probe request whose target did not reply in time.
     Nack = 4,
-    /// Claims without a question.
+    /// Gossip updates only.
     Gossip = 5,
 }
 
@@ -40,39 +41,37 @@ impl MessageKind {
     }
 }
 
-/// Beginning of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct MessageHead<'a> {
     pub(super) kind: MessageKind,
     pub(super) sender: &'a str,
-    /// Incarnation of the sender.
+    /// The sender's incarnation.
     pub(super) incarnation: u64,
-    /// Revision of the sender's directory.
+    /// The sender's directory revision.
     pub(super) rev: u64,
-    /// Number of the ping that is sent, asked for or answered.
+    /// Probe sequence number, used to match responses to requests.
     pub(super) number: u32,
-    /// Peer to be pinged; empty for other kinds.
+    /// The peer to probe. Empty except in `Ping` and `Ask`.
     pub(super) target: &'a str,
 }
 
-/// State of a peer, as a message claims it.
+/// A gossip update about one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PeerClaim<'a> {
     pub(super) name: &'a str,
     pub(super) state: PeerState,
     pub(super) incarnation: u64,
-    /// Peer that suspects it; empty unless it is suspect.
+    /// The process that raised the suspicion. Empty unless `state` is suspect.
     pub(super) accuser: &'a str,
 }
 
-/// A decoded message.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct GossipMessage<'a> {
     pub(super) head: MessageHead<'a>,
     pub(super) claims: Vec<PeerClaim<'a>>,
 }
 
-/// Returns whether a message can carry this name.
+/// Returns whether `name` is valid in the wire format.
 pub(super) fn is_name(name: &str) -> bool {
     (1..=NODE_ID_MAX).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_graphic())
 }
@@ -116,7 +115,7 @@ impl<'a> MessageReader<'a> {
 }
 
 impl<'a> GossipMessage<'a> {
-    /// Decodes a message; `None` if it is malformed.
+    /// Returns `None` if the message is malformed.
     pub(super) fn decode(bytes: &'a [u8]) -> Option<GossipMessage<'a>> {
         if bytes.len() > MESSAGE_MAX {
             return None;
@@ -137,15 +136,14 @@ impl<'a> GossipMessage<'a> {
     }
 }
 
-/// Encodes a message.
 pub(super) struct MessageWriter {
     bytes: Vec<u8>,
-    /// Position of the number of claims.
+    /// Offset of the update count in `bytes`.
     count_at: usize,
 }
 
 impl MessageWriter {
-    /// Begins a message without claims.
+    /// Writes the header, with an update count of 0.
     pub(super) fn new(head: &MessageHead<'_>) -> MessageWriter {
         let mut writer = MessageWriter { bytes: Vec::with_capacity(256), count_at: 0 };
         writer.bytes.push(head.kind as u8);
@@ -162,12 +160,12 @@ impl MessageWriter {
     }
 
     fn name(&mut self, name: &str) {
-        // Names are checked where they come in, by `is_name`.
+        // The length fits in a byte because `is_name` validates names on input.
         self.bytes.push(name.len() as u8);
         self.bytes.extend_from_slice(name.as_bytes());
     }
 
-    /// Adds a claim. Returns false, and adds nothing, if it does not fit.
+    /// Appends an update. Returns false, leaving the message unchanged, if it does not fit.
     pub(super) fn claim(&mut self, claim: &PeerClaim<'_>) -> bool {
         let (start, count) = (self.bytes.len(), self.bytes[self.count_at]);
         self.bytes.push(claim.state as u8);
@@ -185,13 +183,12 @@ impl MessageWriter {
         fits
     }
 
-    /// Returns the encoded message.
     pub(super) fn finish(self) -> Vec<u8> {
         self.bytes
     }
 }
 
-/// Decodes any bytes. What is accepted must be encoded to the same bytes again.
+/// Fuzz target: any input that decodes must re-encode to the same bytes.
 #[cfg(any(test, tenure_fuzz))]
 pub fn survive_message(bytes: &[u8]) {
     let Some(message) = GossipMessage::decode(bytes) else { return };
@@ -200,7 +197,7 @@ pub fn survive_message(bytes: &[u8]) {
     assert_eq!(writer.finish(), bytes);
 }
 
-/// Returns a message of `sender`, which claims a state of one peer.
+/// Builds a message from `sender` with one update about `peer`.
 #[cfg(test)]
 pub(crate) fn sample_claim(
     (sender, incarnation): (&str, u64),
@@ -216,7 +213,7 @@ pub(crate) fn sample_claim(
     writer.finish()
 }
 
-/// Returns a message of each kind.
+/// Returns one sample message of each kind.
 #[cfg(any(test, tenure_fuzz))]
 pub fn sample_messages() -> Vec<Vec<u8>> {
     let claim = |state| PeerClaim {

@@ -1,8 +1,28 @@
-//! Membership: which of the listed processes answer, as a hint. Nothing is decided by it.
+//! Gossip-based failure detection: SWIM with the Lifeguard extensions.
 //!
-//! The ledger says who belongs ([`Directory`]), and gossip says who answers. The [`Detector`] is
-//! SWIM with the extensions of Lifeguard. It has no threads, clocks or I/O: it takes messages, the
-//! directory and the time, and returns messages and changes.
+//! # Problem
+//! Every process wants to know which peers are reachable, but all-to-all heartbeats need a
+//! quadratic number of messages, and timeouts alone cannot distinguish a slow peer from a dead one.
+//!
+//! # Algorithm
+//! The ledger defines the membership ([`Directory`]); gossip only tracks liveness. In each probe
+//! interval, a process pings one peer in shuffled round-robin order. If no ack arrives, it requests
+//! indirect probes from a few other peers. If those fail too, it marks the peer as suspect and
+//! gossips that. The peer can refute the suspicion by incrementing its incarnation number.
+//! Otherwise it is declared dead after the suspicion timeout.
+//!
+//! Lifeguard reduces false positives. A process that appears unhealthy itself probes more slowly.
+//! The suspicion timeout starts long and shrinks with independent confirmations. Every message to a
+//! suspected peer includes the suspicion, so the peer can refute it quickly.
+//!
+//! # Why it is safe
+//! The result is only a hint: no lease or membership decision is based on it. Updates merge by
+//! taking the maximum `(incarnation, state)`, so reordering and duplication do not affect the
+//! result. Each session has its own incarnation range, so updates from before a restart are
+//! ignored. Dead peers are still probed, so the view converges after a partition heals.
+//!
+//! The [`Detector`] has no threads, clocks or I/O. It takes messages, the directory and the time,
+//! and returns messages and state changes.
 //!
 //! Sources: Das, Gupta, Motivala, "SWIM: Scalable Weakly-consistent Infection-style Process Group
 //! Membership Protocol", DSN 2002; Dadgar, Phillips, Currey, "Lifeguard: Local Health Awareness for
@@ -10,13 +30,13 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `directory`, `peer` | the types of the interface |
-//! | `detector` | inputs and outputs, and everything that has a deadline |
-//! | `pings` | pings under way, and helpers |
-//! | `hearsay` | claims about peers: merging, refuting, suspicions |
-//! | `listing` | changes of the ledger's list |
-//! | `table`, `rumours`, `suspicion` | the state behind them |
-//! | `message` | format of a message |
+//! | `directory`, `peer` | public types |
+//! | `detector` | inputs, outputs and timers |
+//! | `pings` | direct and indirect probes |
+//! | `hearsay` | merging gossip updates, suspicion and refutation |
+//! | `listing` | applying directory changes |
+//! | `table`, `rumours`, `suspicion` | peer table, broadcast queue and suspicion timeout |
+//! | `message` | wire format |
 
 mod detector;
 mod directory;

@@ -1,20 +1,20 @@
-//! A peer as hosts see it.
+//! Public types that describe peers.
 
-/// State of a peer. Of two claims about one incarnation, the one with the larger state holds.
+/// A peer's liveness state. For the same incarnation, a higher state overrides a lower one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PeerState {
-    /// It answers.
+    /// The peer responds to probes.
     Alive = 1,
-    /// It did not answer, and can still refute that.
+    /// The peer failed a probe, but can still refute the suspicion.
     Suspect = 2,
-    /// It did not answer for long, or its session has run out.
+    /// The suspicion timed out, or the peer's session expired.
     Dead = 3,
-    /// It has left, or its session was closed.
+    /// The peer left gracefully, or its session was closed.
     Left = 4,
 }
 
 impl PeerState {
-    /// Returns the state with this number.
+    /// Converts a numeric state. Returns `None` if the value is unknown.
     pub fn from_number(number: u8) -> Option<PeerState> {
         [PeerState::Alive, PeerState::Suspect, PeerState::Dead, PeerState::Left]
             .into_iter()
@@ -22,32 +22,32 @@ impl PeerState {
     }
 }
 
-/// A peer, as this process knows it.
+/// This process's view of a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerRecord {
-    /// Name of the peer's node.
+    /// The peer's node name.
     pub name: String,
-    /// Address for datagrams, `host:port`.
+    /// UDP address, as `host:port`.
     pub address: String,
-    /// Number that grows with each life of the peer, and whenever it refutes a suspicion.
+    /// Incarnation number. Increases with each new session and each refuted suspicion.
     pub incarnation: u64,
-    /// State of the peer.
+    /// Current state.
     pub state: PeerState,
-    /// Latest peer that found it silent, while it is suspect.
+    /// The latest process to raise or confirm the suspicion. Set only while the peer is suspect.
     pub accuser: Option<String>,
-    /// Time for which this process has known the state, ms.
+    /// Milliseconds since this process observed the last state change.
     pub since_ms: u64,
 }
 
-/// Change of a peer's state, as a watcher is told of it.
+/// A peer state change, as delivered to watchers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerChange {
-    /// Name of the peer's node.
+    /// The peer's node name.
     pub name: String,
-    /// State that the watcher was told last; `None` the first time.
+    /// The state previously reported to the watcher, or `None` in the first report.
     pub old: Option<PeerState>,
-    /// State from now on.
+    /// The new state.
     pub now: PeerState,
-    /// Incarnation to which the state belongs.
+    /// The incarnation that the new state applies to.
     pub incarnation: u64,
 }

@@ -1,4 +1,4 @@
-//! Pings: whose answer is missing, who helps, and which were sent for others.
+//! Direct probes, indirect probes, and probes relayed for other peers.
 
 use super::detector::{Detector, GossipTimer};
 use super::message::MessageKind;
@@ -6,33 +6,32 @@ use super::peer::PeerState;
 use super::table::{OWN, PeerIndex};
 use crate::base::Rng;
 
-/// Most pings that are under way for others.
+/// Maximum number of outstanding relayed probes.
 const RELAYED_MAX: usize = 1_024;
-/// Most pings under way because of a doubt.
+/// Maximum number of outstanding extra probes (`GossipInput::Doubt`).
 const DOUBTS_MAX: usize = 256;
 
-/// Ping whose answer is missing.
+/// A probe awaiting its ack.
 struct PendingPing {
     number: u32,
     peer: PeerIndex,
     incarnation: u64,
-    /// Sent because of a doubt: silence is enough, and helpers are not asked.
+    /// An extra probe (`GossipInput::Doubt`), which skips the indirect phase.
     is_doubt: bool,
-    /// Helpers that have sent neither an Ack nor a Nack.
+    /// Relays that have sent neither an ack nor a nack.
     silent_helpers: Vec<PeerIndex>,
-    /// A helper has sent a Nack, so that this process can be reached.
+    /// A relay sent a nack, which proves that this process is reachable.
     has_nack: bool,
 }
 
-/// Ping that was sent for another peer.
+/// A probe sent on behalf of `origin`.
 struct RelayedPing {
     number: u32,
     origin: PeerIndex,
-    /// Number that the origin has given.
+    /// The origin's sequence number.
     origin_number: u32,
 }
 
-/// Pings under way.
 pub(super) struct PendingPings {
     last_number: u32,
     own: Vec<PendingPing>,
@@ -40,12 +39,12 @@ pub(super) struct PendingPings {
 }
 
 impl PendingPings {
-    /// Begins with a random number: an answer to a former life of this process must not count.
+    /// Starts at a random sequence number, so that acks sent to a previous run do not match.
     pub(super) fn new(random: u64) -> PendingPings {
         PendingPings { last_number: random as u32, own: Vec::new(), relayed: Vec::new() }
     }
 
-    /// Forgets this process's own pings, without an accusation.
+    /// Discards this process's own probes without suspecting their targets.
     pub(super) fn clear(&mut self) {
         self.own.clear();
     }
@@ -62,7 +61,7 @@ impl PendingPings {
 }
 
 impl Detector {
-    /// Pings a peer. Returns the number of the ping.
+    /// Sends a ping and returns its sequence number.
     pub(super) fn ping(&mut self, peer: PeerIndex) -> u32 {
         let number = self.pings.last_number.wrapping_add(1);
         self.pings.last_number = number;
@@ -70,7 +69,7 @@ impl Detector {
         number
     }
 
-    /// Pings a peer, and accuses it if it does not answer.
+    /// Starts a probe. The peer is suspected if the probe fails.
     pub(super) fn examine(&mut self, peer: PeerIndex, is_doubt: bool) {
         let (number, incarnation) = (self.ping(peer), self.table[peer].incarnation);
         self.pings.own.push(PendingPing {
@@ -84,11 +83,11 @@ impl Detector {
         self.plan(self.options.direct_ms, GossipTimer::Unanswered(number));
     }
 
-    /// Pings a peer that may be gone: at once, or soon if it is suspected.
+    /// Starts an extra probe: immediately, or after a random delay if the peer is already suspect.
     pub(super) fn doubt(&mut self, name: &str) {
         let Some(peer) = self.table.find(name) else { return };
         if self.table[peer].state == PeerState::Suspect {
-            // Many processes hear of a suspicion at the same time.
+            // Many processes learn of a suspicion at once. Jitter avoids a burst of probes.
             let pause_ms = self.rng.below(self.gossip_ms());
             self.plan(pause_ms, GossipTimer::Doubt(peer));
         } else {
@@ -96,7 +95,7 @@ impl Detector {
         }
     }
 
-    /// Pings a peer that may be gone, unless it is known not to answer.
+    /// Sends the extra probe, unless the peer is already known to be unreachable.
     pub(super) fn check_doubt(&mut self, peer: PeerIndex) {
         let doubts = self.pings.own.iter().filter(|ping| ping.is_doubt).count();
         let known = &self.table[peer];
@@ -106,7 +105,7 @@ impl Detector {
         }
     }
 
-    /// Asks helpers to ping a peer that has not answered.
+    /// Handles a direct probe timeout by requesting indirect probes.
     pub(super) fn ask_helpers(&mut self, number: u32) {
         let Some(mut ping) = self.pings.take(number) else { return };
         if ping.is_doubt {
@@ -123,7 +122,7 @@ impl Detector {
         self.plan(pause_ms, GossipTimer::Silent(number));
     }
 
-    /// Accuses the peer that has not answered this ping, if its answer is still missing.
+    /// Handles an indirect probe timeout by suspecting the peer, unless an ack has arrived.
     pub(super) fn end_ping(&mut self, number: u32) {
         if let Some(ping) = self.pings.take(number) {
             self.accuse(ping);
@@ -132,6 +131,7 @@ impl Detector {
 
     fn accuse(&mut self, ping: PendingPing) {
         if !ping.is_doubt {
+            // Missing nacks suggest a local fault, so each worsens the health score (Lifeguard).
             let is_alone = ping.silent_helpers.is_empty() && !ping.has_nack;
             self.feel(if is_alone { 1 } else { ping.silent_helpers.len() as i64 });
         }
@@ -143,7 +143,7 @@ impl Detector {
             }
         }
         if ping.has_nack {
-            // This process can be reached, so these helpers may have crashed too.
+            // This process is reachable, so the unresponsive relays may have crashed too.
             for helper in ping.silent_helpers {
                 if self.table[helper].is_listed && self.table[helper].state == PeerState::Alive {
                     self.examine(helper, false);
@@ -152,7 +152,7 @@ impl Detector {
         }
     }
 
-    /// Notes an Ack, or passes it on to the peer that had asked for the ping.
+    /// Completes a local probe, or forwards the ack of a relayed probe to its origin.
     pub(super) fn note_ack(&mut self, number: u32) {
         if let Some(ping) = self.pings.take_relayed(number) {
             self.send(ping.origin, MessageKind::Ack, ping.origin_number, OWN);
@@ -161,7 +161,7 @@ impl Detector {
         }
     }
 
-    /// Notes that a helper has heard nothing from the target.
+    /// Records that a relay got no ack from the target.
     pub(super) fn note_nack(&mut self, helper: PeerIndex, number: u32) {
         if let Some(ping) = self.pings.own.iter_mut().find(|ping| ping.number == number) {
             ping.silent_helpers.retain(|silent| *silent != helper);
@@ -169,7 +169,7 @@ impl Detector {
         }
     }
 
-    /// Pings a peer for another one.
+    /// Probes `target` on behalf of `origin`.
     pub(super) fn relay(&mut self, origin: PeerIndex, origin_number: u32, target: &str) {
         let found = self.table.find(target).filter(|peer| self.table[*peer].is_listed);
         let Some(target) = found else {
@@ -181,11 +181,11 @@ impl Detector {
         }
         let number = self.ping(target);
         self.pings.relayed.push(RelayedPing { number, origin, origin_number });
-        // The origin waits for `indirect_ms`; the Nack has to be there by then.
+        // Time out early, so that the nack reaches the origin within its `indirect_ms`.
         self.plan(self.options.indirect_ms * 4 / 5, GossipTimer::Unrelayed(number));
     }
 
-    /// Tells the peer that had asked for a ping that there was no answer yet.
+    /// Sends a nack to the origin if the relayed probe is still outstanding.
     pub(super) fn end_relay(&mut self, number: u32) {
         if let Some(ping) = self.pings.take_relayed(number) {
             self.send(ping.origin, MessageKind::Nack, ping.origin_number, OWN);

@@ -1,15 +1,14 @@
-//! Claims that are passed on for a while.
+//! Broadcast queue for gossip updates, each retransmitted a limited number of times.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 
 use super::table::PeerIndex;
 
-/// Place of a rumour: the number of times that it was told, and its age. The least told come
-/// first, and of those the newest.
+/// Queue priority: fewest transmissions first, then newest first.
 type RumourPlace = (u32, Reverse<u64>);
 
-/// Peers whose present state is passed on, at most one rumour for each.
+/// Peers whose current state is being broadcast. Each peer appears at most once.
 #[derive(Default)]
 pub(super) struct Rumours {
     queue: BTreeSet<(RumourPlace, PeerIndex)>,
@@ -22,14 +21,13 @@ impl Rumours {
         self.queue.is_empty()
     }
 
-    /// Adds a rumour about a peer, in place of the older one.
+    /// Queues an update about `peer`, replacing any older one.
     pub(super) fn add(&mut self, peer: PeerIndex) {
         self.remove(peer);
         self.added += 1;
         self.insert((0, Reverse(self.added)), peer);
     }
 
-    /// Removes the rumour about a peer.
     pub(super) fn remove(&mut self, peer: PeerIndex) {
         if let Some(place) = self.places.remove(&peer) {
             self.queue.remove(&(place, peer));
@@ -41,8 +39,8 @@ impl Rumours {
         self.queue.insert((place, peer));
     }
 
-    /// Tells rumours to a peer until `write` returns false. A rumour ends when it was told `limit`
-    /// times. Nobody is told a rumour about itself.
+    /// Passes updates to `write` in priority order until it returns false, skipping any update
+    /// about the recipient `to`. An update is dropped after `limit` transmissions.
     pub(super) fn tell(
         &mut self,
         to: PeerIndex,

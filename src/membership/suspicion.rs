@@ -1,19 +1,20 @@
-//! Time that a suspect has to refute a suspicion.
+//! Lifeguard's dynamic suspicion timeout, which shrinks logarithmically as independent
+//! confirmations arrive.
 
 use std::sync::Arc;
 
-/// Number of further accusers at which the time is shortest.
+/// Number of confirmations at which the timeout reaches its minimum.
 const FURTHER_ACCUSERS: usize = 2;
-/// Longest time, as a multiple of the shortest.
+/// Maximum timeout, as a multiple of the minimum.
 const LONGEST: f64 = 6.0;
 
-/// Suspicion against one incarnation of a peer.
+/// A suspicion of one incarnation of a peer.
 pub(super) struct Suspicion {
-    /// Number that no other suspicion has.
+    /// Unique ID, used to ignore the timers of earlier suspicions.
     pub(super) number: u64,
     since_ms: u64,
     shortest_ms: u64,
-    /// Peers that found it silent, the latest last.
+    /// Processes whose probes failed, in order of arrival.
     accusers: Vec<Arc<str>>,
 }
 
@@ -26,7 +27,7 @@ impl Suspicion {
         self.accusers.last().map_or("", |accuser| accuser)
     }
 
-    /// Adds an accuser. Returns whether that shortens the time.
+    /// Records a confirmation. Returns whether it counts toward shortening the timeout.
     pub(super) fn confirm(&mut self, accuser: &str) -> bool {
         let further = self.accusers.len() <= FURTHER_ACCUSERS
             && self.accusers.iter().all(|known| **known != *accuser);
@@ -36,8 +37,8 @@ impl Suspicion {
         further
     }
 
-    /// Returns the time at which the suspect counts as dead. With few peers, there are too few
-    /// accusers to wait for.
+    /// Returns when the suspect will be declared dead. With `few_peers`, uses the minimum timeout,
+    /// because too few peers are available to confirm.
     pub(super) fn end_ms(&self, few_peers: bool) -> u64 {
         let share = if few_peers {
             1.0

@@ -1,4 +1,4 @@
-//! Peers that this process knows, and the order in which it pings them.
+//! The peer table and the probe order.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -10,15 +10,15 @@ use super::peer::{PeerRecord, PeerState};
 use super::suspicion::Suspicion;
 use crate::base::Rng;
 
-/// Place of a peer in the [`PeerTable`].
+/// Index into the [`PeerTable`].
 pub(super) type PeerIndex = usize;
-/// Place of this process.
+/// Index of this process.
 pub(super) const OWN: PeerIndex = 0;
-/// Incarnations of one life.
+/// Number of incarnations reserved for each session.
 const LIFE: u64 = 1 << 20;
 
-/// Returns the incarnations of the life that began with this session. Ids of sessions count in
-/// their upper 40 bits, so that a later life has larger incarnations.
+/// Returns the incarnation range of a session. The upper 40 bits of a session ID are a counter, so
+/// a later session always has higher incarnations.
 pub(super) fn incarnations_of(session: u64) -> Range<u64> {
     let first = (session >> 24) * LIFE;
     first..first + LIFE
@@ -28,20 +28,20 @@ pub(super) fn incarnations_of(session: u64) -> Range<u64> {
 pub(super) struct KnownPeer {
     pub(super) name: Arc<str>,
     pub(super) address: Arc<str>,
-    /// Session that the ledger lists, or that it listed last.
+    /// The current or most recent session in the directory.
     pub(super) session: u64,
     pub(super) incarnation: u64,
     pub(super) state: PeerState,
-    /// Time at which the state changed last.
+    /// Time of the last state change.
     pub(super) changed_ms: u64,
-    /// Present exactly while the state is [`PeerState::Suspect`].
+    /// `Some` if and only if the state is [`PeerState::Suspect`].
     pub(super) suspicion: Option<Suspicion>,
     pub(super) is_listed: bool,
-    /// Number of the latest list that had the peer.
+    /// Sequence number of the last directory update that included this peer.
     pub(super) list: u64,
-    /// Time at which the peer was last answered with the claim against it.
+    /// When this peer was last notified that it is not considered alive.
     pub(super) answered_ms: Option<u64>,
-    /// Time since which the peer has not answered this process, or has been dead or gone.
+    /// When the peer became unreachable: it failed a local probe, died or left.
     pub(super) silent_since_ms: Option<u64>,
 }
 
@@ -84,21 +84,21 @@ impl KnownPeer {
     }
 }
 
-/// This process and its peers: those that are listed, and for an hour those that were.
+/// This process, the peers in the directory, and peers that departed within the last hour.
 pub(super) struct PeerTable {
     peers: Vec<KnownPeer>,
-    /// Places of forgotten peers.
+    /// Reusable indices in `peers`.
     free: Vec<PeerIndex>,
     names: HashMap<Arc<str>, PeerIndex>,
-    /// Listed peers, in the order in which they are pinged. Shuffled after each round.
+    /// Listed peers in probe order. Shuffled after each round.
     round: Vec<PeerIndex>,
-    /// Next place in `round`.
+    /// Next position in `round`.
     next: usize,
     /// Number of listed peers that are alive.
     alive: usize,
     /// Listed peers that are suspect.
     suspects: Vec<PeerIndex>,
-    /// Listed peers that are dead, or have left: the latter may be a lie.
+    /// Listed peers that are dead or have left. Both are still probed, as the report may be false.
     dead: Vec<PeerIndex>,
 }
 
@@ -140,7 +140,7 @@ impl PeerTable {
         self.round.len()
     }
 
-    /// Returns the number of processes that are alive, this one included.
+    /// Returns the number of live processes, including this one.
     pub(super) fn alive(&self) -> usize {
         self.alive + 1
     }
@@ -149,7 +149,7 @@ impl PeerTable {
         &self.suspects
     }
 
-    /// Returns what is known of each peer, by name.
+    /// Returns all peers, sorted by name.
     pub(super) fn records(&self, now_ms: u64) -> Vec<PeerRecord> {
         let peers = self.names.values().filter(|peer| **peer != OWN);
         let mut records: Vec<_> = peers.map(|peer| self.peers[*peer].record(now_ms)).collect();
@@ -157,7 +157,7 @@ impl PeerTable {
         records
     }
 
-    /// Adds a peer that is not listed yet.
+    /// Inserts a peer without marking it as listed.
     pub(super) fn add(&mut self, peer: KnownPeer) -> PeerIndex {
         let name = peer.name.clone();
         let index = match self.free.pop() {
@@ -174,13 +174,13 @@ impl PeerTable {
         index
     }
 
-    /// Forgets a peer that is no longer listed.
+    /// Removes a peer that is no longer listed.
     pub(super) fn forget(&mut self, peer: PeerIndex) {
         self.names.remove(&self.peers[peer].name);
         self.free.push(peer);
     }
 
-    /// Marks a peer as listed. It enters the present round at a random place.
+    /// Marks a peer as listed, and inserts it at a random position in the rest of the probe round.
     pub(super) fn enlist(&mut self, peer: PeerIndex, rng: &mut dyn Rng) {
         self.peers[peer].is_listed = true;
         self.count(peer);
@@ -191,8 +191,7 @@ impl PeerTable {
         self.round.swap(at, last);
     }
 
-    /// Marks all listed peers that are not in the list with this number as no longer listed, and
-    /// returns them.
+    /// Delists and returns the peers that were absent from directory update number `list`.
     pub(super) fn delist_missing(&mut self, list: u64) -> Vec<PeerIndex> {
         let peers = &self.peers;
         let missing: Vec<_> =
@@ -207,7 +206,7 @@ impl PeerTable {
         missing
     }
 
-    /// Changes the state of a peer and returns the former one.
+    /// Sets a peer's state and returns the previous one.
     pub(super) fn set_state(&mut self, peer: PeerIndex, state: PeerState) -> PeerState {
         if !self.peers[peer].is_listed {
             return std::mem::replace(&mut self.peers[peer].state, state);
@@ -237,7 +236,7 @@ impl PeerTable {
         }
     }
 
-    /// Returns the next peer of the round that may still answer.
+    /// Returns the next peer to probe, skipping those that are dead or have left.
     pub(super) fn next_of_round(&mut self, rng: &mut dyn Rng) -> Option<PeerIndex> {
         for _ in 0..=self.round.len() {
             if self.next >= self.round.len() {
@@ -255,12 +254,12 @@ impl PeerTable {
         None
     }
 
-    /// Returns a listed peer that is dead or has left, at random.
+    /// Returns a random listed peer that is dead or has left.
     pub(super) fn any_dead(&self, rng: &mut dyn Rng) -> Option<PeerIndex> {
         self.dead.get(rng.below(self.dead.len() as u64) as usize).copied()
     }
 
-    /// Returns up to `count` listed peers at random whose state is at most `worst`, but not `but`.
+    /// Picks up to `count` random listed peers with a state no worse than `worst`, excluding `but`.
     pub(super) fn some(
         &self,
         count: usize,

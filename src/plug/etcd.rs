@@ -1,14 +1,15 @@
-//! [`LockService`] over etcd, for hosts that run etcd already.
+//! A [`LockService`] backed by an existing etcd cluster.
 //!
-//! A lock is a folder of keys: one for its holder and one for each waiter. Each key is bound to
-//! a lease of its own. The oldest key holds the lock, and its create revision is the fencing
-//! token. A waiter watches the key before its own. So locks are granted in order, and no waiter
-//! wakes up in vain. Renewals are keep-alives that this code sends itself, so that a holder's
-//! time counts from their sending.
+//! Each lock is a key prefix, with one key for the holder and one for each waiter. Every key is
+//! attached to its own lease. The key with the lowest create revision holds the lock, and that
+//! revision is the fencing token. Each waiter watches only its predecessor, which gives FIFO order
+//! without a thundering herd. Keep-alives are sent explicitly, so the holder can count its TTL from
+//! the time it sent one.
 //!
-//! The design is that of the lock in etcd's own client, `clientv3/concurrency`, with one
-//! difference: after a wait, a waiter checks that its own key still exists before it takes
-//! itself for the holder.
+//! A waiter's lease can expire while it waits. It therefore checks that its own key still exists
+//! before it considers the lock acquired.
+//!
+//! The algorithm is that of the mutex in etcd's `clientv3/concurrency` package.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -28,18 +29,17 @@ use super::{AcquireOutcome, Capabilities, LockService, ReportedHolder};
 use crate::base::sync::lock;
 use crate::base::{Config, Error, Result, Status, process};
 
-/// Time limit for the first answer when connecting. A call that waits for a lock gets as much
-/// time beyond its wait.
+/// Timeout for the initial connection. Also the slack added to the timeout of a blocking acquire.
 const FIRST_ANSWER: Duration = Duration::from_secs(10);
 
-/// Locks in an etcd cluster. Any thread may use it.
+/// A thread-safe lock service backed by etcd.
 pub struct Etcd {
     client: Client,
     runtime: Handle,
     node: String,
     prefix: String,
     held: Arc<Mutex<HashMap<u64, EtcdGrant>>>,
-    /// The runtime's thread ends when this is dropped.
+    /// Dropping this stops the runtime thread.
     _stop: oneshot::Sender<()>,
 }
 
@@ -57,8 +57,7 @@ fn failed(what: &str, error: &etcd_client::Error) -> Error {
         etcd_client::Error::InvalidArgs(_) | etcd_client::Error::InvalidUri(_) => {
             Status::InvalidArgument
         }
-        // Invalid argument, permission denied, unimplemented, unauthenticated: asking again does
-        // not help.
+        // INVALID_ARGUMENT, PERMISSION_DENIED, UNIMPLEMENTED and UNAUTHENTICATED are not retryable.
         etcd_client::Error::GRpcStatus(status)
             if [3, 7, 12, 16].contains(&(status.code() as i32)) =>
         {
@@ -69,7 +68,7 @@ fn failed(what: &str, error: &etcd_client::Error) -> Error {
     Error::new(status, format!("etcd: {what}: {error}"))
 }
 
-/// Returns whether etcd says that there is no such lease.
+/// Returns whether `error` means that the lease does not exist (gRPC code 5 is NOT_FOUND).
 fn no_lease(error: &etcd_client::Error) -> bool {
     matches!(error, etcd_client::Error::GRpcStatus(status) if status.code() as i32 == 5)
         || matches!(error, etcd_client::Error::LeaseKeepAliveError(_))
@@ -95,7 +94,7 @@ fn tls(config: &Config) -> Result<Option<TlsOptions>> {
     }))
 }
 
-/// A lease that is revoked when it is dropped, unless `kept` is set.
+/// An etcd lease that is revoked on drop unless `kept` is set.
 struct EtcdLease {
     client: Client,
     id: i64,
@@ -119,17 +118,17 @@ impl Drop for EtcdLease {
     }
 }
 
-/// A grant of this node, stored under its token.
+/// A lock held by this node, indexed by its token.
 #[derive(Clone)]
 struct EtcdGrant {
-    /// The key that holds the lock.
+    /// The holder's etcd key.
     name: String,
     lease: i64,
-    /// Ttl of the lease, in seconds.
+    /// Lease TTL, in seconds.
     ttl: i64,
 }
 
-/// State of the lock operations, which run on the runtime's thread.
+/// Lock operations, executed on the runtime thread.
 #[derive(Clone)]
 struct EtcdOperations {
     client: Client,
@@ -151,7 +150,7 @@ fn first_of() -> GetOptions {
 
 impl EtcdOperations {
     fn held(&self) -> MutexGuard<'_, HashMap<u64, EtcdGrant>> {
-        // A poisoned lock does no harm: each insertion or removal leaves the map whole.
+        // Poisoning is safe to ignore: every insertion or removal leaves the map consistent.
         lock(&self.held)
     }
 
@@ -161,8 +160,8 @@ impl EtcdOperations {
         Ok(found.kvs().first().cloned())
     }
 
-    /// Puts a key of this node into the folder, under a new lease. Returns the lease, the key's
-    /// name, its create revision, and the oldest key in the folder at that revision.
+    /// Creates a key for this node under the lock's prefix, with a new lease. Returns the lease,
+    /// the key, its create revision, and the oldest key under the prefix at that revision.
     async fn enter(
         &mut self,
         folder: &str,
@@ -206,7 +205,7 @@ impl EtcdOperations {
     }
 
     async fn try_acquire(mut self, folder: String, ttl: i64) -> Result<AcquireOutcome> {
-        // The holder is read first, so that a refusal costs no lease.
+        // Check for a holder first, to avoid creating a lease for an attempt that will fail.
         if let Some(holder) = self.first(&folder).await? {
             return Ok(AcquireOutcome::Held { token: token(&holder) });
         }
@@ -237,6 +236,7 @@ impl EtcdOperations {
                 .map_err(|e| failed("get", &e))?;
             let Some(before) = found.kvs().first().cloned() else { break };
             let seen = found.header().map_or(0, etcd_client::ResponseHeader::revision);
+            // Watch from the revision after the read, so that a deletion in between is not missed.
             let options = WatchOptions::new().with_start_revision(seen + 1);
             let mut watch = self
                 .client
@@ -251,7 +251,7 @@ impl EtcdOperations {
                             return Err(Error::new(Status::Unavailable, "etcd: the lease ran out while waiting"));
                         }
                     }
-                    // After any event of that key the folder is read again.
+                    // On any event for the predecessor's key, read the queue again.
                     told = watch.message() => match told {
                         Ok(_) => break,
                         Err(error) => return Err(failed("watch", &error)),
@@ -259,7 +259,7 @@ impl EtcdOperations {
                 }
             }
         }
-        // The lease may have run out during the wait.
+        // The lease may have expired during the wait.
         let mine = self.client.get(name.clone(), None).await.map_err(|e| failed("get", &e))?;
         match mine.kvs().first() {
             Some(kv) if kv.create_revision() == revision => Ok(self.keep(lease, name, revision)),
@@ -267,7 +267,7 @@ impl EtcdOperations {
         }
     }
 
-    /// Renews a lease. Returns false when the lease does not exist any more.
+    /// Renews a lease. Returns false if the lease no longer exists.
     async fn keep_alive(&mut self, lease: i64) -> Result<bool> {
         let (mut keeper, mut answers) = match self.client.lease_keep_alive(lease).await {
             Ok(opened) => opened,
@@ -298,8 +298,8 @@ impl EtcdOperations {
         Ok(self.client.txn(there).await.map_err(|e| failed("txn", &e))?.succeeded())
     }
 
-    /// Moves the key to a new lease with a longer ttl, because the ttl of a lease cannot change.
-    /// The key keeps its name and its create revision.
+    /// Attaches the key to a new lease, because the TTL of an etcd lease cannot be changed. The key
+    /// keeps its name and create revision.
     async fn extend(&mut self, token: u64, held: EtcdGrant, ttl: i64) -> Result<bool> {
         let granted = self.client.lease_grant(ttl, None).await.map_err(|e| failed("lease", &e))?;
         let mut lease = EtcdLease {
@@ -318,6 +318,7 @@ impl EtcdOperations {
             return Ok(false);
         }
         lease.kept = true;
+        // Dropping the guard revokes the old lease.
         drop(EtcdLease { client: self.client.clone(), id: held.lease, ttl: held.ttl, kept: false });
         self.held().insert(token, EtcdGrant { name: held.name, lease: lease.id, ttl: lease.ttl });
         Ok(true)
@@ -345,19 +346,19 @@ fn is_current(name: &str, token: u64) -> Compare {
     Compare::create_revision(name, CompareOp::Equal, i64::try_from(token).unwrap_or(i64::MAX))
 }
 
-/// Converts a ttl to whole seconds, rounded up.
+/// Rounds a TTL up to whole seconds.
 fn seconds(ttl: Duration) -> i64 {
     i64::try_from(ttl.as_millis().div_ceil(1000)).unwrap_or(i64::MAX).max(1)
 }
 
 impl Etcd {
-    /// Connects with the settings `etcd` (comma list of `http://` or `https://` addresses),
-    /// `etcd_prefix`, and for TLS `tls_ca`, `tls_cert` and `tls_key`. `node` is the name that
-    /// other nodes see as the holder's.
+    /// Connects using the settings `etcd` (comma-separated `http://` or `https://` endpoints),
+    /// `etcd_prefix`, `tls_ca`, `tls_cert` and `tls_key`. `node` is the holder name reported to
+    /// other nodes.
     ///
     /// # Errors
-    /// [`Status::Unavailable`] when no address answers, [`Status::Io`] for a file that cannot be
-    /// read, [`Status::InvalidArgument`].
+    /// [`Status::Unavailable`] if no endpoint responds; [`Status::Io`] if a TLS file cannot be
+    /// read; [`Status::InvalidArgument`].
     pub fn connect(config: &Config, node: &str) -> Result<Etcd> {
         let addresses: Vec<String> =
             config.get("etcd")?.split(',').map(|a| a.trim().to_owned()).collect();
@@ -392,8 +393,8 @@ impl Etcd {
         }
     }
 
-    /// Returns the folder of a lock. The lock's name is in hexadecimal, so that no folder is
-    /// inside another.
+    /// Returns a lock's key prefix. The name is hex-encoded so that no lock's prefix is a prefix of
+    /// another's.
     fn folder(&self, key: &[u8]) -> String {
         let mut folder = self.prefix.clone();
         for byte in key {
@@ -412,8 +413,8 @@ impl Etcd {
     }
 }
 
-/// Runs `work` on the runtime's thread. Work that is not done within `limit` is dropped there,
-/// which revokes its lease.
+/// Runs `work` on the runtime thread. After `limit`, the future is dropped, which revokes any lease
+/// that it has not kept.
 fn run<T: Send + 'static>(
     runtime: &Handle,
     limit: Duration,

@@ -1,11 +1,11 @@
-//! The interface to a lock service that the host already runs.
+//! Plugin interface for an external lock service.
 //!
-//! A host implements [`LockService`] for its service. A node opened with that service runs its
-//! sessions, renewals, grants and gates over it, and has no ledger of its own. [`Capabilities`]
-//! tells which optional features the service has. A missing feature is a named weaker mode in
-//! the node's status, or its calls fail with [`Status::Unsupported`].
+//! The host implements [`LockService`]. A node opened with it uses that service instead of a ledger
+//! for sessions, renewals, grants and gates. [`Capabilities`] lists the optional features that the
+//! service supports. A missing feature either appears as an unsafe option in the node's status, or
+//! causes the calls that need it to fail with [`Status::Unsupported`].
 //!
-//! The capabilities follow the driver characteristics of OpenStack's tooz.
+//! The capabilities are modelled on the driver characteristics of OpenStack's tooz.
 
 #[cfg(feature = "etcd")]
 mod etcd;
@@ -17,33 +17,27 @@ use crate::base::{Error, Result, Status};
 #[cfg(feature = "etcd")]
 pub use etcd::Etcd;
 
-/// Features of a lock service. The default claims none.
+/// Optional features of a lock service. All are off by default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Capabilities {
-    /// Every grant has a fencing token, above 0 and below 2^63. The token is larger than those
-    /// of all earlier grants of the same key, and no grant of another key has the same one.
-    /// Without tokens there is no fencing: a late write of a former holder looks like one of the
-    /// present holder.
+    /// Every grant has a fencing token in `1..2^63`. Tokens increase for each key and are unique
+    /// across keys. Without tokens, a former holder's delayed write cannot be distinguished from
+    /// the current holder's.
     pub fencing: bool,
-    /// [`LockService::renew`] works. Without it a grant ends after its ttl whatever its holder
-    /// does.
+    /// [`LockService::renew`] is supported. Otherwise every grant expires after its initial TTL.
     pub renew: bool,
-    /// [`LockService::acquire`] works. Without it the library waits for a lock by asking
-    /// repeatedly.
+    /// [`LockService::acquire`] is supported. Otherwise the library waits for a lock by polling.
     pub wait: bool,
-    /// Waiters in [`LockService::acquire`], on all nodes, get the lock in the order in which
-    /// they came.
+    /// Waiters in [`LockService::acquire`] are granted the lock in FIFO order, across all nodes.
     pub fair: bool,
-    /// [`LockService::holder`] reflects every call that was answered before. Without this its
-    /// answer may be out of date.
+    /// [`LockService::holder`] reflects all previously completed calls. Otherwise it may be stale.
     pub linearizable_reads: bool,
-    /// Unit of the service's ttl, at least 1 ms. The library rounds a ttl up to a multiple of
-    /// it.
+    /// TTL resolution, at least 1 ms. The library rounds TTLs up to a multiple of it.
     pub ttl_granularity: Duration,
-    /// Shortest ttl that the service accepts. The library asks for at least this. A holder that
-    /// wanted less still counts only the ttl that it wanted.
+    /// Minimum TTL. The library raises shorter requests to this value, but the holder still relies
+    /// only on the TTL it requested.
     pub ttl_min: Duration,
-    /// Longest ttl that the service accepts; a longer one is refused.
+    /// Maximum TTL. Longer requests are rejected.
     pub ttl_max: Duration,
 }
 
@@ -63,7 +57,7 @@ impl Default for Capabilities {
 }
 
 impl Capabilities {
-    /// Checks that the claims fit together.
+    /// Checks that the capabilities are consistent.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] naming the capability.
@@ -86,7 +80,7 @@ impl Capabilities {
         Ok(())
     }
 
-    /// Returns the ttl to ask the service for when a holder wants `ttl`.
+    /// Rounds `ttl` up to the service's minimum and granularity.
     pub(crate) fn ttl(&self, ttl: Duration) -> Duration {
         let step = self.ttl_granularity.as_nanos().max(1);
         let rounded = ttl.max(self.ttl_min).as_nanos().div_ceil(step) * step;
@@ -94,97 +88,96 @@ impl Capabilities {
     }
 }
 
-/// Outcome of an attempt to take a lock.
+/// Result of an attempt to acquire a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AcquireOutcome {
     /// The caller's node holds the lock.
     Acquired {
-        /// The fencing token; 0 from a service without tokens.
+        /// The fencing token, or 0 if the service has no tokens.
         token: u64,
     },
-    /// Another holder has the lock.
+    /// The lock is held by someone else.
     Held {
-        /// The holder's token; 0 when it is not known.
+        /// The holder's token, or 0 if unknown.
         token: u64,
     },
 }
 
-/// Holder of a lock, as the service reports it.
+/// A lock holder, as reported by the service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReportedHolder {
-    /// The holder's node id.
+    /// The holder's node ID.
     pub node: String,
-    /// The holder's token; 0 when it is not known.
+    /// The holder's token, or 0 if unknown.
     pub token: u64,
-    /// Time left of the holder's ttl, if the service reports it.
+    /// The holder's remaining TTL, if the service reports it.
     pub remaining: Option<Duration>,
 }
 
-/// A lock service of the host.
+/// An external lock service provided by the host.
 ///
-/// The library calls the service on threads of its own, several calls at a time. For one key,
-/// the calls that acquire, renew and release never overlap, unless an earlier one was given up.
+/// The library calls it concurrently from its own threads. Acquire, renew and release calls for the
+/// same key never overlap, unless an earlier call was abandoned.
 ///
-/// A call that cannot be answered within `limit` should fail with [`Status::Unavailable`] by
-/// itself. Otherwise the library gives the call up: its caller gets [`Status::Unavailable`], and
-/// the library goes on without the thread that is stuck in the call. If a call that was given up
-/// still takes a lock, the library releases that lock.
+/// A call that cannot complete within `limit` should fail with [`Status::Unavailable`]. Otherwise
+/// the library abandons the call and its blocked thread, and returns [`Status::Unavailable`] to the
+/// caller. If an abandoned call later acquires a lock, the library releases it.
 ///
-/// A panic in a call is caught, and the caller gets [`Status::ServiceFailed`].
+/// Panics are caught and reported as [`Status::ServiceFailed`].
 pub trait LockService: Send + Sync + 'static {
-    /// Returns the name under which the service knows this node. [`LockService::holder`] tells
-    /// this name to other nodes. Called once.
+    /// Returns this node's name in the service, which [`LockService::holder`] reports to other
+    /// nodes. Called once.
     ///
     /// # Errors
-    /// Any error keeps the node from opening.
+    /// Any error prevents the node from opening.
     fn node_id(&self) -> Result<String>;
 
-    /// Returns the features of the service. Called once.
+    /// Returns the service's capabilities. Called once.
     fn capabilities(&self) -> Capabilities;
 
-    /// Takes the lock for `ttl` if it is free. The library does not ask for a lock that this
-    /// node holds before it was released.
+    /// Acquires the lock for `ttl` if it is free. The library never requests a lock that this node
+    /// already holds.
     ///
     /// # Errors
-    /// [`Status::Unavailable`] when the outcome is not known; any other error ends a wait.
+    /// [`Status::Unavailable`] if the outcome is unknown. Any other error aborts a wait for the
+    /// lock.
     fn try_acquire(&self, key: &[u8], ttl: Duration, limit: Duration) -> Result<AcquireOutcome>;
 
-    /// Releases the lock. Returns false, and changes nothing, when `token` is not that of the
-    /// current grant.
+    /// Releases the lock. Returns false, with no effect, if `token` does not match the current
+    /// grant.
     ///
     /// # Errors
-    /// [`Status::Unavailable`]; the lock then ends with its ttl.
+    /// [`Status::Unavailable`]. The lock then expires with its TTL.
     fn release(&self, key: &[u8], token: u64, limit: Duration) -> Result<bool>;
 
-    /// Extends the grant to `ttl` from now. Returns false, and changes nothing, when `token` is
-    /// not that of the current grant. Only called with [`Capabilities::renew`].
+    /// Extends the grant to `ttl` from now. Returns false, with no effect, if `token` does not
+    /// match the current grant. Called only if [`Capabilities::renew`] is set.
     ///
     /// # Errors
-    /// [`Status::Unavailable`]; the library tries again.
+    /// [`Status::Unavailable`]. The library retries.
     fn renew(&self, key: &[u8], token: u64, ttl: Duration, limit: Duration) -> Result<bool> {
         let _ = (key, token, ttl, limit);
         Err(unsupported("renew"))
     }
 
-    /// Returns the holder of the lock; `None` when the lock is free.
+    /// Returns the lock's holder, or `None` if the lock is free.
     ///
     /// # Errors
     /// [`Status::Unavailable`].
     fn holder(&self, key: &[u8], limit: Duration) -> Result<Option<ReportedHolder>>;
 
-    /// Takes the lock, waiting for at most `wait`. Returns [`AcquireOutcome::Held`] when the
-    /// lock was not free in time. Only called with [`Capabilities::wait`]. The call keeps a
-    /// thread busy.
+    /// Acquires the lock, blocking a thread for up to `wait`. Returns [`AcquireOutcome::Held`] on
+    /// timeout. Called only if [`Capabilities::wait`] is set.
     ///
     /// # Errors
-    /// As [`LockService::try_acquire`].
+    /// Same as [`LockService::try_acquire`].
     fn acquire(&self, key: &[u8], ttl: Duration, wait: Duration) -> Result<AcquireOutcome> {
         let _ = (key, ttl, wait);
         Err(unsupported("acquire"))
     }
 }
 
-/// Makes the [`Status::Unsupported`] error for a call that the service does not offer.
+/// Creates a [`Status::Unsupported`] error for an operation that the service does not implement.
 pub fn unsupported(verb: &str) -> Error {
     Error::new(Status::Unsupported, format!("{verb}: the lock service does not offer it"))
 }

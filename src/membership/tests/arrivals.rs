@@ -1,4 +1,4 @@
-//! Processes that join, leave, restart, and find each other again.
+//! Tests of joins, departures, restarts and recovery from partitions.
 
 use super::rig::{GossipWorld, LAN};
 use crate::membership::{Departure, GossipInput, ListedHost, OwnListing, PeerState};
@@ -38,7 +38,7 @@ fn a_network_in_parts_is_whole_soon_after_it_heals() {
     }
 }
 
-/// Checks what the others saw of a restart: the old life's end and the new life, once each.
+/// Checks that every other process observed the restart as exactly one `Dead`, then one `Alive`.
 fn check_restart(world: &mut GossipWorld, process: usize) {
     world.run_until(2 * LAN.interval_ms, "restarting", |w| w.all_see(&[process], PeerState::Alive));
     world.run(40_000);
@@ -91,7 +91,7 @@ fn who_leaves_has_left_and_does_not_die() {
     world.end_session(3, Departure::Closed);
     world.run(60_000);
     assert_eq!(world.observations.len(), 4, "{:?}", world.observations);
-    // An hour later it is forgotten.
+    // After an hour, the peer is removed from the table.
     world.run(3_600_000);
     assert_eq!(world.processes[0].detector.state_of("n3"), None);
     assert_eq!(world.processes[0].detector.peers(0).len(), 3);

@@ -1,4 +1,4 @@
-//! Claims: how they are merged, and what a wrong one can do.
+//! Tests of merging gossip updates, including false ones.
 
 use proptest::prelude::*;
 
@@ -16,7 +16,7 @@ fn host(name: &str, session: u64) -> ListedHost {
     ListedHost { name: name.into(), address: format!("{name}:1"), session: session << 24 }
 }
 
-/// Returns a detector that knows the peers `a` to `d`, whose lives begin with incarnation 2^20.
+/// Returns a detector with peers `a` to `d`, each starting at incarnation 2^20.
 fn detector() -> Detector {
     let own = host("own", 9);
     let hosts = ["a", "b", "c", "d"].map(|name| host(name, 1)).into_iter().chain([own.clone()]);
@@ -97,7 +97,7 @@ fn no_number_evicts_a_peer() {
     assert_eq!(world.processes[3].detector.incarnation(), next_life - 1);
     world.run(30_000);
     assert!(world.is_whole());
-    // The next life begins anew.
+    // A new session gets a fresh incarnation range, so failures are detected again.
     world.crash(3);
     world.start(3);
     world.run(1_000);

@@ -1,10 +1,10 @@
-//! Processes that crash, stand still or are cut off, and the network that only looks like it.
+//! Tests of crashes, pauses and partitions, and of false positives on a lossy network.
 
 use super::rig::{GossipProcess, GossipWorld, LAN, Observation, Standstill};
 use crate::membership::{GossipInput, PeerState};
 
-/// Sizes of clusters, each with the time in which a crash is known everywhere, ms. The variable
-/// `TENURE_HOSTS` chooses one size, up to 1000.
+/// Returns cluster sizes, each with the time limit in milliseconds for all processes to detect a
+/// crash. `TENURE_HOSTS` selects a single size, up to 1000.
 fn sizes() -> Vec<(usize, u64)> {
     let bound = |hosts| match hosts {
         0..=9 => 7_000,
@@ -30,8 +30,8 @@ fn a_calm_cluster_suspects_nobody() {
     }
 }
 
-/// Crashes some processes, in several runs. Returns the median of the times until all others count
-/// them as dead, ms.
+/// Crashes `crashes` processes in each of `runs` simulations. Returns the median time until all
+/// survivors declare them dead, in milliseconds.
 pub fn time_to_death(hosts: usize, crashes: usize, runs: u64) -> u64 {
     let taken_ms = |seed: u64| {
         let mut world = GossipWorld::new(hosts, LAN, seed);
@@ -81,7 +81,7 @@ fn a_broken_connection_makes_a_crash_known_at_once() {
     assert!(world.observations.iter().all(|seen| seen.subject == 2));
 }
 
-/// Returns the number of processes to which a peer is silent.
+/// Returns the number of running processes that consider `name` unreachable.
 fn deaf_to(world: &GossipWorld, name: &str) -> usize {
     let is_silent = |p: &&GossipProcess| p.is_up && p.detector.silent_since_ms(name).is_some();
     world.processes.iter().filter(is_silent).count()
@@ -136,8 +136,8 @@ fn a_refuted_suspicion_never_ends_in_death() {
     assert_eq!(world.processes[3].detector.incarnation(), incarnation + 1);
 }
 
-/// With accusations that reach the accused only by chance, this network makes false deaths by the
-/// hundred.
+/// If suspicions reached the suspect only through random gossip, this loss rate would cause
+/// hundreds of false deaths.
 #[test]
 fn the_accused_hears_of_it_first_and_nobody_dies_of_lost_messages() {
     let mut world = GossipWorld::new(40, LAN, 1);
@@ -153,7 +153,7 @@ fn a_process_that_stood_still_accuses_nobody() {
         for how in [Standstill::Stopped, Standstill::Suspended] {
             let mut world = GossipWorld::new(10, LAN, for_ms);
             world.run(3_000);
-            // It hears of a suspicion, and not that it is refuted.
+            // Process 4 receives the suspicion, but stalls before the refutation.
             let incarnation = world.processes[7].detector.incarnation();
             world.claim(1, 7, PeerState::Suspect, incarnation);
             world.halt(4, how, for_ms);

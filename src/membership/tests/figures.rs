@@ -16,7 +16,7 @@ fn report(name: &str, unit: &str, ours: f64, target: f64, n: u64) {
     println!("{line}");
 }
 
-/// Returns the processor time of this thread, ns.
+/// Returns this thread's CPU time, in nanoseconds.
 fn processor_ns() -> f64 {
     let stat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
     stat.split(' ').next().unwrap().parse().unwrap()

@@ -1,4 +1,4 @@
-//! Tests of the detector: in virtual time, over a network that loses and cuts messages.
+//! Failure detector tests, in virtual time with packet loss and partitions.
 
 mod arrivals;
 mod claims;

@@ -1,5 +1,5 @@
-//! Detectors in virtual time: a network that loses, delays and cuts messages, processes that crash,
-//! stop and restart, and the ledger's list of them.
+//! Gossip simulator in virtual time. It models packet loss, delay and partitions; process crashes,
+//! pauses and restarts; and the ledger's directory.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -12,11 +12,11 @@ use super::super::{
 };
 use crate::base::{Rng, SeededRng};
 
-/// Number of messages that a socket keeps for a process that does not read.
+/// Socket receive buffer size, in messages.
 const SOCKET: usize = 256;
-/// Time in which the ledger's changes are collected, us.
+/// Batching delay for directory updates.
 const BATCH_US: u64 = 100_000;
-/// Bytes that sealing adds to a message.
+/// Size overhead of sealing a message, in bytes.
 pub const ENVELOPE: u64 = 37;
 
 /// The default settings of a node.
@@ -29,18 +29,18 @@ pub const LAN: DetectorOptions = DetectorOptions {
     suspicion_min_ms: 2_000,
 };
 
-/// Way in which a process may stand still.
+/// Ways in which a process can stall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standstill {
-    /// Nothing runs. Messages wait in the socket.
+    /// The process is paused. Messages queue in its socket.
     Stopped,
-    /// The machine is suspended: nothing runs, and messages are lost.
+    /// The machine is suspended. Messages are lost.
     Suspended,
-    /// Timers run, but messages neither arrive nor leave.
+    /// Timers run, but incoming and outgoing messages are delayed.
     Offline,
 }
 
-/// Change that a process has reported.
+/// A peer state change reported by a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Observation {
     pub at_ms: u64,
@@ -61,35 +61,35 @@ enum GossipEvent {
 
 pub struct GossipProcess {
     pub detector: Detector,
-    /// Number of the process's life; events of former lives have no effect.
+    /// Restart count. Events scheduled before a restart are ignored, except message arrivals.
     life: u64,
     pub is_up: bool,
     standstill: Option<(Standstill, u64)>,
-    /// Messages in the socket.
+    /// Socket receive buffer.
     arrived: Vec<Vec<u8>>,
-    /// Messages that wait for the network.
+    /// Outgoing messages queued while offline.
     unsent: Vec<OutgoingGossip>,
     directory: Option<Arc<Directory>>,
-    /// Time of the planned [`GossipEvent::Deadline`].
+    /// Time of the scheduled [`GossipEvent::Deadline`].
     deadline_us: u64,
     pub messages: u64,
     pub bytes: u64,
 }
 
-/// A network with its processes, and the ledger's list of them.
+/// The simulated network, processes and directory.
 pub struct GossipWorld {
     now_us: u64,
     events: BinaryHeap<Reverse<(u64, u64, usize, u64)>>,
-    /// Contents of the events, by their numbers.
+    /// Event payloads, by event ID.
     contents: std::collections::HashMap<u64, GossipEvent>,
     numbers: u64,
     pub processes: Vec<GossipProcess>,
     rng: SeededRng,
     options: DetectorOptions,
     pub loss_per_mille: u64,
-    /// Processes reach those of the same group.
+    /// Each process's partition. Messages are delivered only within a partition.
     pub groups: Vec<usize>,
-    /// Directions that are cut, from sender to receiver.
+    /// One-way link failures, as `(sender, receiver)`.
     pub cuts: BTreeSet<(usize, usize)>,
     pub directory: Directory,
     is_publishing: bool,
@@ -106,7 +106,7 @@ fn number(name: &str) -> usize {
 }
 
 impl GossipWorld {
-    /// Starts `count` processes that know each other.
+    /// Starts `count` processes, all listed in the initial directory.
     pub fn new(count: usize, options: DetectorOptions, seed: u64) -> GossipWorld {
         let mut world = GossipWorld {
             now_us: 0,
@@ -166,13 +166,14 @@ impl GossipWorld {
         self.input(process, GossipInput::Directory(directory));
     }
 
-    /// Starts a process, or restarts it under a new session.
+    /// Starts or restarts a process with a new session.
     pub fn start(&mut self, process: usize) {
         let own = self.row(process);
         self.start_as(process, &own.clone(), own);
     }
 
-    /// As [`GossipWorld::start`], for a process that believes to be `own`.
+    /// Like [`GossipWorld::start`], but the process's own identity `own` may differ from its
+    /// directory entry `row`.
     pub fn start_as(&mut self, process: usize, own: &ListedHost, row: ListedHost) {
         self.directory.hosts.retain(|host| host.name != row.name);
         self.directory.hosts.push(row);
@@ -181,17 +182,17 @@ impl GossipWorld {
         self.boot(process, own, &directory);
     }
 
-    /// Returns the row that the ledger would give to a new life of a process.
+    /// Returns a directory entry with a new session for the process.
     pub fn next_row(&mut self, process: usize) -> ListedHost {
         self.row(process)
     }
 
-    /// Ends a process. Its session stays.
+    /// Crashes a process without closing its session.
     pub fn crash(&mut self, process: usize) {
         self.processes[process].is_up = false;
     }
 
-    /// Ends the session of a process.
+    /// Closes or expires a process's session.
     pub fn end_session(&mut self, process: usize, end: Departure) {
         let hosts = &mut self.directory.hosts;
         let at = hosts.iter().position(|host| host.name == name(process)).unwrap();
@@ -207,7 +208,7 @@ impl GossipWorld {
         }
     }
 
-    /// Lets a process stand still for a time.
+    /// Stalls a process for `for_ms`.
     pub fn halt(&mut self, process: usize, how: Standstill, for_ms: u64) {
         let until_us = self.now_us + for_ms * 1_000;
         self.processes[process].standstill = Some((how, until_us));
@@ -319,7 +320,7 @@ impl GossipWorld {
         }
     }
 
-    /// Ends a standstill: messages are read first, then timers run.
+    /// Resumes a stalled process, which reads queued messages before running timers.
     fn resume(&mut self, process: usize) {
         let resumed = &mut self.processes[process];
         if resumed.standstill.is_none_or(|(_, until_us)| until_us > self.now_us) {
@@ -338,7 +339,7 @@ impl GossipWorld {
         self.reach_deadline(process);
     }
 
-    /// Brings a claim about a process to all others, as if `from` had sent it.
+    /// Delivers a forged update from `from` about process `about` to every other process.
     pub fn claim(&mut self, from: usize, about: usize, state: PeerState, incarnation: u64) {
         let (sender, subject) = (name(from), name(about));
         let mut writer = MessageWriter::new(&MessageHead {
@@ -357,7 +358,7 @@ impl GossipWorld {
         }
     }
 
-    /// Lets time pass.
+    /// Advances virtual time.
     pub fn run(&mut self, for_ms: u64) {
         let until_us = self.now_us + for_ms * 1_000;
         while let Some(Reverse((at_us, number, process, life))) = self.events.peek().copied() {
@@ -372,7 +373,7 @@ impl GossipWorld {
         self.now_us = until_us;
     }
 
-    /// Lets time pass in steps until the condition holds. Returns the time taken; fails after
+    /// Advances time until `condition` holds, and returns the elapsed milliseconds. Panics after
     /// `limit_ms`.
     pub fn run_until(
         &mut self,
@@ -393,7 +394,7 @@ impl GossipWorld {
         self.now_us / 1_000
     }
 
-    /// Returns whether every running process sees the others in this state.
+    /// Returns whether every running process sees all `subjects` in `state`.
     pub fn all_see(&self, subjects: &[usize], state: PeerState) -> bool {
         let names: Vec<String> = subjects.iter().map(|subject| name(*subject)).collect();
         self.processes.iter().enumerate().filter(|(_, process)| process.is_up).all(
@@ -405,14 +406,14 @@ impl GossipWorld {
         )
     }
 
-    /// Returns whether all running processes see each other alive.
+    /// Returns whether all running processes see each other as alive.
     pub fn is_whole(&self) -> bool {
         let up: Vec<usize> =
             (0..self.processes.len()).filter(|p| self.processes[*p].is_up).collect();
         self.all_see(&up, PeerState::Alive)
     }
 
-    /// Returns how often a process saw another one change to this state.
+    /// Returns the number of observed transitions to `state`.
     pub fn count(&self, state: PeerState) -> usize {
         self.observations.iter().filter(|seen| seen.now == state).count()
     }
