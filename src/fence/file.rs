@@ -1,4 +1,4 @@
-//! [`EpochFence`]: a fence with a file of its own, for resources without transactions.
+//! [`EpochFence`]: a file-backed fence for resources without transactions.
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
@@ -15,30 +15,30 @@ use crate::base::sync::lock;
 use crate::base::{Clock, Error, Result, Status, SystemClock, process};
 use crate::store::disk::{Disk, OsDisk, read_all, replace};
 
-/// Longest name of a resource, bytes.
+/// Maximum length of a resource name, in bytes.
 const NAME_MAX: usize = 256;
-/// Most resources in one file.
+/// Maximum number of resources per file.
 const RESOURCES_MAX: usize = 4096;
-/// Largest file that is read, in bytes; a larger one is refused.
+/// Maximum file size, in bytes. A larger file is rejected.
 const FILE_MAX: u64 = 4 << 20;
 
 #[derive(Default)]
 struct FencedResource {
     highest: u64,
-    /// Number of writes under way, by epoch.
+    /// Number of in-flight writes, by epoch.
     inside: BTreeMap<u64, u64>,
 }
 
 struct FenceState {
     resources: BTreeMap<String, FencedResource>,
-    /// Error after a failed write of the file. From then on the file's content is not known.
+    /// Set after a failed file write, which leaves the on-disk state unknown.
     broken: Option<Error>,
 }
 
 struct FenceFile {
     disk: Box<dyn Disk>,
     name: String,
-    /// The lock file, open for as long as the fence holds its lock; `None` in tests.
+    /// The lock file, kept open while the lock is held. `None` in tests.
     lock: Option<Descriptor>,
     generation: u64,
     state: Mutex<FenceState>,
@@ -47,8 +47,8 @@ struct FenceFile {
 
 impl Drop for FenceFile {
     fn drop(&mut self) {
-        // Closing the descriptor would not release the lock, because forked children have it
-        // open too.
+        // Unlock explicitly: closing the descriptor does not release the lock while a forked child
+        // shares it. A child must not unlock, because that would release the parent's lock.
         if let Some(lock) =
             self.lock.as_ref().filter(|_| process::check_generation(self.generation).is_ok())
             && let Err(error) = lock.get().and_then(File::unlock)
@@ -58,9 +58,8 @@ impl Drop for FenceFile {
     }
 }
 
-/// A file with the highest epoch of each resource. Writes under lower epochs are refused. One
-/// process at a time can have the file open. Clones are the same fence, and any thread may use
-/// it.
+/// Stores the highest epoch of each resource in a file and rejects writes with lower epochs. Only
+/// one process can have the file open at a time. Clones share the same fence and are thread-safe.
 #[derive(Clone)]
 pub struct EpochFence(Arc<FenceFile>);
 
@@ -79,7 +78,7 @@ fn parts(path: &Path) -> Result<(PathBuf, String)> {
         return Err(Error::invalid("path", "names a directory"));
     }
     let parent = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    // The folder's path may contain symbolic links. The file itself must not be one.
+    // The directory path may contain symbolic links, but the file itself must not be one.
     let parent = parent
         .canonicalize()
         .map_err(|e| Error::io(format_args!("looking for {}", parent.display()), &e))?;
@@ -94,8 +93,7 @@ fn locked(path: &Path) -> Result<(OsDisk, String, Descriptor)> {
     let io = |what: &str, e: &std::io::Error| {
         Error::io(format_args!("{what} {}.lock", parent.join(&name).display()), e)
     };
-    // The lock has a file of its own, because the fence's file is replaced when an epoch is
-    // raised.
+    // Lock a separate file, because the epoch file is replaced on every epoch increase.
     let lock = disk
         .lock_file(&format!("{name}.lock"))
         .and_then(Descriptor::new)
@@ -114,13 +112,13 @@ fn locked(path: &Path) -> Result<(OsDisk, String, Descriptor)> {
 }
 
 impl EpochFence {
-    /// Creates the file of a fence, in a directory that exists. Do this once, when the resource
-    /// itself is created. [`EpochFence::open`] never creates the file: a new fence knows no
-    /// epoch, and would admit writes under old ones.
+    /// Creates the fence file in an existing directory. Call this once, when the resource is
+    /// created. [`EpochFence::open`] never creates the file, because an empty fence would admit
+    /// stale epochs.
     ///
     /// # Errors
-    /// [`Status::Misuse`] when the file exists, [`Status::DataLocked`],
-    /// [`Status::InvalidArgument`] for the path, [`Status::Io`].
+    /// [`Status::Misuse`] if the file exists; [`Status::DataLocked`]; [`Status::InvalidArgument`]
+    /// for an invalid path; [`Status::Io`].
     pub fn create(path: &Path) -> Result<()> {
         let (disk, name, lock) = locked(path)?;
         let made = EpochFence::create_on(&disk, &name);
@@ -140,13 +138,12 @@ impl EpochFence {
         replace(disk, name, &bytes).map_err(|e| Error::io(format_args!("writing {}", at()), &e))
     }
 
-    /// Opens a fence whose file [`EpochFence::create`] has created.
+    /// Opens a fence file created by [`EpochFence::create`].
     ///
     /// # Errors
-    /// [`Status::DataLost`] when there is no file: none is created in its place.
-    /// [`Status::DataCorrupt`], [`Status::DataVersion`], [`Status::DataLocked`] when another
-    /// process or fence has the file open, [`Status::InvalidArgument`] for the path,
-    /// [`Status::Io`].
+    /// [`Status::DataLost`] if the file is missing (it is not recreated); [`Status::DataCorrupt`];
+    /// [`Status::DataVersion`]; [`Status::DataLocked`] if another process or fence has the file
+    /// open; [`Status::InvalidArgument`] for an invalid path; [`Status::Io`].
     pub fn open(path: &Path) -> Result<EpochFence> {
         let (disk, name, lock) = locked(path)?;
         EpochFence::open_on(Box::new(disk), &name, Some(lock))
@@ -184,15 +181,15 @@ impl EpochFence {
         })))
     }
 
-    /// Path of the fence's file.
+    /// Returns the path of the fence file.
     pub fn path(&self) -> PathBuf {
         self.0.disk.path().join(&self.0.name)
     }
 
     fn state(&self) -> Result<MutexGuard<'_, FenceState>> {
         process::check_generation(self.0.generation)?;
-        // A poisoned lock does no harm: no code of the host runs under it, and each step leaves
-        // the state whole.
+        // Mutex poisoning is safe to ignore: no host code runs under the lock, and every update
+        // leaves the state consistent.
         let state = lock(&self.0.state);
         match &state.broken {
             Some(error) => Err(error.clone()),
@@ -200,31 +197,29 @@ impl EpochFence {
         }
     }
 
-    /// Returns the highest epoch admitted to `resource`; 0 for none.
+    /// Returns the highest epoch recorded for `resource`, or 0 if there is none.
     ///
     /// # Errors
-    /// [`Status::Forked`]; [`Status::Poisoned`] once a write of the file has failed.
+    /// [`Status::Forked`]; [`Status::Poisoned`] after a failed write to the fence file.
     pub fn highest(&self, resource: &str) -> Result<u64> {
         Ok(self.state()?.resources.get(resource).map_or(0, |r| r.highest))
     }
 
-    /// Lets a write under `epoch` begin. The write is under way until the returned pass is
-    /// dropped.
+    /// Admits a write under `epoch`. The write is in flight until the returned guard is dropped.
     ///
-    /// Checking the epoch and writing are one atomic step. A higher epoch is stored durably
-    /// before this call returns, and lower epochs are refused from then on, even if the call
-    /// times out. The first pass under the higher epoch is given only when all writes under
-    /// lower epochs have ended.
-    ///
-    /// The call waits for the disk when the epoch is new, and for at most `timeout` for writes
-    /// under lower epochs.
+    /// A new highest epoch is persisted before this call returns. Lower epochs are rejected from
+    /// then on, even if the call times out. The call then waits up to `timeout` for in-flight
+    /// writes with lower epochs, so writes from different epochs never overlap. This makes the
+    /// check and the write atomic. `timeout` does not cover the disk I/O for a new epoch.
     ///
     /// # Errors
-    /// [`Status::Fenced`] with the higher epoch: the write must not be done. [`Status::Timeout`]
-    /// while writes under lower epochs are under way: no new ones can begin, so ask again.
-    /// [`Status::InvalidArgument`] for the epoch or the name, [`Status::Limit`] for one resource
-    /// too many, [`Status::Io`] when the epoch cannot be made durable and [`Status::Poisoned`]
-    /// from then on, [`Status::Forked`].
+    /// - [`Status::Fenced`], carrying the higher epoch. Do not perform the write.
+    /// - [`Status::Timeout`] if writes with lower epochs are still in flight. No new ones can
+    ///   start, so retry.
+    /// - [`Status::InvalidArgument`] for an invalid epoch or resource name.
+    /// - [`Status::Limit`] if there are too many resources.
+    /// - [`Status::Io`] if the epoch cannot be persisted, and [`Status::Poisoned`] on later calls.
+    /// - [`Status::Forked`] in a forked child.
     pub fn enter(&self, resource: &str, epoch: u64, timeout: Duration) -> Result<FencePass> {
         check_range(epoch)?;
         if resource.len() > NAME_MAX {
@@ -240,6 +235,7 @@ impl EpochFence {
             let Some(known) = state.resources.get_mut(resource) else {
                 return Err(Status::Internal.into());
             };
+            // Recheck after every wait: a higher epoch may have arrived in the meantime.
             if epoch < known.highest {
                 return Err(fenced(epoch, known.highest));
             }
@@ -261,8 +257,8 @@ impl EpochFence {
         }
     }
 
-    /// Stores a higher epoch durably. The state stays locked meanwhile, so that memory and disk
-    /// never differ.
+    /// Persists `epoch` if it is a new maximum. The lock is held during the I/O, so no thread sees
+    /// memory and disk disagree.
     fn raise(&self, state: &mut FenceState, resource: &str, epoch: u64) -> Result<()> {
         let highest = state.resources.get(resource).map_or(0, |r| r.highest);
         if epoch <= highest {
@@ -293,8 +289,7 @@ impl EpochFence {
     }
 }
 
-/// A write under way. Dropping the pass ends the write. The first write under a higher epoch
-/// waits for that.
+/// Guard for an in-flight write. Writes with a higher epoch wait until it is dropped.
 #[must_use = "the write is over when the pass is dropped"]
 pub struct FencePass {
     fence: EpochFence,
@@ -312,7 +307,7 @@ impl std::fmt::Debug for FencePass {
 }
 
 impl FencePass {
-    /// The epoch under which the write is done.
+    /// Returns the write's epoch.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
@@ -320,6 +315,7 @@ impl FencePass {
 
 impl Drop for FencePass {
     fn drop(&mut self) {
+        // In a forked child, the mutex may be held by a thread that no longer exists.
         if process::check_generation(self.fence.0.generation).is_err() {
             return;
         }

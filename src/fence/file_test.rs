@@ -1,4 +1,4 @@
-//! Tests of the fence: on a disk that fails, and with several writes under way.
+//! Fence tests with disk faults and concurrent writes.
 
 use std::sync::mpsc;
 use std::time::Duration;
@@ -44,8 +44,7 @@ fn what_was_admitted_outlives_every_power_cut() {
                     "seed {seed}: {low:?}"
                 );
             }
-            // Once a write of the file has failed, nothing is admitted, not even an epoch that
-            // was admitted before.
+            // After a failed file write, even previously admitted epochs are rejected.
             assert_eq!(
                 fence.enter("a", admitted.max(1), NOW).unwrap_err().status(),
                 Status::Poisoned
@@ -89,8 +88,7 @@ fn a_higher_epoch_waits_for_writes_of_lower_ones_and_refuses_new_ones_at_once() 
     let old = fence.enter("table", 4, NOW).unwrap();
     let also = fence.enter("table", 4, NOW).unwrap();
     assert_eq!(fence.enter("table", 5, NOW).unwrap_err().status(), Status::Timeout);
-    // The epoch is raised nevertheless: no lower epoch is admitted any more, here or after a
-    // restart.
+    // The epoch was raised despite the timeout. Lower epochs are rejected, also after a restart.
     assert_eq!(fence.enter("table", 4, *LIMIT).unwrap_err().token(), 5);
     assert_eq!(open(&disk).unwrap().highest("table").unwrap(), 5);
     // Another resource is not affected.

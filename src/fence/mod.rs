@@ -1,12 +1,15 @@
-//! Fencing at the resource. The highest epoch is stored durably, and a write under a lower epoch
-//! is refused. The check and the write are one atomic step.
+//! Epoch fencing at the storage layer, using the epoch as a fencing token.
 //!
-//! A lease ends by the holder's own clock. A write that a stopped holder had under way can
-//! therefore arrive after the lease has ended. It carries the old epoch, and is refused here.
+//! A lease alone cannot protect a resource. A holder can pause after its lease check, and its write
+//! can then arrive after a successor has taken over.
 //!
-//! There are two forms. [`admit`] is for a host with transactions: the host stores the
-//! [`EpochRecord`] in the same transaction as the write. [`EpochFence`] is for a host without
-//! them: a file, with a lock around each write.
+//! Each write therefore carries its epoch. The resource persists the highest epoch it has accepted
+//! and rejects writes with a lower one. The check and the write are atomic, so no stale write can
+//! follow a write from a newer epoch. This guarantee does not depend on clocks.
+//!
+//! A host with transactions calls [`admit`] and stores the [`EpochRecord`] in the same transaction
+//! as the write. A host without transactions uses [`EpochFence`], which keeps the epochs in a file
+//! and provides a guard to hold during each write.
 
 mod file;
 #[cfg(test)]

@@ -1,25 +1,24 @@
-//! Epoch records: the highest epoch of a resource, as bytes that a host stores with its own
-//! data.
+//! Epoch records: a resource's highest epoch, serialized for the host to store with its own data.
 
 use crate::base::{Error, Result, Status};
 
 /// Length of an [`EpochRecord`], in bytes.
 pub const RECORD_BYTES: usize = 24;
-/// An epoch with a magic number and a checksum: `"TNRepoch"`, the epoch as u64, a crc32c of both
-/// as u32, four bytes 0; little-endian.
+/// A serialized epoch: the magic `"TNRepoch"`, the epoch (u64), a CRC-32C of both (u32), and four
+/// zero bytes. Integers are little-endian.
 pub type EpochRecord = [u8; RECORD_BYTES];
 
 const MAGIC: &[u8; 8] = b"TNRepoch";
-/// Epochs and tokens stay below this.
+/// Exclusive upper bound on epochs and fencing tokens.
 pub(super) const EPOCH_END: u64 = 1 << 63;
 
-/// Admission of a write.
+/// Result of a successful [`admit`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EpochAdmission {
     /// Record to store in the same transaction as the write. It equals the stored record unless
     /// `raised`.
     pub record: EpochRecord,
-    /// True if the epoch is higher than the stored one, so that the record has to be stored.
+    /// True if the epoch is higher than the stored one, in which case `record` must be stored.
     pub raised: bool,
 }
 
@@ -40,14 +39,14 @@ pub(super) fn fenced(epoch: u64, highest: u64) -> Error {
     .with_token(highest)
 }
 
-/// Checks whether a write under `epoch` may be done. `stored` is the resource's stored record,
-/// or empty when none was ever stored. The caller must read `stored` and write in one
-/// transaction, or under a lock that every writer takes.
+/// Checks whether a write under `epoch` is allowed. `stored` is the resource's current record, or
+/// empty if none has ever been stored. The caller must read `stored` and perform the write in one
+/// transaction, or under a lock shared by all writers.
 ///
 /// # Errors
-/// [`Status::Fenced`] with the higher epoch: the write must not be done. [`Status::DataCorrupt`]
-/// when `stored` is not a valid record: nothing may be written then. [`Status::InvalidArgument`]
-/// for an epoch outside `1..2^63`.
+/// [`Status::Fenced`], carrying the higher epoch; [`Status::DataCorrupt`] if `stored` is not a
+/// valid record; [`Status::InvalidArgument`] for an epoch outside `1..2^63`. Do not perform the
+/// write after any error.
 pub fn admit(stored: &[u8], epoch: u64) -> Result<EpochAdmission> {
     check_range(epoch)?;
     let highest = read(stored)?;
@@ -62,7 +61,7 @@ pub fn admit(stored: &[u8], epoch: u64) -> Result<EpochAdmission> {
     Ok(EpochAdmission { record, raised: epoch > highest })
 }
 
-/// Returns the epoch in a record; 0 for an empty one.
+/// Returns the epoch in a record, or 0 if `stored` is empty.
 ///
 /// # Errors
 /// [`Status::DataCorrupt`].

@@ -1,24 +1,26 @@
-//! The processor's time stamp counter (TSC) as a clock. Every reading is compared with
-//! CLOCK_BOOTTIME.
+//! Calibration of the CPU's time stamp counter (TSC) against CLOCK_BOOTTIME.
+//!
+//! The TSC rate is measured over a baseline period and confirmed by a later sample before use.
+//! Every subsequent sample is checked against CLOCK_BOOTTIME. One mismatch permanently disables the
+//! TSC for that gate.
 
 use crate::base::{Clock, Moment};
 
-/// Two TSC readings that enclose a reading of BOOTTIME.
+/// TSC values read immediately before and after a BOOTTIME reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TscPair {
-    /// TSC before the reading of BOOTTIME.
+    /// TSC before BOOTTIME was read.
     pub before: u64,
-    /// TSC after the reading of BOOTTIME.
+    /// TSC after BOOTTIME was read.
     pub after: u64,
 }
 
-/// An instant as the publisher reads it: the two clocks by which a holder measures its lease,
-/// and the TSC where it is in use.
+/// The publisher's time sample: the two clocks that measure a lease, plus the TSC if it is in use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClockReading {
     /// BOOTTIME and RAW.
     pub moment: Moment,
-    /// The TSC around the BOOTTIME reading.
+    /// TSC values that bracket the BOOTTIME reading.
     pub tsc: Option<TscPair>,
 }
 
@@ -29,8 +31,7 @@ impl ClockReading {
             return ClockReading { moment: Moment::now(clock), tsc: None };
         }
         let mut best: Option<ClockReading> = None;
-        // A reading is inexact if this thread lost its processor in the middle. A few tries find
-        // a good one.
+        // Preemption between the reads makes a sample imprecise. Retry and keep the narrowest.
         for _ in 0..4 {
             let before = ticks();
             let boottime_ns = clock.boottime_ns();
@@ -55,7 +56,7 @@ impl From<Moment> for ClockReading {
     }
 }
 
-/// Reads the TSC; 0 on machines that have none.
+/// Reads the TSC. Returns 0 on architectures other than x86-64.
 #[allow(unsafe_code)]
 #[inline(always)]
 pub(super) fn ticks() -> u64 {
@@ -68,9 +69,8 @@ pub(super) fn ticks() -> u64 {
     0
 }
 
-/// Returns whether the processor says that its TSC runs at one rate in all states (constant_tsc
-/// and nonstop_tsc). The kernel must rely on the TSC as well: see
-/// [`super::GateSetup::kernel_uses_tsc`].
+/// Returns whether the CPU reports an invariant TSC (`constant_tsc` and `nonstop_tsc`). The gate
+/// also requires the kernel to use the TSC: see [`super::GateSetup::kernel_uses_tsc`].
 pub fn tsc_is_invariant() -> bool {
     #[cfg(target_arch = "x86_64")]
     {
@@ -82,31 +82,29 @@ pub fn tsc_is_invariant() -> bool {
     false
 }
 
-/// Shortest time over which the rate is measured, ns.
+/// Minimum period for measuring the rate.
 const BASELINE_NS: u64 = 50_000_000;
-/// Shortest further time that must agree with the rate before the rate is used, ns.
+/// Minimum additional period that must match the measured rate before the rate is used.
 const CONFIRM_NS: u64 = 5_000_000;
-/// Largest distance within a pair of readings, in ticks. A pair further apart was interrupted
-/// and is ignored.
+/// Maximum width of a [`TscPair`], in ticks. A wider sample was interrupted and is ignored.
 const WIDTH_MAX: u64 = 20_000;
-/// Rates that a TSC can have: 0.1 to 16 GHz, in ticks per 2^32 ns.
+/// Plausible TSC rates, 0.1 to 16 GHz, in ticks per 2^32 ns.
 const RATES: std::ops::Range<u64> = (1 << 32) / 10..16 << 32;
-/// Safety margin, ns. It covers the hot path's unordered reading of the TSC and differences
-/// between processors.
+/// Safety margin for the unserialized TSC read on the fast path and for skew between CPUs.
 pub(super) const GUARD_NS: u64 = 20_000;
 
-/// The measured rate of the TSC, for as long as it agrees with CLOCK_BOOTTIME.
+/// The measured TSC rate, valid while the TSC agrees with CLOCK_BOOTTIME.
 #[derive(Debug, Default)]
 pub(super) struct TscCalibration {
     base: Option<(u64, u64)>,
-    /// Reading with which later ones are compared. It is some milliseconds old, so that no drift
-    /// hides in many short steps.
+    /// Reference sample for drift checks. It advances at most every [`CONFIRM_NS`]; otherwise slow
+    /// drift could stay within the tolerance of each short interval.
     last: Option<(u64, u64)>,
-    /// Ticks in 2^32 ns; 0 while it is not known.
+    /// Ticks per 2^32 ns, or 0 if not yet measured.
     rate: u64,
-    /// True once a later measurement has agreed with the rate.
+    /// Set once a later sample has matched the rate.
     confirmed: bool,
-    /// True once the TSC was found to be unusable. It is not read again.
+    /// Set once the TSC is found unreliable. Never cleared.
     failed: bool,
 }
 
@@ -115,13 +113,13 @@ impl TscCalibration {
         self.failed
     }
 
-    /// Rules the TSC out from the start.
+    /// Disables the TSC without measuring it.
     pub(super) fn refuse(&mut self) {
         self.failed = true;
     }
 
-    /// Compares a reading with earlier ones. Returns the present TSC if deadlines may be
-    /// published by it.
+    /// Checks a sample against earlier ones. Returns the current TSC value if it is reliable
+    /// enough to base deadlines on.
     pub(super) fn observe(&mut self, now: &ClockReading) -> Option<u64> {
         let pair = now.tsc.filter(|_| !self.failed)?;
         let boottime = now.moment.boottime_ns;
@@ -134,6 +132,7 @@ impl TscCalibration {
         let (last_ticks, last_ns) = *self.last.get_or_insert(reading);
         let (ticks, ns) = (pair.before.wrapping_sub(last_ticks), boottime.saturating_sub(last_ns));
         if self.rate != 0 {
+            // Allow about 0.1%, which covers the 500 ppm that NTP may slew BOOTTIME.
             let tolerance = ns / 1_024 + GUARD_NS + self.ns(width);
             if self.ns(ticks).abs_diff(ns) > tolerance {
                 self.failed = true;
@@ -147,8 +146,7 @@ impl TscCalibration {
         let total_ns = boottime.saturating_sub(base_ns);
         if total_ns >= BASELINE_NS {
             if self.rate == 0 {
-                // The rate must be confirmed by readings other than those from which it was
-                // computed.
+                // Confirm the rate with samples that were not used to compute it.
                 self.last = Some(reading);
             }
             let total_ticks = pair.before.wrapping_sub(base_ticks);
@@ -169,8 +167,7 @@ impl TscCalibration {
         u64::try_from((u128::from(ticks) << 32) / u128::from(self.rate)).unwrap_or(u64::MAX)
     }
 
-    /// Converts nanoseconds to ticks that surely pass within that time: the possible error of
-    /// the rate is taken off.
+    /// Returns a lower bound on the ticks that elapse in `ns`, allowing for calibration error.
     pub(super) fn ticks_within(&self, ns: u64) -> u64 {
         let safe = (ns - ns / 512).saturating_sub(GUARD_NS);
         self.ticks(safe)
@@ -257,7 +254,7 @@ mod tests {
         let mut c = TscCalibration::default();
         let start = clock.boottime_ns();
         let passed = || clock.boottime_ns() - start;
-        // A pause of this thread can leave no reading of use within the usual time.
+        // If this thread is paused, the normal period may yield no usable sample.
         while passed() < 2 * BASELINE_NS || (c.rate == 0 && passed() < 600 * BASELINE_NS) {
             c.observe(&ClockReading::now(&clock, true));
         }

@@ -1,82 +1,83 @@
-//! Memory layout of a gate. `include/tenure_gate.h` repeats the layout field by field, and
-//! `tests/integration/gate/inline_header.rs` compares the two.
+//! Memory layout of a gate. `include/tenure_gate.h` mirrors it field by field, and
+//! `tests/integration/gate/inline_header.rs` checks that the two match.
 
 use super::platform::{AtomicWord, NativePlatform, Platform};
 
-/// Number of slots that belong to one thread each.
+/// Number of per-thread counter slots.
 pub const SLOTS: usize = 1024;
-/// Number of slots that the threads beyond [`SLOTS`] share, with atomic read-modify-writes.
+/// Number of shared slots for threads beyond the first [`SLOTS`]. Shared slots are updated with
+/// atomic read-modify-write operations.
 pub const STRIPES: usize = 32;
-/// Offset of the first slot from the cell.
+/// Byte offset of the first slot from the start of the cell.
 pub const SLOTS_OFFSET: usize = 4096;
-/// Offset of a slot's second counters from its first. It is a bit that no slot's own offset has.
+/// Byte offset of the second set of counters within a slot. This bit is clear in every slot offset.
 pub const PHASE: u32 = size_of::<PermitCounters>() as u32;
-/// Deadline that no clock reading meets: the gate is closed.
+/// Sentinel deadline that fails the check for every clock reading, which closes the gate.
 pub const NEVER: u64 = 1 << 63;
 
-/// Values of [`GateCell::mode`] and of [`super::RawPermit::mode`]. The hot path knows DISABLED,
-/// BOOTTIME and TSC and leaves the others to the library.
+/// Values of [`GateCell::mode`] and [`super::RawPermit::mode`]. The inline fast path handles
+/// DISABLED, BOOTTIME and TSC, and calls the library for the other modes.
 pub mod mode {
-    /// A cell in a forked child, where its memory reads as zeros; or a permit that has ended.
+    /// A cell that was zeroed in a forked child, or a permit that has been released.
     pub const WIPED: u32 = 0;
-    /// Every write passes.
+    /// Every write is admitted.
     pub const DISABLED: u32 = 1;
-    /// Writes are checked by CLOCK_BOOTTIME.
+    /// Deadlines are checked against CLOCK_BOOTTIME.
     pub const BOOTTIME: u32 = 2;
-    /// Writes are checked by the TSC.
+    /// Deadlines are checked against the TSC.
     pub const TSC: u32 = 3;
-    /// Every write passes; those that would have been refused are counted.
+    /// Every write is admitted. Writes that would have been rejected are counted.
     pub const LOG_ONLY: u32 = 4;
-    /// Writes are checked by the library alone, because they need a fence, the clock is an
-    /// injected one, or the gate is open before its first lease.
+    /// Writes must take the slow path: they need a memory fence, the clock is injected, or the
+    /// gate is open before its first lease (`start_open`).
     pub const LIBRARY: u32 = 5;
-    /// Closed for good.
+    /// Permanently closed.
     pub const SHUT: u32 = 6;
-    /// Permit of a write whose class needs no lease.
+    /// Permit for a write class that needs no lease.
     pub const EXEMPT: u32 = 7;
-    /// The permit of a batch that writes nothing: never refused, always held.
+    /// Permit for a batch with no writes. It is never rejected and can always be acknowledged.
     pub const EMPTY: u32 = 8;
 }
 
-/// Clocks by which the library checks the deadlines ([`GateCell::kind`]).
+/// Clock sources for deadline checks on the slow path ([`GateCell::kind`]).
 pub mod kind {
     /// CLOCK_BOOTTIME through [`super::GateCell::clock`].
     pub const BOOTTIME: u32 = 0;
     /// The TSC.
     pub const TSC: u32 = 1;
-    /// An injected clock object, with the BOOTTIME deadlines.
+    /// An injected clock, checked against the BOOTTIME deadlines.
     pub const INJECTED: u32 = 2;
 }
 
-/// Reason for which a write is refused. The numbers are part of the C interface: append new
-/// ones, never change old ones.
+/// Why a write was rejected. The values are part of the C ABI: append new ones and never change
+/// existing ones.
 #[repr(u32)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DenialReason {
-    /// No lease was granted since the gate opened or was reset.
+    /// No lease has been granted since the gate was created or reset.
     NeverGranted = 1,
-    /// The lease has ended, or is so near its end that new writes could not finish in it.
+    /// The lease has expired, or is too close to expiry for a new write to complete.
     Expired = 2,
-    /// A higher epoch belongs to another node.
+    /// Another node holds a higher epoch.
     Superseded = 3,
-    /// The gate is being drained, or was, for a hand-over.
+    /// The gate is draining, or has been drained, for a handover.
     Draining = 4,
-    /// The clocks disagree, or the publisher did not renew the published deadline within the
-    /// leash.
+    /// The clocks disagree, or the publisher did not refresh the deadline within the refresh
+    /// window.
     Clock = 5,
-    /// A failure ended the library's work; nothing is known of the lease any more.
+    /// The library stopped after an internal failure, so the lease state is unknown.
     Poisoned = 6,
-    /// This process is a forked child of the one that opened the gate.
+    /// This process is a forked child of the process that created the gate.
     Forked = 7,
     /// The gate was closed.
     Closed = 8,
-    /// The machine was suspended; no lease has been granted since.
+    /// The machine was suspended, and no lease has been granted since.
     Suspended = 9,
-    /// The machine was restored from a snapshot, cloned or moved: another copy may hold the same
-    /// office. Only a higher epoch opens the gate again.
+    /// The machine was restored from a snapshot, cloned or migrated, so another copy may hold the
+    /// same lease. Only a higher epoch reopens the gate.
     Restored = 10,
-    /// The host has shown no sign of life for longer than `gate.beat_timeout_ms`.
+    /// The host has not sent a watchdog ping within `gate.beat_timeout_ms`.
     HostSilent = 11,
 }
 
@@ -96,12 +97,12 @@ impl DenialReason {
         DenialReason::HostSilent,
     ];
 
-    /// The reason with this number.
+    /// Converts a C ABI code. Returns `None` if the code is unknown.
     pub fn from_code(code: u32) -> Option<DenialReason> {
         DenialReason::ALL.into_iter().find(|r| *r as u32 == code)
     }
 
-    /// The stable name, in lower case with underscores.
+    /// Returns the stable snake_case name.
     pub const fn name(self) -> &'static str {
         match self {
             DenialReason::NeverGranted => "never_granted",
@@ -125,29 +126,29 @@ impl std::fmt::Display for DenialReason {
     }
 }
 
-/// Class of a write. The numbers are part of the C interface: append new ones, never change old
+/// Class of a write. The values are part of the C ABI: append new ones and never change existing
 /// ones.
 #[repr(u32)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum WriteClass {
-    /// A client's write: needs the lease, is counted, is acknowledged only on
+    /// A client write. It requires the lease, counts as in flight, and may be acknowledged only on
     /// [`super::Verdict::Held`].
     #[default]
     Client = 0,
-    /// A write that a replica applies from its master. The sender's lease covers it, not this
-    /// node's. It passes while this gate is not open. While the gate is open it is refused as
-    /// [`DenialReason::Superseded`], because a node in office has no master.
+    /// A replicated write from the primary, covered by the primary's lease. It is admitted only
+    /// while this gate is not open. An open gate means that this node is the primary, so the write
+    /// is rejected with [`DenialReason::Superseded`].
     Replication = 1,
-    /// Loading before the node serves (restore, full synchronisation): as
-    /// [`WriteClass::Replication`].
+    /// An initial load before the node serves requests, such as a restore or a full sync. Follows
+    /// the same rules as [`WriteClass::Replication`].
     Bootstrap = 2,
-    /// A write of the server's own that can wait (expiry of keys, compaction). It needs the
-    /// lease as a client's write does. Its refusals are normal and are not counted.
+    /// A background write that can be postponed, such as key expiry or compaction. It requires the
+    /// lease like a client write, but rejections are expected and are not counted.
     Deferrable = 3,
 }
 
 impl WriteClass {
-    /// The class with this number.
+    /// Converts a C ABI code. Returns `None` if the code is unknown.
     pub fn from_code(code: u32) -> Option<WriteClass> {
         [WriteClass::Client, WriteClass::Replication, WriteClass::Bootstrap, WriteClass::Deferrable]
             .into_iter()
@@ -155,27 +156,27 @@ impl WriteClass {
     }
 }
 
-/// Deadlines by one clock. A deadline `d` is open at `now` if and only if `d - now < limit`,
-/// unsigned. So one subtraction finds the gate closed in three cases: the deadline has passed,
-/// it is [`NEVER`], or the clock was set back by more than the limit.
+/// Deadlines for one clock source. A deadline `d` is valid at `now` if and only if
+/// `d - now < limit` in wrapping unsigned arithmetic. This one comparison fails if the deadline has
+/// passed, if it is [`NEVER`], or if the clock has jumped back by more than `limit`.
 #[repr(C)]
 #[derive(Debug)]
 pub struct DeadlineWindow<P: Platform = NativePlatform> {
-    /// Last instant at which a write is let in.
+    /// Admission deadline: the last instant at which a new write is admitted.
     pub soft: P::U64,
-    /// Last instant at which the header's fast path may find a write to be held. It lies well
-    /// before `last`. Later verdicts come from the library, which measures how little time was
-    /// left; earlier ones stay cheap.
+    /// Fast-path deadline: the last instant at which the inline C code may confirm a write. It is
+    /// well before `last`. Later writes take the slow path, which records the remaining margin, so
+    /// only writes close to the deadline pay for that measurement.
     pub hard: P::U64,
-    /// Longest time by which a valid deadline can lie ahead.
+    /// Upper bound on how far in the future a valid deadline can be.
     pub limit: P::U64,
-    /// Last instant at which a write in flight may be acknowledged.
+    /// Completion deadline: the last instant at which an in-flight write may be acknowledged.
     pub last: P::U64,
 }
 
-/// The shared words of one gate.
+/// Gate state shared between the publisher and the writers.
 ///
-/// Zeroed memory is a closed gate. A forked child finds its gates zeroed.
+/// All-zero memory is a closed gate. Gates are zeroed in a forked child.
 #[repr(C, align(64))]
 #[derive(Debug)]
 pub struct GateCell<P: Platform = NativePlatform> {
@@ -183,60 +184,60 @@ pub struct GateCell<P: Platform = NativePlatform> {
     pub mode: P::U32,
     /// Layout version, 2.
     pub layout: P::U32,
-    /// Epoch under which the deadlines hold. Never decreases.
+    /// Epoch that the deadlines belong to. Never decreases.
     pub epoch: P::U64,
-    /// Deadlines by CLOCK_BOOTTIME (or the injected clock), ns.
+    /// Deadlines in CLOCK_BOOTTIME (or injected clock) nanoseconds.
     pub boottime: DeadlineWindow<P>,
-    /// Address of a `clock_gettime`, normally the vDSO's own.
+    /// Address of `clock_gettime`, normally the vDSO implementation.
     pub clock: P::U64,
-    /// Offset within each slot of the counters for new permits: 0 or [`PHASE`].
+    /// Selects the counters for new permits, as an offset within each slot: 0 or [`PHASE`].
     pub phase: P::U32,
-    /// Number of the drain that began last.
+    /// Sequence number of the most recently started drain.
     pub drain: P::U32,
-    /// Deadlines by the TSC, ticks.
+    /// Deadlines in TSC ticks.
     pub tsc: DeadlineWindow<P>,
     /// One of [`kind`].
     pub kind: P::U32,
-    /// 1: writers must fence, there is no process-wide barrier.
+    /// 1 if writers must issue a memory fence because membarrier(2) is unavailable.
     pub fenced: P::U32,
-    /// Reason for which the publisher closed the gate ([`DenialReason`]); 0 while it is open.
+    /// Why the publisher closed the gate ([`DenialReason`]), or 0 while it is open.
     pub reason: P::U32,
-    /// Number of the last drain that saw every permit end.
+    /// Sequence number of the last drain that observed zero permits in flight.
     pub idle: P::U32,
-    /// Last instant, by CLOCK_BOOTTIME, at which the lease alone would let writes in. A gate
-    /// that closes earlier was closed by the leash: its reason is `clock` and not `expired`.
+    /// Admission deadline in CLOCK_BOOTTIME, not capped by the refresh window. A rejection before
+    /// this time means that a refresh was missed, and is reported as `clock` instead of `expired`.
     pub lease_end: P::U64,
     /// Address of the injected clock, or 0.
     pub injected: P::U64,
-    /// Highest epoch seen, of this node or another.
+    /// Highest epoch seen from any node, including this one.
     pub epoch_seen: P::U64,
-    /// Refusals by [`DenialReason`].
+    /// Rejected writes, indexed by [`DenialReason`].
     pub refused: [P::U64; 16],
-    /// Writes that passed only because the mode is log-only.
+    /// Writes admitted only because the gate is in log-only mode.
     pub passed: P::U64,
     /// Writes that finished without a provably valid lease.
     pub uncertain: P::U64,
 }
 
-/// Counts of the permits that one thread was given during one phase of the gate. Only that thread
-/// writes `entered` and `left`.
+/// Permit counters for one thread and one phase of the gate. Only the owning thread writes
+/// `entered` and `left`.
 #[repr(C, align(64))]
 #[derive(Debug)]
 pub struct PermitCounters<P: Platform = NativePlatform> {
-    /// Permits given, less those taken back at once.
+    /// Permits issued. A rejected write increments this briefly and then rolls it back.
     pub entered: P::U64,
     /// Permits finished by the thread that took them.
     pub left: P::U64,
     /// Permits finished by other threads.
     pub left_remote: P::U64,
-    /// Bitwise complement of the least time that was left when the library found a write to be
-    /// held, ns by BOOTTIME; 0: none yet.
+    /// Bitwise complement of the smallest deadline margin of any write confirmed on the slow path,
+    /// in BOOTTIME nanoseconds. 0 means no sample yet.
     pub closest: P::U64,
 }
 
-/// Counters of one thread at one gate. [`GateCell::phase`] selects those for new permits, and a
-/// permit knows its own. So [`super::GateRef::grace`] can wait for old permits while new ones are
-/// given.
+/// One thread's counters for one gate. [`GateCell::phase`] selects the set for new permits, and
+/// each permit records which set it used. This lets [`super::GateRef::grace`] wait for old permits
+/// while new ones are issued.
 pub type CounterSlot<P = NativePlatform> = [PermitCounters<P>; 2];
 
 impl<P: Platform> DeadlineWindow<P> {
@@ -251,7 +252,7 @@ impl<P: Platform> DeadlineWindow<P> {
 }
 
 impl<P: Platform> GateCell<P> {
-    /// Makes the cell of a closed gate.
+    /// Creates a closed cell.
     pub fn new() -> Self {
         GateCell {
             mode: P::U32::new(mode::SHUT),

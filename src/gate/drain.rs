@@ -1,5 +1,5 @@
-//! Waiting for writes in flight: for all of them during a drain, or for those of a certain time
-//! while new ones are let in.
+//! Waiting for in-flight writes. A drain stops admission and waits for all writes. A grace period
+//! waits only for existing writes and keeps admitting new ones.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use std::sync::atomic::fence;
@@ -10,18 +10,17 @@ use super::permit::GateRef;
 use super::{platform, protocol, stats, threads};
 use crate::base::{Error, Result, Status};
 
-/// Number of slots that are read in a busy loop at first, some hundreds of microseconds. Most
-/// writes end within this time, and a thread that gives its processor away may not get it back
-/// for milliseconds.
+/// Spin budget in slot reads, equal to a few hundred microseconds. Most writes finish within this
+/// time, and a thread that yields may not be rescheduled for milliseconds.
 const SPINS: u32 = 50_000;
-/// Number of checks after the busy loop that yield the processor in between, so that writers can
-/// run.
+/// Number of polls after the spin phase that yield the CPU to writers.
 const YIELDS: u32 = 1_000;
-/// Pause between later checks.
+/// Sleep between polls after the yield phase.
 const PAUSE: Duration = Duration::from_micros(50);
 
-/// Waits until `idle` returns true. Returns false if `expired` returns true before that.
+/// Polls until `idle` returns true. Returns false if `expired` returns true first.
 fn wait_until(idle: impl Fn() -> bool, mut expired: impl FnMut() -> bool) -> bool {
+    // Each poll reads every thread's slot, so divide the budget by the thread count.
     let spins = SPINS / threads::highest().max(1);
     let mut looks = 0;
     while !idle() {
@@ -43,34 +42,35 @@ fn wait_until(idle: impl Fn() -> bool, mut expired: impl FnMut() -> bool) -> boo
 }
 
 impl GateRef {
-    /// Runs a full barrier on every writer. The counts that a writer changed before it are then
-    /// visible here, and changes made here before it are visible to every later write.
+    /// Issues a full memory barrier on every writer thread. Afterwards, their earlier counter
+    /// updates are visible here, and this thread's earlier stores are visible to later writes.
     pub(super) fn reach_writers(self) -> Result<()> {
         if self.words().fenced.load(Relaxed) != 0 {
-            // Every writer uses a fence of its own.
+            // Writers issue their own fences, which pair with this one.
             fence(SeqCst);
             return Ok(());
         }
         platform::process_barrier()
     }
 
-    /// Returns whether no write is in flight. Of use only while the gate lets none in.
+    /// Returns whether no write is in flight. Meaningful only while admission is stopped.
     pub fn is_idle(self) -> bool {
         self.reach_writers().is_ok() && self.in_flight() == 0
     }
 
-    /// Returns the number of permits not finished yet. During a drain, a writer that is being
-    /// refused at this moment may be counted too.
+    /// Returns the number of unfinished permits. During a drain, this may briefly include a write
+    /// that is being rejected.
     pub fn in_flight(self) -> u64 {
         stats::in_flight(self)
     }
 
-    /// Waits until no permit is left. Returns false if `expired` returns true before that. Call
-    /// this after [`super::Publisher::begin_drain`], without holding the publisher's lock: the
-    /// lease is then still renewed, and writes in flight can still be acknowledged.
+    /// Waits until no permit is outstanding. Returns false if `expired` returns true first.
+    ///
+    /// Call this after [`super::Publisher::begin_drain`]. Do not hold the publisher's lock: lease
+    /// renewal must continue so that in-flight writes can still be acknowledged.
     pub fn wait_idle(self, expired: impl FnMut() -> bool) -> bool {
         let words = self.words();
-        // Number of the drain that is waited for. The result says nothing about a later drain.
+        // Read the sequence number before waiting, so the result is not credited to a later drain.
         let drain = words.drain.load(Acquire);
         let idle = wait_until(|| self.in_flight() == 0, expired);
         if idle {
@@ -79,13 +79,13 @@ impl GateRef {
         idle
     }
 
-    /// Waits until every permit that is out now has ended, while new writes are let in. Gives up
-    /// when `expired` returns true; the gate is then as it was, and a later call waits for the same
-    /// permits. Calls for one gate must not overlap.
+    /// Waits for all currently outstanding permits, without blocking new writes. Times out when
+    /// `expired` returns true; the gate is unaffected, and a retry waits for the same permits.
+    /// Calls for the same gate must not overlap.
     ///
     /// # Errors
-    /// [`Status::Timeout`]; [`Status::Unsafe`] in the modes `disabled` and `log-only`, which do not
-    /// count their writes; [`Status::Io`] when the kernel refuses its barrier.
+    /// [`Status::Timeout`]; [`Status::Unsafe`] in `disabled` and `log-only` mode, which admit
+    /// writes without tracking them; [`Status::Io`] if membarrier(2) fails.
     pub fn grace(self, mut expired: impl FnMut() -> bool) -> Result<()> {
         self.check_counts()?;
         let wait_idle = |phase| {
@@ -95,11 +95,11 @@ impl GateRef {
             Err(Error::new(Status::Timeout, "earlier writes are still in flight"))
         };
         protocol::grace(self.words(), || self.reach_writers(), wait_idle)?;
-        // The mode may have changed meanwhile.
+        // The mode may have changed during the wait.
         self.check_counts()
     }
 
-    /// Fails in the modes in which writes are not counted.
+    /// Fails if the current mode admits untracked writes.
     fn check_counts(self) -> Result<()> {
         match self.words().mode.load(SeqCst) {
             mode::DISABLED | mode::LOG_ONLY => Err(Error::new(

@@ -1,4 +1,4 @@
-//! Storage for the highest epoch of each gate, so that the epoch outlives the process.
+//! Persistence of each gate's highest epoch across restarts.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,29 +7,28 @@ use std::sync::Mutex;
 use crate::base::Result;
 use crate::base::sync::lock;
 
-/// Durable memory of the highest epoch of each gate.
+/// Durable storage for the highest epoch of each gate.
 pub trait EpochStore: Send + Sync + fmt::Debug {
-    /// The epoch last persisted for this gate.
+    /// Returns the last epoch persisted for `gate`.
     ///
     /// # Errors
-    /// The error of the storage; the gate does not open.
+    /// Any storage error. The gate then fails to open.
     fn load(&self, gate: &str) -> Result<Option<u64>>;
 
-    /// Stores an epoch for each of these gates, which are all different. The epochs are durable
-    /// when the call returns. An epoch that is not above the stored one changes nothing. All
-    /// others are stored in one commit.
+    /// Persists one epoch per gate in a single commit, which is durable when the call returns. Gate
+    /// names must be distinct. An epoch that is not above the stored value is ignored.
     ///
     /// # Errors
-    /// The error of the storage; no gate opens with its epoch.
+    /// Any storage error. None of the gates then opens with its new epoch.
     fn persist_all(&self, epochs: &[(&str, u64)]) -> Result<()>;
 
-    /// Returns whether [`EpochStore::persist_all`] waits for a disk.
+    /// Returns whether [`EpochStore::persist_all`] blocks on disk I/O.
     fn is_on_disk(&self) -> bool {
         false
     }
 }
 
-/// Epochs of a node without a data directory. They last as long as the node.
+/// In-memory epoch store for a node without a data directory. Epochs are lost when the node stops.
 #[derive(Debug, Default)]
 pub struct MemoryEpochs(Mutex<BTreeMap<String, u64>>);
 

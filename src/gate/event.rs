@@ -1,84 +1,83 @@
-//! Events of a gate. The publisher reports each change once, and never from a writer's thread.
+//! Gate events. The publisher reports each change once, and never from a writer's thread.
 
 use std::fmt;
 
 use super::cell::DenialReason;
 
-/// A change of a gate. The publisher hands events to its caller, which delivers them with no
-/// lock held.
+/// A gate state change. The publisher returns events to its caller, which delivers them without
+/// holding any lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GateEvent {
-    /// The gate has opened under this epoch.
+    /// The gate has opened.
     Granted {
         /// The lease's epoch.
         epoch: u64,
-        /// Time until the lease ends if it is not renewed, ns.
+        /// Time until the lease expires unless renewed, in nanoseconds.
         remaining_ns: u64,
     },
-    /// A third of the lease is left and no renewal has come. Reported once for each grant or
-    /// renewal.
+    /// Only a third of the TTL remains and the lease has not been renewed. Reported at most once
+    /// per grant or renewal.
     AtRisk {
         /// The lease's epoch.
         epoch: u64,
-        /// Time until the lease ends, ns.
+        /// Time until the lease expires, in nanoseconds.
         remaining_ns: u64,
     },
-    /// The gate, which was open or draining under this epoch, is closed.
+    /// The gate was open or draining, and has now closed.
     Lost {
-        /// The epoch lost.
+        /// The lost lease's epoch.
         epoch: u64,
         /// Reason for the loss.
         reason: DenialReason,
     },
-    /// The host steps down: no new write is let in under this epoch, those in flight may finish.
+    /// The host is stepping down. New writes are rejected, and in-flight writes may finish.
     /// [`GateEvent::Drained`] follows.
     SteppingDown {
-        /// The epoch that ends.
+        /// The epoch being drained.
         epoch: u64,
     },
-    /// No permit is left under this epoch, and none will be given: after
-    /// [`GateEvent::SteppingDown`], or after [`GateEvent::Lost`].
+    /// All permits of this epoch have finished, and no more will be issued. Follows
+    /// [`GateEvent::SteppingDown`] or [`GateEvent::Lost`].
     Drained {
-        /// The epoch drained.
+        /// The drained epoch.
         epoch: u64,
-        /// Time since the drain began, or since the loss, ns.
+        /// Time since the drain started or the lease was lost, in nanoseconds.
         took_ns: u64,
     },
-    /// The lease has ended while writes were in flight: they finish as uncertain.
+    /// The lease expired or was lost with writes in flight. Their outcome is uncertain.
     Overrun {
-        /// The epoch that ended.
+        /// The lost lease's epoch.
         epoch: u64,
         /// Writes in flight.
         in_flight: u64,
     },
-    /// The TSC disagreed with CLOCK_BOOTTIME, or cannot be used here. The gate uses
-    /// CLOCK_BOOTTIME from now on.
+    /// The TSC disagreed with CLOCK_BOOTTIME or is unusable on this machine. The gate has
+    /// permanently switched to CLOCK_BOOTTIME.
     ClockFallback,
-    /// Refusals and late finishes since the last such event. At most one a second.
+    /// Summary of rejected and late writes since the previous summary. Sent at most once a second.
     Refused(RefusalCounts),
 }
 
-/// Counts of a [`GateEvent::Refused`].
+/// Payload of [`GateEvent::Refused`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RefusalCounts {
-    /// Refused writes by reason, where there were any.
+    /// Rejected writes by reason. Zero counts are omitted.
     pub by_reason: Vec<(DenialReason, u64)>,
-    /// Writes that log-only let pass.
+    /// Writes admitted only because the gate is in log-only mode.
     pub passed: u64,
     /// Writes that finished without a provably valid lease.
     pub uncertain: u64,
 }
 
 impl RefusalCounts {
-    /// Returns the number of refused writes, whatever the reason.
     pub(super) fn refused(&self) -> u64 {
         self.by_reason.iter().map(|(_, count)| count).sum()
     }
 }
 
 impl GateEvent {
-    /// Returns whether the event is a warning for the operator. Grants, drains and a gate that
-    /// the host itself closed are expected and give no warning.
+    /// Returns whether the event should be logged as a warning. Grants, drains and a close
+    /// requested by the host are normal.
     pub fn is_warning(&self) -> bool {
         let expected = matches!(
             self,
@@ -88,7 +87,7 @@ impl GateEvent {
     }
 }
 
-/// One line for a log, without the gate's name.
+/// Formats the event as one log line, without the gate's name.
 impl fmt::Display for GateEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,4 +1,4 @@
-//! Changes of a gate's lease: grant, renewal, loss, drain, end.
+//! Lease transitions of a gate: grant, renewal, loss, drain and close.
 
 use crate::base::mutant::mutant;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -13,15 +13,14 @@ use super::stats::{self, GateStatus};
 use crate::base::{Error, Moment, Result, Rng, Status};
 
 impl Publisher {
-    /// Grants or renews the gate's lease under `epoch`, from a lease that this node itself
-    /// holds. `sent` is the time at which the answered request was first sent. The source is
-    /// trusted, so the epoch may rise by any step and the ttl is not bounded.
+    /// Grants or renews the gate's lease under `epoch`, based on a lease that this node acquired
+    /// itself. `sent` is the time the lease request was first sent. The source is trusted, so
+    /// neither the epoch increase nor the TTL is limited.
     ///
     /// # Errors
-    /// [`Status::Fenced`] when a higher epoch has been seen, or this one belongs to another
-    /// node; [`Status::InvalidArgument`]; [`Status::Closed`], [`Status::Poisoned`]; the store's
-    /// error when a higher epoch cannot be persisted. None of them changes the lease that the
-    /// gate has.
+    /// [`Status::Fenced`] if a higher epoch has been seen or `epoch` belongs to another node;
+    /// [`Status::InvalidArgument`]; [`Status::Closed`]; [`Status::Poisoned`]; the store's error if
+    /// a new epoch cannot be persisted. The current lease is unchanged on error.
     pub fn grant(
         &mut self,
         epoch: u64,
@@ -36,11 +35,12 @@ impl Publisher {
         self.take(epoch, ttl_ns, sent, now, events)
     }
 
-    /// Takes a controller's heartbeat, which arrived at `received`.
+    /// Processes a controller heartbeat that arrived at `received`. A TTL above the maximum is
+    /// clamped.
     ///
     /// # Errors
-    /// As [`Publisher::grant`]; [`Status::InvalidArgument`] also for a ttl below the minimum and
-    /// for a step of the epoch above the maximum. A ttl above the maximum is cut to it.
+    /// Same as [`Publisher::grant`]. Also [`Status::InvalidArgument`] if the TTL is below the
+    /// minimum or the epoch increase exceeds the maximum.
     pub fn heartbeat(
         &mut self,
         beat: &Heartbeat,
@@ -100,7 +100,7 @@ impl Publisher {
         }
     }
 
-    /// Issues a nonce for the next heartbeat, whose lease will count from now.
+    /// Issues a nonce for the next heartbeat. That heartbeat's TTL counts from `now`.
     pub fn next_nonce(&mut self, now: Moment, rng: &mut dyn Rng) -> u64 {
         self.nonces.issue(now, rng)
     }
@@ -127,13 +127,14 @@ impl Publisher {
             return Ok(self.decline(refusal, now.moment));
         }
         let end = Publisher::lease_end(sent, ttl_ns);
+        // Persist the epoch before opening, so that lower epochs are still rejected after a crash.
         self.remember(epoch)?;
         self.count.round_trip_ns = Some(sent.elapsed_ns(now.moment));
         self.adopt(epoch, end, crate::base::clock::holder_ttl(ttl_ns), now, events);
         Ok(self.reply(true, None, now.moment))
     }
 
-    /// Returns why a valid lease cannot open the gate, if it cannot.
+    /// Returns the reason, if any, that a validated grant cannot open the gate.
     fn refusal(
         &self,
         epoch: u64,
@@ -164,11 +165,12 @@ impl Publisher {
         }
     }
 
-    /// Handles a report that `holder`, another node, has `epoch`. An epoch higher than any seen
-    /// closes the gate at once; any other epoch changes nothing. The caller stores the epoch.
+    /// Handles a report that another node, `holder`, has `epoch`. An epoch above the highest seen
+    /// closes the gate immediately; any other epoch is ignored. The caller persists the epoch.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for a step above the maximum, which changes nothing.
+    /// [`Status::InvalidArgument`] if the epoch increase exceeds the maximum. The gate is
+    /// unchanged.
     pub fn observe(&mut self, epoch: u64, holder: &str, events: &mut Vec<GateEvent>) -> Result<()> {
         self.check_alive()?;
         if epoch <= self.epoch_seen {
@@ -184,8 +186,8 @@ impl Publisher {
         Ok(())
     }
 
-    /// Drops the lease and voids the issued nonces, because the node has another role. The
-    /// highest epoch seen stays.
+    /// Drops the lease and invalidates all nonces after a role change. The highest epoch seen is
+    /// retained.
     ///
     /// # Errors
     /// [`Status::Closed`] or [`Status::Poisoned`].
@@ -197,7 +199,7 @@ impl Publisher {
         Ok(())
     }
 
-    /// Drops the lease, for a reason that the caller knows, such as the loss of its session.
+    /// Drops the lease for an external reason, such as session loss.
     ///
     /// # Errors
     /// [`Status::Closed`] or [`Status::Poisoned`].
@@ -207,10 +209,10 @@ impl Publisher {
         Ok(())
     }
 
-    /// Drops the lease and voids the issued nonces, because something has happened to this
-    /// machine or its host that the lease does not allow for. A new grant opens the gate again.
-    /// After [`DenialReason::Restored`] the grant must have a higher epoch than any seen,
-    /// because another copy of this process may hold the present one.
+    /// Drops the lease and invalidates all nonces after an event that breaks the lease's
+    /// assumptions, such as a suspend or a snapshot restore. A new grant reopens the gate. After
+    /// [`DenialReason::Restored`], that grant needs an epoch above the highest seen, because
+    /// another copy of this process may hold the current epoch.
     ///
     /// # Errors
     /// [`Status::Closed`] or [`Status::Poisoned`].
@@ -225,12 +227,12 @@ impl Publisher {
         Ok(())
     }
 
-    /// Returns a counter that grows whenever heartbeats in flight become invalid.
+    /// Returns a counter that increases whenever in-flight heartbeats are invalidated.
     pub fn invalidations(&self) -> u64 {
         self.nonces.invalidations
     }
 
-    /// Answers a heartbeat without renewing the lease, for a reason that the caller knows.
+    /// Rejects a heartbeat with the given reason and issues the next nonce.
     pub fn decline_heartbeat(
         &mut self,
         refusal: HeartbeatRefusal,
@@ -241,13 +243,12 @@ impl Publisher {
         HeartbeatReply { grant, next_nonce: self.nonces.issue(now, rng) }
     }
 
-    /// Closes the gate for good. Every later write is refused.
+    /// Closes the gate permanently. All later writes are rejected.
     pub fn close(&mut self, events: &mut Vec<GateEvent>) {
         self.end(DenialReason::Closed, events);
     }
 
-    /// Closes the gate for good after a failure of the library, which can no longer vouch for
-    /// the lease.
+    /// Closes the gate permanently after an internal failure that leaves the lease state unknown.
     pub fn poison(&mut self, events: &mut Vec<GateEvent>) {
         self.end(DenialReason::Poisoned, events);
     }
@@ -279,20 +280,18 @@ impl Publisher {
         }
     }
 
-    /// Lets no write in from now on. When the call returns, every write is either refused or
-    /// counted by [`super::GateRef::in_flight`]. Wait for the counted ones with
-    /// [`super::GateRef::wait_idle`], without holding the publisher's lock, then call
-    /// [`Publisher::end_drain`]. In the weaker modes writes still pass, and the drain does not
-    /// wait for them.
+    /// Stops admission. After this returns, every write is either rejected or included in
+    /// [`super::GateRef::in_flight`]. Wait for those writes with [`super::GateRef::wait_idle`],
+    /// without holding the publisher's lock, then call [`Publisher::end_drain`]. In `disabled` and
+    /// `log-only` mode, new writes are still admitted and the drain does not wait for them.
     ///
     /// # Errors
-    /// [`Status::Closed`], [`Status::Poisoned`]; [`Status::Io`] when the kernel refuses its
-    /// barrier. In that case too no write is let in, but some writes in flight may not be
-    /// counted.
+    /// [`Status::Closed`]; [`Status::Poisoned`]; [`Status::Io`] if membarrier(2) fails. Admission
+    /// stops even then, but the in-flight count may miss some writes.
     pub fn begin_drain(&mut self, now: Moment, events: &mut Vec<GateEvent>) -> Result<()> {
         self.check_alive()?;
         if self.draining.is_none() {
-            // The number is never 0, because `idle` starts with 0.
+            // Skip 0 on wraparound: it is the initial value of `idle`.
             let drain = &self.cell.words().drain;
             drain.store(drain.load(Relaxed).wrapping_add(1).max(1), Release);
             self.draining = Some((now, self.lease.map_or(0, |lease| lease.epoch)));
@@ -307,18 +306,19 @@ impl Publisher {
         reached.map_or(Ok(()), Err)
     }
 
-    /// Ends the drain. The epoch is over at this node, and the office may be released.
+    /// Completes the drain. This node never reopens the gate with the drained epoch, so the lease
+    /// can be released.
     ///
     /// # Errors
-    /// [`Status::Timeout`] while writes are in flight: the gate goes on draining.
-    /// [`Status::Misuse`] without [`Publisher::begin_drain`].
+    /// [`Status::Timeout`] if writes are still in flight; the drain continues.
+    /// [`Status::Misuse`] if [`Publisher::begin_drain`] was not called.
     pub fn end_drain(&mut self, now: Moment, events: &mut Vec<GateEvent>) -> Result<()> {
         let Some((since, epoch)) = self.draining else {
             return Err(Error::new(Status::Misuse, "no drain is under way"));
         };
         let words = self.cell.words();
-        // A gate that was idle once stays idle, because no permit is given. A writer that is
-        // being refused at this moment may still show in the count.
+        // No permits are issued during a drain, so one idle observation is final. A nonzero count
+        // after that comes from a writer that is being rejected.
         let idle = words.idle.load(Acquire) == words.drain.load(Relaxed);
         let left = self.cell.in_flight();
         if left != 0 && !idle && !mutant!("drain-without-waiting") {
@@ -333,10 +333,10 @@ impl Publisher {
         Ok(())
     }
 
-    /// Cancels the drain. If the lease still holds, writes are let in again.
+    /// Cancels the drain. Admission resumes if the lease is still valid.
     ///
     /// # Errors
-    /// [`Status::Misuse`] when no drain is under way.
+    /// [`Status::Misuse`] if no drain is in progress.
     pub fn cancel_drain(&mut self, now: &ClockReading, events: &mut Vec<GateEvent>) -> Result<()> {
         if self.draining.take().is_none() {
             return Err(Error::new(Status::Misuse, "no drain is under way"));
@@ -354,7 +354,7 @@ impl Publisher {
         Ok(())
     }
 
-    /// Returns the gate's state and counters for an operator.
+    /// Returns a snapshot of the gate's state and counters.
     pub fn status(&self, now: Moment) -> GateStatus {
         let refusals = stats::refusals(self.cell);
         let (refused, count, now_ns) = (refusals.refused(), &self.count, now.boottime_ns);

@@ -1,14 +1,36 @@
-//! The write gate: may this process acknowledge a write now?
+//! The write gate: a lock-free check of whether this process may acknowledge a write.
 //!
-//! A gate is one [`GateCell`] in memory that all threads of the process read. Writers read it by
-//! one set of rules (`protocol`): C and C++ through `include/tenure_gate.h`, Rust through
-//! [`GateRef`]. The gate's [`Publisher`] sets the deadlines and the epoch in it. The publisher
-//! is a state machine that takes time as an argument. It owns the lease's deadline and the
-//! highest epoch seen, and reports changes as [`GateEvent`]s.
+//! # Problem
+//! A primary can lose its lease without noticing, for example during a process pause or a network
+//! partition. If it then acknowledges a write, the new primary may never see that write. The lease
+//! must therefore be checked on every write, so the check must be cheap.
 //!
-//! Nothing here starts a thread or calls the host. The node's keeper thread calls
-//! [`Publisher::tick`], which publishes new deadlines. A published deadline is valid for no
-//! longer than the leash, so the gate closes by itself when that thread stalls.
+//! # Algorithm
+//! Each gate has one [`GateCell`] in memory shared by all threads. Its [`Publisher`] tracks the
+//! lease and the highest epoch seen, stores the current epoch and deadlines in the cell, and
+//! reports changes as [`GateEvent`]s. A writer reads the cell twice:
+//!
+//! 1. Before the write, it compares the clock with the admission deadline and takes a [`Permit`].
+//! 2. After the write, it finishes the permit. The write may be acknowledged only if the epoch is
+//!   unchanged and the completion deadline has not passed. Otherwise its outcome is uncertain.
+//!
+//! Rust writers use [`GateRef`]; C and C++ writers use `include/tenure_gate.h`. For a planned
+//! handover, a drain stops admission and waits for all outstanding permits.
+//!
+//! # Why it is safe
+//! - The TTL counts from before the granter started its own timer, and is shortened by the maximum
+//!   clock drift. The lease therefore expires on the holder first.
+//! - Writers read the clock themselves, so expiry does not depend on another thread running.
+//! - A published deadline is never more than one refresh window (`gate.leash_ms`) ahead. The gate
+//!   closes if the node's background thread stops calling [`Publisher::tick`].
+//! - An epoch is persisted before the gate opens with it, and lower epochs are rejected.
+//!
+//! The unsafe options in [`GateOptions`] weaken these guarantees. The gate controls only admission
+//! and acknowledgement: to stop a late write from reaching storage, use [`crate::fence`]. The
+//! `protocol` module explains the memory ordering.
+//!
+//! This module starts no threads and never calls the host. The publisher is a state machine that
+//! takes the time as an argument.
 
 mod calibration;
 mod cell;

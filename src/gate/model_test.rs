@@ -1,9 +1,9 @@
-//! Tests of the gate's protocol under a model checker. The checker tries every interleaving of a
-//! few threads, and every value that the memory model lets a load return. Each mistake of
-//! [`PlantedMistake`] is planted in turn, and the checker must find it.
+//! Model checks of the gate protocol with loom, which explores every interleaving of a few threads
+//! and every load result that the memory model allows. Each mutant in [`PlantedMistake`] is enabled
+//! in turn and must be detected.
 //!
-//! The process-wide barrier is modelled by a sequentially consistent fence on both sides, which is
-//! what membarrier(2) makes of the compiler barrier on the writers' side.
+//! The process-wide barrier is modelled as a sequentially consistent fence on both sides, because
+//! membarrier(2) promotes the writers' compiler barrier to such a fence.
 
 #![allow(clippy::unwrap_used, clippy::panic)]
 
@@ -42,7 +42,7 @@ macro_rules! model_word {
 model_word!(AtomicU32, u32);
 model_word!(AtomicU64, u64);
 
-/// The model machine, with mistake number `FAULT` planted.
+/// The loom platform, with mutant number `FAULT` enabled.
 struct LoomPlatform<const FAULT: u8>;
 
 const SOUND: u8 = u8::MAX;
@@ -57,13 +57,12 @@ impl<const FAULT: u8> Platform for LoomPlatform<FAULT> {
         fence(SeqCst);
     }
     fn planted(mistake: PlantedMistake) -> bool {
-        // A model without a mistake of its own has the one that `make mutants` plants in the
-        // build.
+        // The unmutated model still picks up the mutant that `make mutants` enables.
         mistake as u8 == FAULT || FAULT == SOUND && NativePlatform::planted(mistake)
     }
 }
 
-/// State that the threads of a scenario share. The clock moves only when a scenario moves it.
+/// State shared by a scenario's threads. The scenario advances the clock explicitly.
 struct ModelledGate<const FAULT: u8> {
     cell: GateCell<LoomPlatform<FAULT>>,
     slot: CounterSlot<LoomPlatform<FAULT>>,
@@ -93,12 +92,12 @@ impl<const FAULT: u8> ModelledGate<FAULT> {
         protocol::extend(&self.cell.boottime, end - 1, end - 1, end - 1);
     }
 
-    /// Counters for a permit that the slot's owner takes now.
+    /// Returns the current phase's counters, as accessed by the slot's owner.
     fn own(&self) -> SlotAccess<'_, LoomPlatform<FAULT>> {
         SlotAccess::Own(self.counters(self.cell.phase.load(Relaxed)))
     }
 
-    /// As [`ModelledGate::own`], for a thread that shares the slot.
+    /// Like [`ModelledGate::own`], for a thread that shares the slot.
     fn shared(&self) -> SlotAccess<'_, LoomPlatform<FAULT>> {
         SlotAccess::Shared(self.counters(self.cell.phase.load(Relaxed)))
     }
@@ -115,8 +114,8 @@ impl<const FAULT: u8> ModelledGate<FAULT> {
         protocol::admit(&self.cell, &self.cell.boottime, seat, false, || self.clock.load(SeqCst))
     }
 
-    /// Finishes a write. If the write is held, returns the instant of that verdict and whether
-    /// the drain was over by then.
+    /// Finishes a write. If it is confirmed, returns the time of the verdict and whether the drain
+    /// had already completed.
     fn finish(&self, seat: SlotAccess<'_, LoomPlatform<FAULT>>, epoch: u64) -> Option<(u64, bool)> {
         protocol::finish(seat, || {
             let (mut at, mut drained) = (0, false);
@@ -138,7 +137,7 @@ impl<const FAULT: u8> ModelledGate<FAULT> {
         protocol::retract(&self.cell);
     }
 
-    /// Waits for the permits that are out, as [`super::GateRef::grace`] does.
+    /// Waits for outstanding permits, like [`super::GateRef::grace`].
     fn grace(&self) {
         let barrier = || {
             fence(SeqCst);
@@ -161,8 +160,8 @@ fn explore(preemptions: Option<usize>, scenario: impl Fn() + Sync + Send + 'stat
     builder.check(scenario);
 }
 
-/// Runs a writer against a drain. An admitted write has no effect and gets no verdict after the
-/// drain.
+/// Races a writer against a drain. No write may take effect or be confirmed after the drain
+/// completes.
 fn drain_is_exact<const FAULT: u8>() {
     explore(None, || {
         let world = ModelledGate::<FAULT>::new(5, 10);
@@ -183,8 +182,8 @@ fn drain_is_exact<const FAULT: u8>() {
     });
 }
 
-/// Epoch 1 ends at 10, and the gate opens again under epoch 2 at 20. A write that was let in
-/// under epoch 1 is held only before 10.
+/// Epoch 1 expires at time 10, and the gate reopens with epoch 2 at time 20. A write admitted under
+/// epoch 1 may be confirmed only before time 10.
 fn a_lapsed_epoch_is_not_held<const FAULT: u8>() {
     explore(None, || {
         let world = ModelledGate::<FAULT>::new(5, 10);
@@ -206,8 +205,8 @@ fn a_lapsed_epoch_is_not_held<const FAULT: u8>() {
     });
 }
 
-/// Epoch 1 runs until 100. Epoch 2 replaces it at 20 and runs only until 30, but its publisher
-/// is delayed until 50. A write under epoch 2 is held only before 30.
+/// Epoch 1 expires at time 100. Epoch 2 replaces it at time 20 and expires at 30, but the publisher
+/// stalls until 50. A write admitted under epoch 2 may be confirmed only before time 30.
 fn a_shorter_epoch_is_not_held_by_the_longer<const FAULT: u8>() {
     explore(None, || {
         let world = ModelledGate::<FAULT>::new(20, 100);
@@ -230,8 +229,8 @@ fn a_shorter_epoch_is_not_held_by_the_longer<const FAULT: u8>() {
     });
 }
 
-/// One thread takes two permits, and another thread finishes one of them. Both are counted as
-/// finished.
+/// One thread takes two permits and another thread finishes one of them. Neither update may be
+/// lost.
 fn a_remote_finish_is_counted<const FAULT: u8>() {
     explore(None, || {
         let world = ModelledGate::<FAULT>::new(5, 10);
@@ -247,9 +246,9 @@ fn a_remote_finish_is_counted<const FAULT: u8>() {
     });
 }
 
-/// Freezes a log, waits for the writes in flight, and reads the log's position. A writer that looks
-/// at the log under its permit adds nothing after that. An earlier wait changes the phase, maybe
-/// between the writer's reading of it and its counting.
+/// Freezes a log, waits for a grace period, then reads the log position. A writer that checks the
+/// frozen flag under its permit must not append afterwards. An earlier grace period flips the
+/// phase, possibly between the writer's phase load and its counter increment.
 fn a_frozen_log_stays_as_it_is<const FAULT: u8>() {
     explore(None, || {
         let world = ModelledGate::<FAULT>::new(5, 10);
@@ -279,8 +278,8 @@ fn no_write_lands_after_the_position() {
     a_frozen_log_stays_as_it_is::<SOUND>();
 }
 
-/// One permit is out when the wait begins, and another one is taken during the wait and kept until
-/// it is over.
+/// One permit is taken before the grace period. A second is taken during it and held until it
+/// completes.
 #[test]
 fn grace_waits_for_old_permits_only() {
     explore(None, || {
@@ -332,7 +331,7 @@ fn sound_remote_finish() {
     a_remote_finish_is_counted::<SOUND>();
 }
 
-/// Runs threads that share a stripe against a drain.
+/// Races threads that share a stripe against a drain.
 #[test]
 fn sound_stripes() {
     explore(Some(3), || {
@@ -355,7 +354,7 @@ fn sound_stripes() {
     });
 }
 
-/// A writer that knows that the gate was closed, or superseded, never finds its write held.
+/// A write is never confirmed once its writer has observed that the gate is closed or superseded.
 #[test]
 fn sound_close() {
     explore(None, || {
@@ -380,8 +379,8 @@ fn sound_close() {
 }
 
 // I-22.
-/// The gate is drained, then opens again under a higher epoch. A write in between is held under
-/// its own epoch or not at all.
+/// The gate is drained, then reopens with a higher epoch. A concurrent write is confirmed under its
+/// own epoch or not at all.
 #[test]
 fn sound_drain_and_new_epoch() {
     explore(None, || {
@@ -404,7 +403,7 @@ fn sound_drain_and_new_epoch() {
     });
 }
 
-/// Checks that the scenario fails, and by the assertion whose text contains `what`.
+/// Asserts that the scenario panics with a message containing `what`.
 fn must_find(mistake: PlantedMistake, scenario: fn(), what: &str) {
     let Err(payload) = catch_unwind(AssertUnwindSafe(scenario)) else {
         panic!("the model checker did not find {mistake:?}")

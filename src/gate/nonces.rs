@@ -1,26 +1,27 @@
-//! Nonces for heartbeats. A heartbeat carries back a nonce that this gate issued, and its lease
-//! counts from the moment of that issue. So a heartbeat that was delayed on its way cannot renew
-//! the lease for too long.
+//! Heartbeat nonces.
+//!
+//! If the TTL counted from receipt, a delayed heartbeat could renew a lease that the controller
+//! already considers expired. Instead, each heartbeat echoes a nonce issued by this gate, and the
+//! TTL counts from the time of issue, which is always before the controller sent the heartbeat.
 
 use std::collections::VecDeque;
 
 use crate::base::{Moment, Rng};
 
-/// Number of nonces remembered. When a controller has more heartbeats under way than this, the
-/// oldest ones are refused.
+/// Number of nonces retained. If more heartbeats than this are in flight, the oldest are rejected.
 const KEPT: usize = 64;
 
-/// The issued nonces, oldest first, with the time of each.
+/// Issued nonces and their issue times, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Nonces {
     issued: VecDeque<(u64, Moment)>,
-    /// Number of times that all nonces were invalidated.
+    /// Number of calls to `clear`.
     pub(super) invalidations: u64,
 }
 
 impl Nonces {
-    /// Issues a new nonce, never 0, whose lease will count from `now`. Nonces are random, so
-    /// that one of an earlier process is not taken for one of this process.
+    /// Issues a nonzero nonce stamped with `now`. Nonces are random so that one issued before a
+    /// restart is not accepted after it.
     pub(super) fn issue(&mut self, now: Moment, rng: &mut dyn Rng) -> u64 {
         let mut nonce = rng.next_u64();
         while nonce == 0 || self.sent(nonce).is_some() {
@@ -33,14 +34,12 @@ impl Nonces {
         nonce
     }
 
-    /// Returns the time at which `nonce` was issued, or `None` if this gate did not issue it or
-    /// has forgotten it. A retry may carry the same nonce again. That does not extend the lease,
-    /// as the time stays the same.
+    /// Returns the issue time of `nonce`, or `None` if it is unknown. A retry may reuse a nonce:
+    /// the issue time is unchanged, so the retry does not extend the lease.
     pub(super) fn sent(&self, nonce: u64) -> Option<Moment> {
         self.issued.iter().find(|(n, _)| *n == nonce).map(|(_, at)| *at)
     }
 
-    /// Forgets all nonces.
     pub(super) fn clear(&mut self) {
         self.issued.clear();
         self.invalidations += 1;

@@ -1,23 +1,23 @@
-//! Settings of a gate.
+//! Gate settings.
 
 use crate::base::{Config, Error, Result};
 
-/// Behaviour of a gate while it is closed.
+/// How a gate treats writes while it has no valid lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 pub enum GateMode {
-    /// Every write passes unchecked. A named weaker mode.
+    /// Unsafe option: every write is admitted without a check.
     #[serde(rename = "disabled")]
     Disabled,
-    /// Every write passes, and those that would have been refused are counted. A named weaker mode.
+    /// Unsafe option: every write is admitted. Writes that would have been rejected are counted.
     #[serde(rename = "log-only")]
     LogOnly,
-    /// Writes without a valid lease are refused.
+    /// Writes without a valid lease are rejected.
     #[serde(rename = "block-write")]
     Block,
 }
 
 impl GateMode {
-    /// The word used in settings and status.
+    /// Returns the name used in settings and status output.
     pub const fn name(self) -> &'static str {
         match self {
             GateMode::Disabled => "disabled",
@@ -48,56 +48,54 @@ impl std::fmt::Display for GateMode {
     }
 }
 
-/// Clock by which the hot path checks the deadlines.
+/// Clock source for deadline checks on the write path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ClockPolicy {
     /// CLOCK_BOOTTIME.
     Boottime,
-    /// The TSC for as long as it agrees with BOOTTIME, then BOOTTIME. A named weaker mode.
+    /// Unsafe option: the TSC, with a fallback to BOOTTIME if the two disagree.
     Tsc,
 }
 
-/// A gate's settings, in nanoseconds.
+/// Gate settings. Durations are in nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GateOptions {
-    /// Behaviour of the gate while it is closed. [`super::Publisher::set_mode`] changes it
-    /// later.
+    /// Initial enforcement mode. Change it at runtime with [`super::Publisher::set_mode`].
     pub mode: GateMode,
-    /// Clock by which the hot path checks the deadlines.
+    /// Clock source for deadline checks on the write path.
     pub clock: ClockPolicy,
-    /// Shortest lease that a heartbeat may give; a shorter one is refused.
+    /// Minimum heartbeat TTL. A heartbeat with a shorter TTL is rejected.
     pub ttl_min_ns: u64,
-    /// Longest lease that a heartbeat may give; a longer one is cut to this.
+    /// Maximum heartbeat TTL. A longer TTL is clamped to this value.
     pub ttl_max_ns: u64,
-    /// Longest time for which a published deadline is valid before the publisher reads the
-    /// clocks again.
+    /// Refresh window. The gate closes if the publisher does not refresh its deadline within this
+    /// time.
     pub leash_ns: u64,
-    /// Time before the lease's end in which new writes are refused; `None`: a tenth of the
-    /// lease.
+    /// New writes are rejected for this long before the lease expires. `None` means a tenth of the
+    /// TTL.
     pub drain_budget_ns: Option<u64>,
-    /// Largest step by which a heartbeat, or a report about another holder, may raise the epoch.
+    /// Maximum epoch increase accepted from a heartbeat or from a report of another holder.
     pub epoch_jump_max: u64,
-    /// Named weaker mode: open from the start until the first grant.
+    /// Unsafe option: admit writes from startup until the first grant.
     pub start_open: bool,
-    /// Named weaker mode: the lease of a heartbeat without a nonce counts from the heartbeat's
-    /// receipt.
+    /// Unsafe option: accept heartbeats without a nonce, and count their TTL from receipt.
     pub trust_receipt: bool,
-    /// Action when a lease ends, beside closing the gate.
+    /// Action on lease expiry, in addition to closing the gate.
     pub on_expiry: OnExpiry,
-    /// Longest time that the host may go without showing that it is alive, ns; 0: no limit.
+    /// Maximum interval between the host's watchdog pings. 0 disables the watchdog.
     pub beat_timeout_ns: u64,
 }
 
-/// Action when a lease ends, beside closing the gate.
+/// Action on lease expiry, in addition to closing the gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OnExpiry {
-    /// Nothing.
+    /// No further action.
     None,
-    /// The process is aborted if writes are in flight.
+    /// Abort the process if writes are in flight.
     Abort,
-    /// The process is aborted.
+    /// Always abort the process.
     AbortAlways,
 }
 
@@ -107,7 +105,7 @@ impl GateOptions {
     /// Reads the `gate.*` settings.
     ///
     /// # Errors
-    /// [`crate::base::Status::InvalidArgument`] when two settings contradict each other.
+    /// [`crate::base::Status::InvalidArgument`] if two settings conflict.
     pub fn from_config(config: &Config) -> Result<GateOptions> {
         let ms = |name: &str| config.number(name).map(|v| v * MS);
         let budget = ms("gate.drain_budget_ms")?;

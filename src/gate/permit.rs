@@ -1,5 +1,4 @@
-//! The writers' side of a gate: [`GateRef`], a reference to the gate, and [`Permit`], which a
-//! writer holds while its write is under way.
+//! Writer API: [`GateRef`] is a handle to a gate, and a [`Permit`] represents one in-flight write.
 
 #![allow(unsafe_code)]
 
@@ -9,33 +8,33 @@ use std::sync::atomic::Ordering::Acquire;
 use super::cell::{DenialReason, GateCell, WriteClass, mode};
 use super::slow_path;
 
-/// A gate as its writers see it. Copies are free; it never dangles, because a gate's memory is
-/// never unmapped.
+/// A writer's handle to a gate. It is cheap to copy and never dangles, because gate memory is never
+/// unmapped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GateRef(NonNull<GateCell>);
 
-// SAFETY: the cell consists of atomics and lives for ever.
+// SAFETY: the cell contains only atomics and is never freed.
 unsafe impl Send for GateRef {}
 // SAFETY: as above.
 unsafe impl Sync for GateRef {}
 
 impl GateRef {
     /// # Safety
-    /// `cell` starts a mapping made by this library (`region::map`).
+    /// `cell` must point to the start of a mapping created by `region::map`.
     pub(super) unsafe fn from_ptr(cell: NonNull<GateCell>) -> GateRef {
         GateRef(cell)
     }
 
-    /// Makes a reference from a pointer that the host passes back; `None` for NULL.
+    /// Converts a pointer passed back by the host. Returns `None` for NULL.
     ///
     /// # Safety
-    /// The pointer is NULL, or [`GateRef::as_ptr`] returned it in this process at any earlier
-    /// time.
+    /// `cell` must be NULL or a pointer returned by [`GateRef::as_ptr`] at any earlier time in this
+    /// process.
     pub unsafe fn from_raw(cell: *const GateCell) -> Option<GateRef> {
         NonNull::new(cell.cast_mut()).map(GateRef)
     }
 
-    /// Returns the address of the cell, for C.
+    /// Returns the cell's address, for use from C.
     #[inline]
     pub fn as_ptr(self) -> *const GateCell {
         self.0.as_ptr()
@@ -43,34 +42,34 @@ impl GateRef {
 
     #[inline(always)]
     pub(super) fn words(self) -> &'static GateCell {
-        // SAFETY: initialised before the first `GateRef` was made, and never unmapped; in a forked
-        // child it is zeros, which are valid atomics.
+        // SAFETY: the cell is initialised before any `GateRef` exists and is never unmapped. In a
+        // forked child it is zeroed, which is valid for atomics.
         unsafe { &*self.0.as_ptr() }
     }
 
-    /// Asks to let a client's write in.
+    /// Requests a permit for a client write.
     ///
     /// # Errors
-    /// The reason for which it is refused.
+    /// The reason the write was rejected.
     #[inline]
     pub fn enter(self) -> Result<Permit, DenialReason> {
         self.enter_class(WriteClass::Client)
     }
 
-    /// Asks to let a write of this class in.
+    /// Requests a permit for a write of the given class.
     ///
     /// # Errors
-    /// The reason for which it is refused.
+    /// The reason the write was rejected.
     #[inline]
     pub fn enter_class(self, class: WriteClass) -> Result<Permit, DenialReason> {
         slow_path::enter_slow(self, class).map(Permit)
     }
 
-    /// Asks to let in a batch of `writes` writes, as [`GateRef::enter_class`] does for one. A
-    /// batch of 0 writes, for example one that only reads, is never refused and always held.
+    /// Like [`GateRef::enter_class`], for a batch of `writes` writes. A batch with no writes, such
+    /// as a read-only batch, is never rejected and always finishes as [`Verdict::Held`].
     ///
     /// # Errors
-    /// The reason for which it is refused.
+    /// The reason the batch was rejected.
     pub fn enter_batch(self, class: WriteClass, writes: usize) -> Result<Permit, DenialReason> {
         if writes == 0 {
             Ok(Permit(RawPermit::uncounted(self, mode::EMPTY)))
@@ -79,50 +78,50 @@ impl GateRef {
         }
     }
 
-    /// Returns the epoch under which a write would be let in now; 0 when it would be let in
-    /// without a lease. No permit is counted, so a drain does not wait for a write that follows.
+    /// Returns the epoch under which a write would be admitted now, or 0 if it would be admitted
+    /// without a lease. This takes no permit, so a drain does not wait for a subsequent write.
     ///
     /// # Errors
-    /// The reason for which it would be refused.
+    /// The reason a write would be rejected.
     pub fn check(self) -> Result<u64, DenialReason> {
         slow_path::check_slow(self)
     }
 
-    /// Checks the epoch of a record that this node receives: it must not be below the highest
-    /// epoch that this gate has seen.
+    /// Checks that the epoch of an incoming record is not below the highest epoch this gate has
+    /// seen.
     ///
     /// # Errors
-    /// The highest epoch seen.
+    /// The highest epoch seen, if `epoch` is lower.
     pub fn check_epoch(self, epoch: u64) -> Result<(), u64> {
         let seen = self.words().epoch_seen.load(Acquire);
         if epoch >= seen { Ok(()) } else { Err(seen) }
     }
 }
 
-/// Verdict on a write whose effect is complete.
+/// Whether a completed write may be acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The effect was complete while the lease was provably valid: acknowledge.
+    /// The write completed while the lease was provably valid. Acknowledge it.
     Held,
-    /// The lease was not provably valid by then: do not acknowledge. The effect may stay; the
-    /// holder of a newer epoch decides.
+    /// The lease may have been lost before the write completed. Do not acknowledge it. Whether the
+    /// write survives is up to the holder of the next epoch.
     Uncertain,
 }
 
-/// A permit as it crosses the C interface: `tenure_gate_permit`.
+/// C representation of a permit: `tenure_gate_permit`.
 #[repr(C)]
 #[derive(Debug)]
 pub struct RawPermit {
     cell: *const GateCell,
-    /// The epoch to stamp into the record; 0 when the write was let in without a lease.
+    /// The epoch to store with the write, or 0 if it was admitted without a lease.
     pub epoch: u64,
-    /// Offset of the counters that count the permit, or 0.
+    /// Offset of the counters that track this permit, or 0 if it is untracked.
     pub slot: u32,
-    /// [`mode`] in which the permit was given; 0 once it has ended.
+    /// The [`mode`] in which the permit was issued, or 0 after it is released.
     pub mode: u32,
 }
 
-/// A permit that has ended.
+/// An already released permit.
 impl Default for RawPermit {
     fn default() -> RawPermit {
         RawPermit { cell: std::ptr::null(), epoch: 0, slot: 0, mode: mode::WIPED }
@@ -134,9 +133,8 @@ impl RawPermit {
         RawPermit { cell: cell.as_ptr(), epoch, slot, mode }
     }
 
-    /// Makes the permit of a write that was let in without a check of the lease. The permit has
-    /// no epoch: the published epoch may be over, and replicas would refuse a record that
-    /// carries it.
+    /// Creates a permit for a write admitted without a lease check. Its epoch is 0 because the
+    /// published epoch may be stale, and replicas would reject a record stamped with it.
     pub(super) fn uncounted(cell: GateRef, mode: u32) -> RawPermit {
         RawPermit { cell: cell.as_ptr(), epoch: 0, slot: 0, mode }
     }
@@ -155,33 +153,32 @@ impl RawPermit {
     }
 }
 
-/// Permission to write. It counts as a write in flight until it is finished or dropped. It may
-/// be finished on another thread, which costs a little more.
+/// Permission to write. It counts as an in-flight write until it is finished or dropped. It may be
+/// finished on another thread, at slightly higher cost.
 #[derive(Debug)]
 #[must_use = "a permit is counted as a write in flight until it is finished or dropped"]
 pub struct Permit(RawPermit);
 
-// SAFETY: the pointer is to a cell that lives for ever; a finish on another thread counts with an
-// atomic addition.
+// SAFETY: the cell is never freed, and finishing on another thread uses an atomic increment.
 unsafe impl Send for Permit {}
 
 impl Permit {
-    /// The epoch to stamp into the record. It is 0 when the write was let in without a lease: by
-    /// a weaker mode, as a replica's write, or because it writes nothing.
+    /// Returns the epoch to store with the write. It is 0 if the write was admitted without a
+    /// lease: under an unsafe option, as a replicated write, or as an empty batch.
     pub fn epoch(&self) -> u64 {
         self.0.epoch
     }
 
-    /// Returns whether the write could still be acknowledged if it were done now. Ask right
-    /// before the first irrevocable step under the permit. Do not ask before later steps:
-    /// stopping there would leave the write half done.
+    /// Returns the verdict the write would get if it completed now. Call this immediately before
+    /// the write's first irreversible step. Do not call it before later steps: aborting there would
+    /// leave a partial write.
     pub fn precommit(&self) -> Verdict {
         slow_path::precommit_slow(&self.0)
     }
 
-    /// Ends the permit and returns the verdict on the write. Call this when the effect is
-    /// complete (written, synced, replicated, as the host promises) and before acknowledging the
-    /// write.
+    /// Releases the permit and returns the verdict. Call this after the write is complete (written,
+    /// synced or replicated, according to the host's durability guarantee) and before acknowledging
+    /// it.
     #[inline]
     pub fn finish(mut self) -> Verdict {
         slow_path::finish_slow(&mut self.0)

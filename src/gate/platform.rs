@@ -1,5 +1,4 @@
-//! Atomics and barriers as a type parameter, so that the model checker runs the same code as the
-//! product.
+//! Abstraction over atomics and barriers, so that the model checker runs the production code.
 
 #![allow(unsafe_code)]
 
@@ -9,13 +8,13 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering, compiler_fence, fence};
 
 use crate::base::{Error, Result};
 
-/// Operations that the protocol needs of an atomic integer.
+/// The atomic integer operations that the protocol uses.
 pub trait AtomicWord<T>: Send + Sync {
-    /// A word that holds `value`.
+    /// Creates an atomic with the initial `value`.
     fn new(value: T) -> Self;
-    /// Returns the value.
+    /// Loads the value.
     fn load(&self, order: Ordering) -> T;
-    /// Replaces the value.
+    /// Stores `value`.
     fn store(&self, value: T, order: Ordering);
     /// Adds `value`, and returns the old value.
     fn fetch_add(&self, value: T, order: Ordering) -> T;
@@ -52,15 +51,15 @@ macro_rules! native_word {
 native_word!(AtomicU32, u32);
 native_word!(AtomicU64, u64);
 
-/// Mistakes that are planted on purpose, each of which the model checker must find. The product
-/// has none of them: [`NativePlatform`] plants nothing, and the checks for them compile away.
+/// Mutants: deliberate protocol bugs that the model checker must detect. In production builds,
+/// [`NativePlatform`] enables none of them and the checks compile away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PlantedMistake {
-    /// The drain and the grace period leave out their barriers.
+    /// The drain and the grace period skip their barriers.
     NoBarrier,
     /// `enter` reads the deadline before it counts the write.
     CountLate,
-    /// `finish` counts the write as finished before it takes the verdict.
+    /// `finish` counts the write as finished before it computes the verdict.
     LeaveEarly,
     /// `finish` does not compare the epoch.
     EpochIgnored,
@@ -70,31 +69,31 @@ pub enum PlantedMistake {
     WindowFirst,
     /// The publisher leaves the old deadline in place while it changes the epoch.
     NoRetract,
-    /// A `finish` on another thread writes the owner's counter.
+    /// `finish` on another thread updates the owner's counter with a plain store.
     RemotePlain,
-    /// The grace period waits for the former phase only.
+    /// The grace period waits only for the old phase.
     NoFirstWait,
 }
 
-/// The machine that the protocol runs on.
+/// The atomics and barriers of the real machine or of the model checker.
 pub trait Platform: Send + Sync + 'static {
-    /// 32-bit word.
+    /// 32-bit atomic.
     type U32: AtomicWord<u32>;
-    /// 64-bit word.
+    /// 64-bit atomic.
     type U64: AtomicWord<u64>;
-    /// Keeps the compiler from moving the counting of a write behind the reading of the
-    /// deadline. The drainer's barrier orders the two on the processor.
+    /// Compiler barrier between a writer's counter increment and its deadline load. The drain's
+    /// process-wide barrier provides the CPU ordering.
     fn light_barrier();
-    /// A full fence. Writers need it where there is no process-wide barrier.
+    /// Full memory fence. Writers use it when no process-wide barrier is available.
     fn full_fence();
-    /// Returns whether this mistake is planted.
+    /// Returns whether the given mutant is enabled.
     #[inline(always)]
     fn planted(_: PlantedMistake) -> bool {
         false
     }
 }
 
-/// The real machine.
+/// The production platform, using `std` atomics.
 #[derive(Debug)]
 pub enum NativePlatform {}
 
@@ -122,28 +121,27 @@ impl Platform for NativePlatform {
     }
 }
 
+// MEMBARRIER_CMD_REGISTER_PRIVATE_EXPEDITED and MEMBARRIER_CMD_PRIVATE_EXPEDITED.
 const REGISTER: libc::c_long = 1 << 4;
 const PRIVATE_EXPEDITED: libc::c_long = 1 << 3;
 
 fn membarrier(command: libc::c_long) -> std::io::Result<()> {
-    // SAFETY: membarrier(2) touches no memory of ours; flags and cpu_id are 0 as its commands here
-    // require.
+    // SAFETY: membarrier(2) accesses no user memory. Both commands require `flags` and `cpu_id` to
+    // be 0.
     let answer = unsafe { libc::syscall(libc::SYS_membarrier, command, 0, 0) };
     if answer == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
 }
 
-/// Registers this process for the kernel's process-wide barrier. Returns false when there is
-/// none (old kernel, seccomp): every writer must then use a fence. Cheap after the first call in
-/// a process.
+/// Registers this process for membarrier(2). Returns false if it is unavailable (old kernel,
+/// seccomp), in which case every writer must use a memory fence. Repeated calls are cheap.
 pub fn register_barrier() -> bool {
     membarrier(REGISTER).is_ok() && membarrier(PRIVATE_EXPEDITED).is_ok()
 }
 
-/// Runs a full barrier on every thread of this process.
+/// Issues a full memory barrier on every thread of this process.
 ///
 /// # Errors
-/// [`crate::base::Status::Io`] when the kernel refuses the barrier, although
-/// [`register_barrier`] succeeded.
+/// [`crate::base::Status::Io`] if membarrier(2) fails even though [`register_barrier`] succeeded.
 pub fn process_barrier() -> Result<()> {
     fence(Ordering::SeqCst);
     membarrier(PRIVATE_EXPEDITED).map_err(|e| Error::io("membarrier", &e))

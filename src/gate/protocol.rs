@@ -1,29 +1,33 @@
-//! The rules by which writers and the publisher share a cell. The inline functions in
-//! `include/tenure_gate.h` follow the same rules.
+//! Lock-free synchronization between writers and the publisher. The inline functions in
+//! `include/tenure_gate.h` implement the same protocol.
 //!
-//! Reasons for the order of the steps (`model_test` breaks each order on purpose, and finds
-//! every such mistake):
-//! - `enter` counts the write *before* it reads the deadline. The drainer withdraws the deadline
-//!   *before* it reads the counts. The drainer has a process-wide barrier between its two steps,
-//!   so at least one of the two sees the other.
-//! - The publisher withdraws the old deadlines, sets the epoch, then sets the new deadlines.
-//!   `finish` reads the deadline, then the epoch. If the epoch is still its own, the deadline is
-//!   that epoch's too, or none.
-//! - `finish` takes the verdict *before* it counts the write as finished, so that no verdict
-//!   follows the end of a drain.
-//! - `grace` waits for the permits of both phases, one after the other. New permits are always
-//!   counted in the phase that it does not wait for.
+//! A drain must not miss an admitted write, and a write must not be confirmed against another
+//! epoch's deadline. Four ordering rules ensure this without a lock on the write path:
+//!
+//! - `admit` increments its counter *before* it reads the deadline. A drain clears the deadline
+//!   *before* it reads the counters. As in Dekker's algorithm, at least one side sees the other's
+//!   store. The drain issues membarrier(2) between its two steps, so writers need only a compiler
+//!   barrier. Where membarrier(2) is unavailable, both sides use a full fence.
+//! - The publisher clears the old deadlines, stores the epoch, then stores the new deadlines.
+//!   `verdict` reads in the opposite order: deadline, then epoch. If the epoch matches the permit,
+//!   the deadline either belongs to that epoch or is cleared.
+//! - `finish` computes the verdict *before* it counts the write as finished, so no write is
+//!   confirmed after a drain completes.
+//! - `grace` is an RCU-style grace period. It waits for the two counter phases in turn, while new
+//!   permits are counted in the other phase, so new writes cannot starve it.
+//!
+//! `model_test` violates each rule with a mutant and verifies that the model checker detects it.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
 use super::cell::{DeadlineWindow, GateCell, NEVER, PHASE, PermitCounters};
 use super::platform::{AtomicWord, PlantedMistake, Platform};
 
-/// Access of a thread to its counters.
+/// How the current thread may update a set of counters.
 pub(super) enum SlotAccess<'a, P: Platform> {
-    /// The counters are this thread's alone.
+    /// Owned by this thread, so a plain load and store is enough.
     Own(&'a PermitCounters<P>),
-    /// Other threads use the same counters.
+    /// Used by other threads too, so updates need an atomic read-modify-write.
     Shared(&'a PermitCounters<P>),
 }
 
@@ -45,8 +49,8 @@ impl<P: Platform> SlotAccess<'_, P> {
         }
     }
 
-    /// Takes an `enter` back by lowering `entered`, not by raising `left`. The difference of the
-    /// two is then never too small.
+    /// Rolls back `enter`. It decrements `entered` instead of incrementing `left`, so that
+    /// `entered - left` never undercounts.
     #[inline(always)]
     fn undo(self) {
         match self {
@@ -73,12 +77,13 @@ impl<P: Platform> SlotAccess<'_, P> {
 
 #[inline(always)]
 fn open<P: Platform>(window: &DeadlineWindow<P>, deadline: u64, now: u64) -> Option<u64> {
+    // An expired deadline wraps to a huge margin, and so does `NEVER`. See `DeadlineWindow`.
     let margin = deadline.wrapping_sub(now);
     (margin < window.limit.load(Relaxed)).then_some(margin)
 }
 
-/// Asks to let a write in. Returns the epoch under which it is in; otherwise returns `None` and
-/// counts nothing.
+/// Tries to admit a write and returns its epoch. On rejection, returns `None` and restores the
+/// counters.
 #[inline(always)]
 pub(super) fn admit<P: Platform>(
     cell: &GateCell<P>,
@@ -97,6 +102,7 @@ pub(super) fn admit<P: Platform>(
         });
     }
     seat.enter();
+    // The increment must be ordered before the deadline load, or a drain could miss this write.
     if fenced {
         P::full_fence();
     } else {
@@ -109,7 +115,7 @@ pub(super) fn admit<P: Platform>(
     epoch
 }
 
-/// Returns the epoch under which a write would be let in now, without counting one.
+/// Returns the epoch under which a write would be admitted now, without taking a permit.
 #[inline(always)]
 pub(super) fn look<P: Platform>(
     cell: &GateCell<P>,
@@ -121,8 +127,8 @@ pub(super) fn look<P: Platform>(
     open(window, soft, clock()).map(|_| epoch)
 }
 
-/// Returns the time that is left in which a write under `epoch` may be acknowledged, or `None`
-/// when there is none.
+/// Returns the time left to acknowledge a write admitted under `epoch`, or `None` if the deadline
+/// has passed or the epoch has changed.
 #[inline(always)]
 pub(super) fn verdict<P: Platform>(
     cell: &GateCell<P>,
@@ -134,6 +140,7 @@ pub(super) fn verdict<P: Platform>(
         let current = cell.epoch.load(Acquire);
         (window.last.load(Acquire), current)
     } else {
+        // Deadline first: observing a newer epoch's deadline guarantees observing that epoch too.
         let last = window.last.load(Acquire);
         (last, cell.epoch.load(Acquire))
     };
@@ -141,8 +148,8 @@ pub(super) fn verdict<P: Platform>(
     open(window, last, clock()).filter(|_| same)
 }
 
-/// Takes the verdict on a finished write, then counts the write as finished. The order must not
-/// change.
+/// Computes the verdict, then counts the write as finished. In the opposite order, a drain could
+/// complete before the verdict.
 #[inline(always)]
 pub(super) fn finish<P: Platform, V>(seat: SlotAccess<'_, P>, judge: impl FnOnce() -> V) -> V {
     if P::planted(PlantedMistake::LeaveEarly) {
@@ -154,20 +161,19 @@ pub(super) fn finish<P: Platform, V>(seat: SlotAccess<'_, P>, judge: impl FnOnce
     verdict
 }
 
-/// Returns the number of permits in these counters that are not finished yet.
+/// Returns the number of unfinished permits in `counters`.
 #[inline]
 pub(super) fn in_flight<P: Platform>(counters: &PermitCounters<P>) -> u64 {
-    // The finished permits are read first. `entered` can then only be newer, so the difference
-    // is never too small.
+    // Load `entered` last. It is then at least as recent as the finish counts, so the difference
+    // never undercounts.
     let left = counters.left.load(Acquire).wrapping_add(counters.left_remote.load(Acquire));
     counters.entered.load(Acquire).wrapping_sub(left)
 }
 
-/// Waits until every permit that is out at the call has ended. `wait_idle` waits until no permit
-/// of a phase is in flight. Calls for one gate must not overlap.
+/// Waits for all permits that are outstanding at the time of the call. `wait_idle` must block until
+/// the given phase has no permits in flight. Calls for the same gate must not overlap.
 ///
-/// After an error from `wait_idle` the gate counts on correctly, and a later call waits for the
-/// same permits.
+/// If `wait_idle` fails, the counters stay consistent and a retry waits for the same permits.
 pub(super) fn grace<P: Platform, E>(
     cell: &GateCell<P>,
     barrier: impl Fn() -> Result<(), E>,
@@ -176,20 +182,20 @@ pub(super) fn grace<P: Platform, E>(
     let barrier = || if P::planted(PlantedMistake::NoBarrier) { Ok(()) } else { barrier() };
     let former = cell.phase.load(Relaxed);
     let next = former ^ PHASE;
-    // Makes the count of every permit that is out visible.
+    // Make the increments of all outstanding permits visible to this thread.
     barrier()?;
-    // A writer that read the phase long ago may have been counted in the next one since.
+    // A slow writer may have read `next` before the previous phase flip and incremented it since.
     if !P::planted(PlantedMistake::NoFirstWait) {
         wait_idle(next)?;
     }
     cell.phase.store(next, Relaxed);
-    // Makes the new phase visible to all writers, so that the former one runs out.
+    // Make the flip visible to all writers, so that the old phase drains.
     barrier()?;
     wait_idle(former)
 }
 
-/// Publisher's step: lets no write in from now on; writes in flight may finish. Once the
-/// process-wide `barrier` has returned, [`in_flight`] sees every write that was let in.
+/// Publisher side: stops admission, but allows in-flight writes to finish. After the process-wide
+/// `barrier` returns, [`in_flight`] includes every admitted write.
 pub(super) fn begin_drain<P: Platform, R: Default>(
     cell: &GateCell<P>,
     barrier: impl FnOnce() -> R,
@@ -199,7 +205,7 @@ pub(super) fn begin_drain<P: Platform, R: Default>(
     if P::planted(PlantedMistake::NoBarrier) { R::default() } else { barrier() }
 }
 
-/// Publisher's step: lets no write in from now on, and no write is held any more.
+/// Publisher side: clears all deadlines, so no write is admitted or confirmed.
 pub(super) fn retract<P: Platform>(cell: &GateCell<P>) {
     for window in [&cell.boottime, &cell.tsc] {
         window.soft.store(NEVER, Relaxed);
@@ -209,8 +215,8 @@ pub(super) fn retract<P: Platform>(cell: &GateCell<P>) {
     P::full_fence();
 }
 
-/// Publisher's step: withdraws the old deadlines, sets `epoch`, then calls `extend`, which sets
-/// the new deadlines.
+/// Publisher side: clears the old deadlines, stores `epoch`, then calls `extend` to store the new
+/// deadlines.
 pub(super) fn publish<P: Platform>(cell: &GateCell<P>, epoch: u64, extend: impl FnOnce()) {
     if !P::planted(PlantedMistake::NoRetract) {
         retract(cell);
@@ -224,8 +230,9 @@ pub(super) fn publish<P: Platform>(cell: &GateCell<P>, epoch: u64, extend: impl 
     extend();
 }
 
-/// Publisher's step: sets the deadlines of the present epoch.
+/// Publisher side: stores the deadlines for the current epoch.
 pub(super) fn extend<P: Platform>(window: &DeadlineWindow<P>, soft: u64, hard: u64, last: u64) {
+    // Store `soft` last, so that a writer admitted under it also sees the completion deadlines.
     window.last.store(last, Release);
     window.hard.store(hard, Release);
     window.soft.store(soft, Release);

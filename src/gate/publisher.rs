@@ -1,6 +1,5 @@
-//! The publisher of a gate. It keeps the lease that this node holds, and publishes its deadlines
-//! in the gate's cell. Time is an argument, storage is a trait, and changes are returned as
-//! events.
+//! The publisher tracks this node's lease and writes its deadlines to the gate's cell. It takes the
+//! time as an argument, persists epochs through a trait, and returns state changes as events.
 
 use crate::base::mutant::mutant;
 use std::sync::Arc;
@@ -21,34 +20,34 @@ use crate::base::clock::holder_ttl;
 use crate::base::{Clock, Error, Moment, Result, Status};
 
 const MS: u64 = 1_000_000;
-/// Part of the remaining lease, an eighth, that is taken off every published deadline. Until the
-/// publisher compares the clocks again, the hot path's clock may run slower than the other one:
-/// the kernel slews CLOCK_BOOTTIME by at most 10 % and 500 ppm.
+/// Published deadlines are shortened by 1/8 of the remaining lease. Writers read only one clock,
+/// which may run slow between refreshes: the kernel can slew CLOCK_BOOTTIME by up to 10% plus
+/// 500 ppm.
 const SLEW_PART: u64 = 8;
-/// Last part of a published deadline, a quarter, in which verdicts count as late. The library
-/// gives them and measures how little time was left.
+/// In the last 1/4 of a published window, writes finish on the slow path, which records their
+/// margin.
 const LATE_PART: u64 = 4;
-/// Shortest time between two summaries of refusals, ns.
+/// Minimum interval between rejection summaries.
 const SUMMARY_NS: u64 = 1_000 * MS;
-/// Epochs and tokens stay below this.
+/// Exclusive upper bound on epochs and fencing tokens.
 const EPOCH_END: u64 = 1 << 63;
 
-/// Arguments for opening a gate.
+/// Arguments to [`Publisher::new`].
 #[derive(Debug)]
 pub struct GateSetup {
-    /// The gate's name, under which its epoch is stored.
+    /// The gate's name, also used as its key in the epoch store.
     pub name: String,
-    /// Settings of the gate.
+    /// Gate settings.
     pub options: GateOptions,
-    /// Storage for the highest epoch, which outlives the process.
+    /// Persistent storage for the highest epoch.
     pub epochs: Arc<dyn EpochStore>,
-    /// A clock to use in place of the machine's, for virtual time. The object is never freed.
+    /// Replaces the system clock, for virtual time. The clock is leaked.
     pub injected: Option<Arc<dyn Clock>>,
-    /// True if the kernel itself keeps time by the TSC (its current clocksource is `tsc`).
+    /// True if the kernel's current clocksource is `tsc`.
     pub kernel_uses_tsc: bool,
 }
 
-/// Counters that only the publisher changes.
+/// Counters updated only by the publisher.
 #[derive(Debug, Default)]
 pub(super) struct PublisherCounters {
     pub(super) grants: u64,
@@ -67,38 +66,38 @@ pub(super) struct PublisherCounters {
     pub(super) recent_passed: RecentCount,
 }
 
-/// The publisher of one gate. It is not shared between threads: its owner guards it with a lock.
-/// No call blocks, except on [`EpochStore::persist_all`].
+/// Publishes one gate's epoch and deadlines. It is not internally synchronized: the owner must
+/// guard it with a lock. Methods block only in [`EpochStore::persist_all`].
 #[derive(Debug)]
 pub struct Publisher {
     pub(super) name: String,
     pub(super) options: GateOptions,
     pub(super) cell: GateRef,
     pub(super) epochs: Arc<dyn EpochStore>,
-    /// Highest epoch that is known to be durable.
+    /// Highest epoch known to be durable.
     epoch_stored: u64,
     pub(super) mode: GateMode,
     pub(super) fenced: bool,
     pub(super) injected: bool,
     pub(super) calibration: TscCalibration,
     pub(super) tsc_live: bool,
-    /// Reason for which the gate is closed for good; `None` while it is not.
+    /// Set once the gate is permanently closed.
     pub(super) ended: Option<DenialReason>,
     pub(super) lease: Option<Lease>,
     /// Open without a lease, until the first grant.
     pub(super) start_open: bool,
-    /// True if writes were let in when the clocks were last read.
+    /// Whether the gate was admitting writes at the last refresh.
     pub(super) open: bool,
     pub(super) reason: DenialReason,
-    /// Start and epoch of the drain that is under way.
+    /// Start time and epoch of the drain in progress.
     pub(super) draining: Option<(Moment, u64)>,
-    /// Highest epoch that was drained, or that another copy of this process may hold. It does
-    /// not open the gate again.
+    /// Highest epoch that was drained or may be held by another copy of this process. A grant with
+    /// this epoch is rejected.
     pub(super) retired: u64,
-    /// Time and epoch of the last loss, while writes under that epoch may still be in flight.
+    /// Time and epoch of the last lease loss, kept while its writes may still be in flight.
     pub(super) lost_epoch: Option<(Moment, u64)>,
     pub(super) epoch_seen: u64,
-    /// Other node that was named as the holder of `epoch_seen`.
+    /// The reported holder of `epoch_seen`, if it is another node.
     pub(super) other_holder: Option<String>,
     pub(super) nonces: Nonces,
     pub(super) count: PublisherCounters,
@@ -108,12 +107,12 @@ pub struct Publisher {
 }
 
 impl Publisher {
-    /// Opens a gate. It starts closed, unless its mode or `start_open` say otherwise. The
-    /// highest epoch that it has seen is the one stored under its name.
+    /// Creates a gate and loads its highest epoch from the store. The gate rejects writes until the
+    /// first grant, unless its mode or `start_open` allows them.
     ///
     /// # Errors
-    /// The store's error, or [`Status::Io`] when the system gives no memory, or no way to close
-    /// the gate in forked children.
+    /// The store's error, or [`Status::Io`] if the gate's memory cannot be mapped or cannot be set
+    /// up to be wiped on fork.
     pub fn new(
         setup: GateSetup,
         now: &ClockReading,
@@ -170,19 +169,18 @@ impl Publisher {
         Ok(core)
     }
 
-    /// Returns the reference that writers use. Copies stay valid for ever; after
-    /// [`Publisher::close`] they read as closed.
+    /// Returns the writers' handle. Copies stay valid for the life of the process, and report a
+    /// closed gate after [`Publisher::close`].
     pub fn cell(&self) -> GateRef {
         self.cell
     }
 
-    /// Returns whether [`ClockReading`]s for this gate should carry the TSC.
+    /// Returns whether [`ClockReading`]s for this gate should include the TSC.
     pub fn wants_tsc(&self) -> bool {
         self.options.clock == ClockPolicy::Tsc && !self.calibration.failed()
     }
 
-    /// Changes the behaviour of the gate while it is closed. `disabled` lets every write in at
-    /// once.
+    /// Changes the enforcement mode. `disabled` immediately admits all writes.
     ///
     /// # Errors
     /// [`Status::Closed`] or [`Status::Poisoned`].
@@ -193,7 +191,7 @@ impl Publisher {
         Ok(())
     }
 
-    /// Returns whether writes were let in when the clocks were last read.
+    /// Returns whether the gate was admitting writes at the last refresh.
     pub fn is_open(&self) -> bool {
         self.open
     }
@@ -206,7 +204,7 @@ impl Publisher {
         }
     }
 
-    /// Grants or extends a lease of `epoch`, already checked, ending at `end`.
+    /// Installs or extends a lease that expires at `end`. The caller has validated `epoch`.
     pub(super) fn adopt(
         &mut self,
         epoch: u64,
@@ -231,7 +229,7 @@ impl Publisher {
         self.count.renewals += u64::from(was_open);
         self.count.grants += u64::from(!was_open);
         if self.cell.words().epoch.load(Relaxed) != epoch {
-            // The old deadlines are withdrawn first; `refresh` sets those of this epoch.
+            // This only clears the old deadlines and stores the epoch. `refresh` sets the new ones.
             protocol::publish(self.cell.words(), epoch, || {});
         }
         self.end_start();
@@ -241,21 +239,20 @@ impl Publisher {
         }
     }
 
-    /// Ends `start_open`, at the first grant, loss or drain.
+    /// Clears `start_open` on the first grant, loss or drain.
     pub(super) fn end_start(&mut self) {
         if std::mem::take(&mut self.start_open) {
             self.publish_mode();
         }
     }
 
-    /// Returns the time until the lease ends, ns; 0 without a lease.
+    /// Returns the nanoseconds until the lease expires, or 0 if there is no lease.
     pub fn remaining_ns(&self, now: Moment) -> u64 {
         self.lease.map_or(0, |lease| lease.remaining_ns(now))
     }
 
-    /// Publishes new deadlines as of `now`, and reports changes. Returns the time, in ns, after
-    /// which the next call is due. If the calls stop, the gate closes by itself within the
-    /// leash.
+    /// Refreshes the deadlines and reports state changes. Returns the nanoseconds until the next
+    /// call is due. If the calls stop, the gate closes within one refresh window.
     pub fn tick(&mut self, now: &ClockReading, events: &mut Vec<GateEvent>) -> u64 {
         if let Some(last) = self.last_look.filter(|_| self.open) {
             self.count.longest_gap_ns = self.count.longest_gap_ns.max(last.elapsed_ns(now.moment));
@@ -276,7 +273,7 @@ impl Publisher {
         next.clamp(MS, idle)
     }
 
-    /// Updates the published deadlines and the gate's state to the lease and the time.
+    /// Recomputes the gate's state and published deadlines from the lease and the current time.
     pub(super) fn refresh(&mut self, now: &ClockReading, events: &mut Vec<GateEvent>) {
         self.last_look = Some(now.moment);
         let tsc = self.observe_tsc(now, events);
@@ -317,16 +314,16 @@ impl Publisher {
         let guarded = |ns: u64| ns - ns / SLEW_PART;
         let leashed = |ns: u64| ns.min(self.options.leash_ns);
         let (soft, hard) = (guarded(admission), guarded(remaining));
-        // The TSC's safety margin may close the gate a little early. It is taken off here, so
-        // that the end of a lease is reported as `expired` and not as `clock`.
+        // The TSC safety margin can close the gate slightly early. Subtract it here too, so that
+        // lease expiry is reported as `expired` instead of `clock`.
         let lease_end = now.moment.boottime_ns.saturating_add(soft.saturating_sub(soft / 256 + MS));
         self.cell.words().lease_end.store(lease_end, Relaxed);
         let soft = if self.open { leashed(soft) } else { 0 };
         self.publish_windows(now.moment, soft, leashed(hard), tsc);
     }
 
-    /// Publishes new deadlines: writes are let in for `soft` ns from `now`, and may finish for
-    /// `hard` ns.
+    /// Publishes deadlines that admit writes for `soft` ns and confirm them for `hard` ns from
+    /// `now`. `hard` becomes the window's `last` field; the window's `hard` field is earlier.
     fn publish_windows(&mut self, now: Moment, soft: u64, hard: u64, tsc: Option<u64>) {
         let words = self.cell.words();
         let until =
@@ -343,8 +340,8 @@ impl Publisher {
             let [soft_at, early_at, last_at] = by(ticks, &|ns| self.calibration.ticks_within(ns));
             protocol::extend(&words.tsc, soft_at, early_at, last_at);
         }
-        // Without a new TSC reading the old TSC deadlines stay in use. If there are none, the
-        // gate uses BOOTTIME for now.
+        // Without a new TSC sample, keep the previous TSC deadlines. If those are cleared, use
+        // BOOTTIME until the next sample.
         let live = !self.calibration.failed()
             && (tsc.is_some() || (self.tsc_live && words.tsc.last.load(Relaxed) != NEVER));
         if live != self.tsc_live {
@@ -385,7 +382,7 @@ impl Publisher {
             (Some(_), _) => mode::SHUT,
             (_, GateMode::Disabled) => mode::DISABLED,
             (_, GateMode::LogOnly) => mode::LOG_ONLY,
-            // Under `start_open` permits have epoch 0, and the header's fast path could not tell
+            // `start_open` permits have epoch 0, so the inline fast path could not distinguish
             // their gate from wiped memory.
             _ if self.fenced || self.injected || self.start_open => mode::LIBRARY,
             _ if self.tsc_live => mode::TSC,
@@ -401,7 +398,7 @@ impl Publisher {
         self.cell.words().reason.store(reason.map_or(0, |r| r as u32), Release);
     }
 
-    /// Reports the writes that are still in flight at the end of this epoch's lease.
+    /// Emits [`GateEvent::Overrun`] if writes are still in flight.
     pub(super) fn overrun(&self, epoch: u64, events: &mut Vec<GateEvent>) {
         let in_flight = self.cell.in_flight();
         if in_flight != 0 {
@@ -409,10 +406,10 @@ impl Publisher {
         }
     }
 
-    /// Reports when the last write under a lost epoch has ended.
+    /// Emits [`GateEvent::Drained`] once the last write of a lost epoch has finished.
     fn check_lost_epoch(&mut self, now: Moment, events: &mut Vec<GateEvent>) {
         let Some((since, epoch)) = self.lost_epoch else { return };
-        // After a failure the host still waits for its last write.
+        // A poisoned gate still reports the drain, because the host is waiting for it.
         let is_closed = self.ended == Some(DenialReason::Closed);
         if self.open || is_closed || self.draining.is_some() {
             self.lost_epoch = None;
@@ -424,7 +421,7 @@ impl Publisher {
         }
     }
 
-    /// Marks the gate as closed to new writes for this reason, and reports the loss.
+    /// Marks the gate closed and emits [`GateEvent::Lost`].
     pub(super) fn lose(&mut self, epoch: u64, reason: DenialReason, events: &mut Vec<GateEvent>) {
         self.open = false;
         self.lost_epoch = Some((self.last_look.unwrap_or_default(), epoch));
@@ -433,15 +430,14 @@ impl Publisher {
         events.push(GateEvent::Lost { epoch, reason });
     }
 
-    /// Returns the end of a lease whose request was sent at `sent`, as far as its holder may
-    /// rely on it.
+    /// Returns the holder-side expiry of a lease requested at `sent`, allowing for clock drift.
     pub(super) fn lease_end(sent: Moment, ttl_ns: u64) -> Moment {
         end_of(sent, holder_ttl(ttl_ns))
     }
 
-    /// Checks that `epoch` may be granted: it is in range and not below the highest seen. If the
-    /// epoch was `pushed` by a message from outside, its step must not exceed the maximum
-    /// either.
+    /// Checks that `epoch` is in range and not below the highest seen. If it came from an external
+    /// message (`pushed`), also limits the increase, so that one bogus epoch cannot fence out every
+    /// legitimate holder.
     pub(super) fn check_epoch(&self, epoch: u64, pushed: bool) -> Result<()> {
         let seen = self.epoch_seen;
         if epoch == 0 || epoch >= EPOCH_END {
@@ -462,8 +458,8 @@ impl Publisher {
         Ok(())
     }
 
-    /// Records that the caller has stored `epoch`. A caller that shares the publisher between
-    /// threads stores epochs itself, so that it does not hold the publisher's lock during a sync.
+    /// Records that the caller has persisted `epoch`. A multi-threaded caller persists epochs
+    /// itself to avoid holding the publisher's lock during fsync.
     pub fn set_stored(&mut self, epoch: u64) {
         self.epoch_stored = self.epoch_stored.max(epoch);
     }
@@ -473,7 +469,7 @@ impl Publisher {
         epoch <= self.epoch_stored
     }
 
-    /// Stores a higher epoch durably, then publishes it as the highest seen.
+    /// Persists a new highest epoch, then publishes it.
     pub(super) fn remember(&mut self, epoch: u64) -> Result<()> {
         if epoch > self.epoch_seen {
             if !self.is_stored(epoch) && !mutant!("epoch-not-stored") {
@@ -486,7 +482,7 @@ impl Publisher {
         Ok(())
     }
 
-    /// Open, draining or closed.
+    /// Returns whether the gate is open, draining or closed.
     pub fn phase(&self) -> GatePhase {
         match (self.open, self.draining) {
             (true, _) => GatePhase::Open,

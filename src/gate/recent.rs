@@ -1,18 +1,18 @@
-//! Figures of a gate over the last minutes, for operators.
+//! Sliding-window statistics for gate status.
 
 use std::collections::VecDeque;
 
 const MINUTE_NS: u64 = 60_000_000_000;
-/// Minutes that a [`RecentCount`] remembers.
+/// History length of a [`RecentCount`].
 const MINUTES: usize = 60;
 
-/// Least value of the last one to two minutes.
+/// Minimum over the last one to two minutes.
 #[derive(Debug, Default)]
 pub(super) struct RecentLeast {
-    /// Beginning of the present minute.
+    /// Start of the current minute.
     began_ns: u64,
     present: Option<u64>,
-    /// Least value of the minute before.
+    /// Minimum of the previous minute.
     before: Option<u64>,
 }
 
@@ -35,12 +35,12 @@ impl RecentLeast {
     }
 }
 
-/// Totals of a counter at the beginnings of the last minutes, each with its time.
+/// Per-minute `(time, total)` samples of a cumulative counter.
 #[derive(Debug, Default)]
 pub(super) struct RecentCount(VecDeque<(u64, u64)>);
 
 impl RecentCount {
-    /// Remembers the total, once a minute.
+    /// Records a sample, at most once a minute.
     pub(super) fn note(&mut self, total: u64, now_ns: u64) {
         if self.0.back().is_some_and(|(at, _)| now_ns.saturating_sub(*at) < MINUTE_NS) {
             return;
@@ -51,7 +51,8 @@ impl RecentCount {
         self.0.push_back((now_ns, total));
     }
 
-    /// Returns how much was added to the counter in the last `minutes`, and in up to one more.
+    /// Returns the counter's increase over the last `minutes`. The window may be up to one minute
+    /// longer.
     pub(super) fn within(&self, minutes: u64, total: u64, now_ns: u64) -> u64 {
         let since_ns = now_ns.saturating_sub(minutes * MINUTE_NS);
         let before = self.0.iter().rev().find(|(at, _)| *at <= since_ns).or(self.0.front());

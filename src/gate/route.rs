@@ -1,10 +1,13 @@
-//! The words by which writers find the gate of a shard, and learn that it is being handed over.
-//! `include/tenure_route.h` repeats the layout and the rules.
+//! Lock-free routing table: one atomic `u64` per shard holds its gate index, state and version.
+//! `include/tenure_route.h` mirrors the layout and the protocol.
 //!
-//! A writer loads the word of its shard, enters the gate that the word names, and loads the word
-//! again: if it is the same, the write is in. So the write is counted first and looked at second, as
-//! in the gate itself. The publisher changes the word, and then calls the gate's grace: whoever
-//! entered by the old word is waited for, and whoever enters later sees the new one.
+//! A shard migration must stop writes to one shard without closing the gate that the shard shares
+//! with others. A writer loads the shard's entry, takes a permit from the gate in that entry, and
+//! reloads the entry. The write is admitted if the entry is unchanged. The publisher updates the
+//! entry and then waits for a grace period ([`GateRef::grace`]).
+//!
+//! This is safe because the writer takes its permit before the reload. Either the grace period
+//! waits for that permit, or the reload sees the new entry.
 
 #![allow(unsafe_code)]
 
@@ -16,44 +19,44 @@ use super::cell::{DenialReason, GateCell};
 use super::permit::{GateRef, Permit, Verdict};
 use crate::base::{Error, Result, Status};
 
-/// Most gates that one set of routes names.
+/// Maximum number of gates in a routing table.
 pub const ROUTED_GATES: usize = 4096;
-/// Bits of a word that hold the number of the gate.
+/// Width of the gate index in a routing entry, in bits.
 pub const ROUTE_GATE_BITS: u32 = 30;
-/// Bits of the version in the stamp of a read.
+/// Number of version bits in a read stamp.
 const STAMP_BITS: u32 = 24;
 const GATE_MASK: u64 = (1 << ROUTE_GATE_BITS) - 1;
 
-/// State of a shard in this process. The numbers are those in the words.
+/// State of a shard in this process. The values are stored in routing entries.
 #[repr(u8)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RouteState {
-    /// The shard does not exist, or nothing is known of it yet.
+    /// The shard does not exist, or its placement is not known yet.
     #[default]
     Unknown = 0,
-    /// Another group has the shard, and this process is no member of it.
+    /// The shard belongs to a group that this process is not part of.
     Away = 1,
-    /// The gate named by the word decides.
+    /// Admission is decided by the gate in the routing entry.
     Open = 2,
-    /// The shard is being handed over.
+    /// The shard is frozen for migration.
     Frozen = 3,
 }
 
-/// Reason for which a routed write is not let in.
+/// Why a routed write was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RouteDenial {
     /// The gate of the shard's group is closed.
     Gate(DenialReason),
-    /// Another group has the shard.
+    /// The shard belongs to another group.
     Away,
-    /// The shard is being handed over: try again after [`RouteDenial::Frozen`] has passed.
+    /// The shard is frozen for migration. Retry later.
     Frozen,
-    /// The shard does not exist, or nothing is known of it yet.
+    /// The shard does not exist, or its placement is not known yet.
     Unknown,
 }
 
 impl RouteDenial {
-    /// Returns the number in the C interface.
+    /// Returns the C ABI code.
     pub fn code(self) -> i32 {
         match self {
             RouteDenial::Gate(reason) => reason as i32,
@@ -63,7 +66,7 @@ impl RouteDenial {
         }
     }
 
-    /// The stable name, in lower case with underscores.
+    /// Returns the stable snake_case name.
     pub fn name(self) -> &'static str {
         match self {
             RouteDenial::Gate(reason) => reason.name(),
@@ -74,26 +77,26 @@ impl RouteDenial {
     }
 }
 
-/// The part of the routes that all threads of the process read: `tenure_routes`.
+/// Routing table header, read by all threads: `tenure_routes` in C.
 #[repr(C)]
 #[derive(Debug)]
 pub struct RouteCells {
     /// Layout version, 1.
     pub layout: AtomicU32,
-    /// Number of shards; 0 while nothing is known.
+    /// Number of shards, or 0 before the first update.
     pub shards: AtomicU32,
-    /// A word for each shard: the number of its gate, its [`RouteState`] and a version.
+    /// One entry per shard: gate index (bits 0-29), [`RouteState`] (30-31) and version (32-63).
     pub words: *const AtomicU64,
-    /// Gates by their numbers.
+    /// Gates, by gate index.
     pub gates: *const AtomicPtr<GateCell>,
 }
 
-/// The routes as writers see them. Copies are free; it never dangles, because the memory is never
-/// unmapped.
+/// A writer's handle to the routing table. It is cheap to copy and never dangles, because the table
+/// is never freed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RouteRef(NonNull<RouteCells>);
 
-// SAFETY: the cells consist of atomics and constant pointers, and live for ever.
+// SAFETY: the table contains only atomics and immutable pointers, and is never freed.
 unsafe impl Send for RouteRef {}
 // SAFETY: as above.
 unsafe impl Sync for RouteRef {}
@@ -101,7 +104,7 @@ unsafe impl Sync for RouteRef {}
 /// Maps zeroed memory for `count` items, which is wiped in forked children and never unmapped.
 fn map<T>(count: usize) -> Result<*const T> {
     let bytes = count * size_of::<T>();
-    // SAFETY: a fresh anonymous mapping; no existing memory is named.
+    // SAFETY: this creates a new anonymous mapping and affects no existing memory.
     let base = unsafe {
         libc::mmap(
             std::ptr::null_mut(),
@@ -115,38 +118,39 @@ fn map<T>(count: usize) -> Result<*const T> {
     if base == libc::MAP_FAILED {
         return Err(Error::io("mapping the routes", &std::io::Error::last_os_error()));
     }
-    // A kernel that cannot wipe it leaves the old words in the child. The gates are closed there.
-    // SAFETY: the range is the mapping just made.
+    // Failure is harmless: a child then inherits the entries, but its gates are closed.
+    // SAFETY: the range is exactly the new mapping.
     unsafe { libc::madvise(base, bytes, libc::MADV_WIPEONFORK) };
     Ok(base.cast())
 }
 
 impl RouteRef {
-    /// Makes a reference from a pointer that the host passes back; `None` for NULL.
+    /// Converts a pointer passed back by the host. Returns `None` for NULL.
     ///
     /// # Safety
-    /// The pointer is NULL, or [`RouteRef::as_ptr`] returned it in this process at any earlier time.
+    /// `routes` must be NULL or a pointer returned by [`RouteRef::as_ptr`] at any earlier time in
+    /// this process.
     pub unsafe fn from_raw(routes: *const RouteCells) -> Option<RouteRef> {
         NonNull::new(routes.cast_mut()).map(RouteRef)
     }
 
-    /// Returns the address, for C.
+    /// Returns the table's address, for use from C.
     pub fn as_ptr(self) -> *const RouteCells {
         self.0.as_ptr()
     }
 
     fn cells(self) -> &'static RouteCells {
-        // SAFETY: made by `RoutePublisher::new`, which leaks the memory.
+        // SAFETY: `RoutePublisher::new` leaks the allocation.
         unsafe { self.0.as_ref() }
     }
 
     fn word(self, shard: u32) -> Option<&'static AtomicU64> {
         let cells = self.cells();
-        // SAFETY: `words` has room for every number of shards that `define` accepts.
+        // SAFETY: `RoutePublisher::publish` never sets `shards` above the capacity of `words`.
         (shard < cells.shards.load(Acquire)).then(|| unsafe { &*cells.words.add(shard as usize) })
     }
 
-    /// Returns the gate and the state in a word.
+    /// Decodes a routing entry, and returns its gate if the shard is open.
     fn read(self, word: u64) -> std::result::Result<GateRef, RouteDenial> {
         match (word >> ROUTE_GATE_BITS) & 3 {
             1 => return Err(RouteDenial::Away),
@@ -161,27 +165,28 @@ impl RouteRef {
         unsafe { GateRef::from_raw(gate) }.ok_or(RouteDenial::Away)
     }
 
-    /// Asks to let a client's write to a shard in.
+    /// Requests a permit for a client write to `shard`.
     ///
     /// # Errors
-    /// The reason for which it is refused.
+    /// The reason the write was rejected.
     pub fn enter(self, shard: u32) -> std::result::Result<RoutePermit, RouteDenial> {
         let at = self.word(shard).ok_or(RouteDenial::Unknown)?;
         loop {
             let word = at.load(Acquire);
             let gate = self.read(word)?;
             let permit = gate.enter().map_err(RouteDenial::Gate)?;
+            // If the entry changed, a grace period may have missed this permit. Drop it and retry.
             if at.load(Acquire) == word {
                 return Ok(RoutePermit { permit, routes: self, gate });
             }
         }
     }
 
-    /// Returns a stamp if this process may answer reads of a shard as its owner now. Call it before
-    /// the read and after it: the answer is the owner's if both stamps are the same.
+    /// Returns a stamp if this process currently owns `shard` and may serve reads. Call it before
+    /// and after a read: equal stamps prove ownership throughout the read.
     ///
     /// # Errors
-    /// As [`RouteRef::enter`].
+    /// Same as [`RouteRef::enter`].
     pub fn check(self, shard: u32) -> std::result::Result<u64, RouteDenial> {
         let word = self.word(shard).ok_or(RouteDenial::Unknown)?.load(Acquire);
         let epoch = self.read(word)?.check().map_err(RouteDenial::Gate)?;
@@ -189,13 +194,13 @@ impl RouteRef {
     }
 }
 
-/// Combines the version of a word and the epoch of its gate. Either of them may change while the
-/// other one returns to what it was.
+/// Combines the entry's version with the gate's epoch. Both are needed: either can change while the
+/// other ends up at its previous value.
 fn stamp(word: u64, epoch: u64) -> u64 {
     epoch << STAMP_BITS | (word >> 32) & ((1 << STAMP_BITS) - 1)
 }
 
-/// Permission to write to shards of one group. It counts as a write in flight until it is finished
+/// Permission to write to shards of one group. It counts as an in-flight write until it is finished
 /// or dropped.
 #[derive(Debug)]
 #[must_use = "a permit is counted as a write in flight until it is finished or dropped"]
@@ -206,7 +211,7 @@ pub struct RoutePermit {
 }
 
 impl RoutePermit {
-    /// The epoch to store with the write.
+    /// Returns the epoch to store with the write.
     pub fn epoch(&self) -> u64 {
         self.permit.epoch()
     }
@@ -214,38 +219,38 @@ impl RoutePermit {
     /// Extends the permit to another shard of the same group.
     ///
     /// # Errors
-    /// As [`RouteRef::enter`]; [`RouteDenial::Away`] for a shard of another group.
+    /// Same as [`RouteRef::enter`]; [`RouteDenial::Away`] if the shard belongs to another group.
     pub fn also(&self, shard: u32) -> std::result::Result<(), RouteDenial> {
         let word = self.routes.word(shard).ok_or(RouteDenial::Unknown)?.load(Acquire);
         if self.routes.read(word)? == self.gate { Ok(()) } else { Err(RouteDenial::Away) }
     }
 
-    /// Returns the gate's permit. It covers the same shards, and can be extended no more.
+    /// Converts to a plain gate permit, which covers the same shards but cannot be extended.
     pub fn into_gate_permit(self) -> Permit {
         self.permit
     }
 
-    /// Ends the permit and returns the verdict on the write, as [`Permit::finish`].
+    /// Releases the permit and returns the verdict. See [`Permit::finish`].
     pub fn finish(self) -> Verdict {
         self.permit.finish()
     }
 }
 
-/// Publisher of the routes of one node. Its owner guards it with a lock.
+/// Updates a node's routing table. The owner must guard it with a lock.
 #[derive(Debug)]
 pub struct RoutePublisher {
     routes: RouteRef,
-    /// Most shards that `words` has room for.
+    /// Capacity of `words`, in shards.
     most: u32,
-    /// Version of the words. Each change takes the next one.
+    /// Table version. Incremented by each update, and stored in the entries that it changes.
     version: u32,
 }
 
 impl RoutePublisher {
-    /// Maps the memory for at most `most` shards. It takes room only for those that exist.
+    /// Reserves address space for `most` shards. Only entries in use consume memory.
     ///
     /// # Errors
-    /// [`Status::Io`] when the system gives no memory.
+    /// [`Status::Io`] if the memory cannot be mapped.
     pub fn new(most: u32) -> Result<RoutePublisher> {
         let cells = Box::new(RouteCells {
             layout: AtomicU32::new(1),
@@ -256,35 +261,36 @@ impl RoutePublisher {
         Ok(RoutePublisher { routes: RouteRef(NonNull::from(Box::leak(cells))), most, version: 0 })
     }
 
-    /// Returns the reference that writers use.
+    /// Returns the writers' handle.
     pub fn routes(&self) -> RouteRef {
         self.routes
     }
 
-    /// Sets the gate with this number. It stays the same as long as a word names it.
+    /// Registers `gate` at index `number`. Do not replace a gate while any entry refers to it.
     ///
     /// # Errors
-    /// [`Status::Limit`] for a number of [`ROUTED_GATES`] or more.
+    /// [`Status::Limit`] if `number` is [`ROUTED_GATES`] or more.
     pub fn set_gate(&mut self, number: u32, gate: GateRef) -> Result<()> {
         if number as usize >= ROUTED_GATES {
             let text = format!("{ROUTED_GATES} groups in one process, which is the most");
             return Err(Error::new(Status::Limit, text));
         }
-        // SAFETY: the number is below the length of `gates`.
+        // SAFETY: `number` was checked against the length of `gates`.
         let slot = unsafe { &*self.routes.cells().gates.add(number as usize) };
         slot.store(gate.as_ptr().cast_mut(), Release);
         Ok(())
     }
 
-    /// Publishes the states of all shards, each with the number of its gate. Returns whether any
-    /// word has changed.
+    /// Publishes the state and gate index of every shard, in shard order. Returns whether any entry
+    /// changed.
     pub fn publish(&mut self, states: impl IntoIterator<Item = (RouteState, u32)>) -> bool {
         let (mut count, mut changed) = (0, false);
         let version = self.version.wrapping_add(1);
         for (state, gate) in states.into_iter().take(self.most as usize) {
-            // SAFETY: `count` is below `most`, for which `words` has room.
+            // SAFETY: `count` is below `most`, the capacity of `words`.
             let at = unsafe { &*self.routes.cells().words.add(count as usize) };
             let meaning = u64::from(gate) & GATE_MASK | (state as u64) << ROUTE_GATE_BITS;
+            // Unchanged entries keep their version, so concurrent reads and writes need not retry.
             if at.load(Relaxed) & u64::from(u32::MAX) != meaning {
                 at.store(meaning | u64::from(version) << 32, Release);
                 changed = true;

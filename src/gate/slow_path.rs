@@ -1,6 +1,6 @@
-//! The complete versions of enter, check, finish and leave, for every mode, clock and write
-//! class. Rust calls them directly. The inline functions of `tenure_gate.h` call them whenever
-//! their own fast path does not apply. Refusals are counted here and nowhere else.
+//! Full implementations of enter, check, finish and leave, covering every mode, clock and write
+//! class. Rust calls them directly. The inline functions in `tenure_gate.h` call them when the fast
+//! path does not apply. Rejections are counted only here.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
@@ -23,8 +23,8 @@ fn seat(cell: GateRef, offset: u32, own: bool) -> SlotAccess<'static, NativePlat
     }
 }
 
-/// Returns the deadlines, the clock and the clock's kind that are in use now. A clock that
-/// cannot be read gives an instant at which every gate is closed.
+/// Returns the deadlines, read function and kind of the active clock. A failed read returns
+/// [`NEVER`], which is later than any real deadline.
 #[inline]
 fn active_clock(cell: &GateCell) -> (&DeadlineWindow, impl Fn() -> u64 + '_, u32) {
     let kind = cell.kind.load(Acquire);
@@ -37,10 +37,10 @@ fn active_clock(cell: &GateCell) -> (&DeadlineWindow, impl Fn() -> u64 + '_, u32
     (window, read, kind)
 }
 
-/// Asks to let a write in.
+/// Requests a permit for a write.
 ///
 /// # Errors
-/// The reason for which it is refused.
+/// The reason the write was rejected.
 #[inline]
 pub fn enter_slow(cell: GateRef, class: WriteClass) -> Result<RawPermit, DenialReason> {
     let words = cell.words();
@@ -61,13 +61,11 @@ pub fn enter_slow(cell: GateRef, class: WriteClass) -> Result<RawPermit, DenialR
         if let Some(epoch) =
             protocol::admit(words, window, seat(cell, offset, true), fenced, &clock)
         {
-            // A shared slot has to be left with an atomic addition, which the header's fast path
-            // does not do.
+            // Releasing a shared slot needs an atomic increment, which the inline fast path lacks.
             let mode = if region::is_owned(offset) { rule } else { mode::LIBRARY };
             return Ok(RawPermit::counted(cell, epoch, offset, mode));
         }
-        // The publisher may have changed to the other clock in between. Then the new one is
-        // tried too.
+        // Retry if the publisher switched clocks during the check.
         if words.kind.load(Acquire) == kind {
             break;
         }
@@ -100,7 +98,7 @@ fn refuse(words: &GateCell, class: WriteClass, reason: DenialReason) -> DenialRe
     reason
 }
 
-/// Returns the reason for which the gate is closed at this moment.
+/// Determines why the gate is currently closed.
 fn closed_for(words: &GateCell) -> DenialReason {
     if let Some(stated) = DenialReason::from_code(words.reason.load(Acquire)) {
         return stated;
@@ -109,8 +107,7 @@ fn closed_for(words: &GateCell) -> DenialReason {
         kind::INJECTED => region::injected(words.injected.load(Relaxed)),
         _ => region::boottime(words.clock.load(Relaxed)),
     };
-    // The lease is still valid: the gate is closed because the published deadline was not
-    // renewed within the leash.
+    // If the lease is still valid, the publisher missed the refresh window.
     if now.is_some_and(|now| now < words.lease_end.load(Relaxed)) {
         DenialReason::Clock
     } else {
@@ -118,11 +115,11 @@ fn closed_for(words: &GateCell) -> DenialReason {
     }
 }
 
-/// Returns the epoch under which a write would be let in now, or 0 when only a weaker mode lets
-/// it in. No permit is counted, but a refusal is.
+/// Returns the epoch under which a write would be admitted now, or 0 if only an unsafe option
+/// admits it. This takes no permit, but a rejection is counted.
 ///
 /// # Errors
-/// The reason for which it would be refused.
+/// The reason a write would be rejected.
 pub fn check_slow(cell: GateRef) -> Result<u64, DenialReason> {
     let words = cell.words();
     let rule = words.mode.load(Relaxed);
@@ -148,13 +145,13 @@ pub fn check_slow(cell: GateRef) -> Result<u64, DenialReason> {
     Err(refuse(words, WriteClass::Client, closed_for(words)))
 }
 
-/// Returns whether the write of this permit could still be acknowledged if it were done now. The
-/// permit stays in use.
+/// Returns the verdict the write would get if it completed now, without releasing the permit.
 pub fn precommit_slow(permit: &RawPermit) -> Verdict {
     permit.cell().map_or(Verdict::Uncertain, |cell| judge(cell.words(), permit).0)
 }
 
-/// Returns the verdict, and whether the write is late. Log-only mode calls late writes held too.
+/// Returns the verdict and whether the write was late. In log-only mode, late writes are also
+/// reported as [`Verdict::Held`].
 fn judge(words: &GateCell, permit: &RawPermit) -> (Verdict, bool) {
     match words.mode.load(Relaxed) {
         _ if permit.mode == mode::EMPTY => (Verdict::Held, false),
@@ -168,16 +165,15 @@ fn judge(words: &GateCell, permit: &RawPermit) -> (Verdict, bool) {
     }
 }
 
-/// Returns the time that is left in which the write can be acknowledged, or `None` when there is
-/// none.
+/// Returns the time left to acknowledge the write, or `None` if it must not be acknowledged.
 fn margin(words: &GateCell, permit: &RawPermit) -> Option<u64> {
     loop {
         let (window, clock, kind) = active_clock(words);
         let margin = if permit.slot != 0 {
             protocol::verdict(words, window, permit.epoch, &clock)
         } else {
-            // A weaker mode let the write in without counting it, and the gate has left that
-            // mode since. The write is held only if it would be let in now.
+            // The write was admitted untracked under an unsafe mode that has since been turned off.
+            // Confirm it only if it would be admitted now.
             protocol::look(words, window, &clock).map(|_| u64::MAX)
         };
         if margin.is_some() || words.kind.load(Acquire) == kind {
@@ -189,16 +185,16 @@ fn margin(words: &GateCell, permit: &RawPermit) -> Option<u64> {
     }
 }
 
-/// Records the least time that was left. When two threads record at once, one value may be lost:
-/// it serves statistics alone.
+/// Records the minimum margin. Concurrent updates can lose a sample, which is acceptable for a
+/// statistic.
 fn note_margin(counters: &PermitCounters, margin: Option<u64>) {
     if let Some(closeness) = margin.map(|m| !m).filter(|c| *c > counters.closest.load(Relaxed)) {
         counters.closest.store(closeness, Relaxed);
     }
 }
 
-/// Returns the verdict on a finished write and ends its permit. The verdict on a permit that has
-/// ended already is [`Verdict::Uncertain`].
+/// Releases the permit of a completed write and returns the verdict. An already released permit
+/// yields [`Verdict::Uncertain`].
 #[inline]
 pub fn finish_slow(permit: &mut RawPermit) -> Verdict {
     let Some(cell) = permit.cell() else { return Verdict::Uncertain };
@@ -214,7 +210,7 @@ pub fn finish_slow(permit: &mut RawPermit) -> Verdict {
     verdict
 }
 
-/// Ends a permit whose write was given up, without a verdict.
+/// Releases the permit of an abandoned write, without a verdict.
 pub fn leave_slow(permit: &mut RawPermit) {
     if let Some(seat) = permit.cell().and_then(|cell| seat_of(cell, permit)) {
         seat.leave();
@@ -222,7 +218,7 @@ pub fn leave_slow(permit: &mut RawPermit) {
     permit.spend();
 }
 
-/// Returns the counters of the permit, or `None` for an uncounted permit.
+/// Returns the permit's counters, or `None` if it is untracked.
 fn seat_of(cell: GateRef, permit: &RawPermit) -> Option<SlotAccess<'static, NativePlatform>> {
     (permit.slot != 0).then(|| {
         let own = permit.slot & !PHASE == region::offset_of(threads::thread_index());

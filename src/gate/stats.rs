@@ -1,4 +1,4 @@
-//! A gate's state and counts, for status and metrics.
+//! Gate state and counters, for status and metrics.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
@@ -10,56 +10,54 @@ use super::protocol;
 use super::region;
 use super::threads;
 
-/// Phase of a gate, whatever its mode.
+/// Phase of a gate, independent of its enforcement mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GatePhase {
-    /// Writes are let in.
+    /// Writes are admitted.
     Open,
-    /// No new write is let in; writes in flight may finish.
+    /// New writes are rejected, and in-flight writes may finish.
     Draining,
-    /// No write is let in.
+    /// Writes are rejected.
     Closed,
 }
 
-/// Status of a gate, for operators. The counters start at 0 when the gate opens.
+/// Status of a gate. Counters start at 0 when the gate is created.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct GateStatus {
     /// The gate's name.
     pub name: String,
-    /// Behaviour of the gate while it is closed. `disabled` and `log-only` are weaker modes.
+    /// Enforcement mode. `disabled` and `log-only` are unsafe options.
     pub mode: GateMode,
     /// Open, draining or closed.
     pub phase: GatePhase,
-    /// Reason for which the gate is closed; `None` while it is open.
+    /// Why the gate is closed; `None` while it is open.
     pub reason: Option<DenialReason>,
-    /// Epoch of the lease, or of the last one; 0 when there never was one.
+    /// Epoch of the current or most recent lease, or 0 if none was ever granted.
     pub epoch: u64,
-    /// Highest epoch seen, of this node or another.
+    /// Highest epoch seen from any node, including this one.
     pub epoch_seen: u64,
-    /// Node that holds office as far as is known: it was named with a higher epoch than this
-    /// node's, or holds the office that the gate campaigns for.
+    /// Last known leaseholder: a node reported with a higher epoch than this node's, or the winner
+    /// of the election that this gate campaigns in.
     pub holder_hint: Option<String>,
-    /// Time until the lease ends, ms.
+    /// Time until the lease expires, in milliseconds.
     pub remaining_ms: u64,
-    /// Length of the lease as its holder counts it, ms; 0 without a lease.
+    /// Lease TTL less the clock drift allowance, in milliseconds, or 0 if there is no lease.
     pub ttl_ms: u64,
-    /// Clock by which the hot path checks the deadlines: `boottime`, `tsc` (weaker) or
-    /// `injected`.
+    /// Clock source for deadline checks: `boottime`, `tsc` (an unsafe option) or `injected`.
     pub clock: &'static str,
-    /// Barrier by which a drain reaches every writer: `membarrier`, or `fence` where the kernel
-    /// has no membarrier(2), which makes writes slower.
+    /// How a drain synchronizes with writers: `membarrier`, or the slower per-write `fence` if
+    /// membarrier(2) is unavailable.
     pub barrier: &'static str,
-    /// Weaker mode: open until the first grant.
+    /// Unsafe option: writes are admitted until the first grant.
     pub start_open: bool,
-    /// Weaker mode: the lease of a heartbeat without a nonce counts from the heartbeat's
-    /// receipt.
+    /// Unsafe option: heartbeats without a nonce are accepted, and their TTL counts from receipt.
     pub trust_receipt: bool,
-    /// Leases granted, without renewals of an open gate's lease.
+    /// Leases granted, excluding renewals while the gate was open.
     pub grants: u64,
     /// Renewals of the lease while the gate was open.
     pub renewals: u64,
-    /// Grants and heartbeats not accepted.
+    /// Grants and heartbeats rejected.
     pub refused_grants: u64,
     /// Heartbeats without a nonce that were accepted under `trust_receipt`.
     pub trusted_receipts: u64,
@@ -67,45 +65,44 @@ pub struct GateStatus {
     pub losses: u64,
     /// Drains completed.
     pub drains: u64,
-    /// Number of times that the gate gave up the TSC for CLOCK_BOOTTIME.
+    /// Fallbacks from the TSC to CLOCK_BOOTTIME.
     pub clock_fallbacks: u64,
-    /// Leases dropped because the clocks, the machine or the host could not be relied on.
+    /// Leases dropped because of a clock fault, suspend, restore or watchdog timeout.
     pub distrusts: u64,
-    /// Permits given.
+    /// Permits issued.
     pub permits: u64,
-    /// Permits not finished yet.
+    /// Unfinished permits.
     pub in_flight: u64,
-    /// Refused writes by reason, where there were any.
+    /// Rejected writes by reason. Zero counts are omitted.
     pub refused: Vec<(DenialReason, u64)>,
-    /// Writes refused in the last one to two minutes.
+    /// Writes rejected in the last one to two minutes.
     pub refused_lately: u64,
-    /// Writes refused in the last hour, and in up to a minute more.
+    /// Writes rejected in the last 60 to 61 minutes.
     pub refused_1h: u64,
-    /// Writes that log-only let pass.
+    /// Writes admitted only because the gate is in log-only mode.
     pub passed: u64,
-    /// Writes that log-only let pass in the last one to two minutes.
+    /// Like `passed`, for the last one to two minutes.
     pub passed_lately: u64,
     /// Writes that finished without a provably valid lease (late acknowledgements avoided).
     pub uncertain: u64,
-    /// Time from the sending of the last renewal, or from the issue of its heartbeat's nonce, to
-    /// its acceptance, us. That much of the lease had passed when the renewal arrived.
+    /// Latency of the last renewal in microseconds, from sending the request (or issuing the
+    /// heartbeat's nonce) to acceptance. This much of the TTL was already used up on arrival.
     pub round_trip_us: Option<u64>,
-    /// Least time that was left of a lease when its renewal arrived, us; `None` before the first
+    /// Minimum remaining lease time at any renewal, in microseconds. `None` before the first
     /// renewal.
     pub least_remaining_us: Option<u64>,
-    /// As `least_remaining_us`, of the last one to two minutes.
+    /// Like `least_remaining_us`, for the last one to two minutes.
     pub lately_remaining_us: Option<u64>,
-    /// Least time that was left of the published deadline when a write was found to be held, us.
-    /// A published deadline is at most one leash away. Writes that finish through
-    /// `tenure_gate.h` are measured only in the last quarter before the deadline. `None` when no
-    /// write was measured. The tsc clock is not measured.
+    /// Minimum time between confirming a write and its published deadline, in microseconds. It is
+    /// at most one refresh window. `None` if no write was sampled. Writes that finish through
+    /// `tenure_gate.h` are sampled only in the last quarter of the window, and writes checked
+    /// against the TSC are never sampled.
     pub least_margin_us: Option<u64>,
-    /// Longest time between two readings of the clocks by the publisher while the gate was open,
-    /// us.
+    /// Longest interval between two refreshes while the gate was open, in microseconds.
     pub longest_gap_us: u64,
 }
 
-/// Counters of all threads for the permits of one phase.
+/// Iterates over all threads' counters for one phase.
 fn counters_of(cell: GateRef, phase: u32) -> impl Iterator<Item = &'static PermitCounters> {
     let slots = threads::highest().min((SLOTS + STRIPES) as u32);
     (1..=slots).map(move |index| region::counters(cell, region::offset_of(index) + phase))
@@ -115,27 +112,24 @@ fn counters(cell: GateRef) -> impl Iterator<Item = &'static PermitCounters> {
     [0, PHASE].into_iter().flat_map(move |phase| counters_of(cell, phase))
 }
 
-/// Permits of one phase not finished yet, over all threads.
 pub(super) fn in_flight_of(cell: GateRef, phase: u32) -> u64 {
     counters_of(cell, phase).map(protocol::in_flight).fold(0, u64::wrapping_add)
 }
 
-/// Permits not finished yet, over all threads.
 pub(super) fn in_flight(cell: GateRef) -> u64 {
     counters(cell).map(protocol::in_flight).fold(0, u64::wrapping_add)
 }
 
-/// Permits given, over all threads.
+/// Returns the total number of permits issued.
 pub(super) fn permits(cell: GateRef) -> u64 {
     counters(cell).map(|c| c.entered.load(Relaxed)).fold(0, u64::wrapping_add)
 }
 
-/// Least time that was left when a write was found to be held, in the unit of the clock.
+/// Returns the smallest deadline margin of any sampled write, in nanoseconds.
 pub(super) fn least_margin(cell: GateRef) -> Option<u64> {
     counters(cell).map(|c| c.closest.load(Relaxed)).max().filter(|c| *c != 0).map(|c| !c)
 }
 
-/// Returns the present refusal counters of the cell.
 pub(super) fn refusals(cell: GateRef) -> RefusalCounts {
     let words = cell.words();
     let count = |r: DenialReason| (r, words.refused[r as usize].load(Relaxed));
@@ -146,7 +140,7 @@ pub(super) fn refusals(cell: GateRef) -> RefusalCounts {
     }
 }
 
-/// Returns the counts that were added between `old` and `new`.
+/// Returns `new - old`.
 pub(super) fn since(old: &RefusalCounts, new: &RefusalCounts) -> RefusalCounts {
     let before =
         |r: DenialReason| old.by_reason.iter().find(|(o, _)| *o == r).map_or(0, |(_, n)| *n);

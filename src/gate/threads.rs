@@ -1,10 +1,9 @@
-//! Thread indices: each thread of the process has a number, which is that of its slot in every
-//! gate.
+//! Assigns each thread an index that selects its counter slot in every gate.
 //!
-//! An index passes to another thread only when the kernel says that its owner is gone. A
-//! thread-exit hook would be too early: the host's own hooks may run later and still write, with
-//! the index cached in the header's thread-local variable. The table takes no lock, because a
-//! fork could leave the lock taken in the child.
+//! An index is reused only after the kernel confirms that its owner has exited. A thread-exit hook
+//! would release it too early: the host's own exit hooks may run later and still write, using the
+//! index cached in the C header's thread-local variable. The table is lock-free because a forked
+//! child could inherit a held lock.
 
 #![allow(unsafe_code)]
 
@@ -14,38 +13,37 @@ use std::sync::atomic::{AtomicI32, AtomicU32, AtomicU64, AtomicUsize};
 
 use super::cell::{SLOTS, STRIPES};
 
-/// Owner of an index. The low half is the thread's id. The high half counts how often the index
-/// changed hands. The kernel reuses thread ids, and the count tells a new thread from an old
-/// one.
+/// Thread ID in the low 32 bits, and a generation count in the high 32 bits. The generation
+/// prevents ABA when the kernel reuses a thread ID.
 type IndexOwner = u64;
-/// Owner of an index that is never given out again.
+/// Marks an index that is never reassigned.
 const RETIRED: u32 = u32::MAX;
-/// Number of owners of which one claim checks whether they are gone. Two would be enough to keep
-/// up with threads that come and go.
+/// Number of owners that each claim probes for liveness. Two would be enough to keep up with thread
+/// churn.
 const PROBES: usize = 4;
 
 struct ThreadTable {
-    /// Process that filled in the table.
+    /// Process that populated the table. A mismatch indicates a fork.
     pid: AtomicI32,
     owners: [AtomicU64; SLOTS],
     given: AtomicUsize,
-    /// Position at which the search for dead owners continues.
+    /// Where the next search for exited owners starts.
     cursor: AtomicUsize,
-    /// Number of threads that were given a shared stripe.
+    /// Number of threads assigned to a shared stripe.
     beyond: AtomicUsize,
 }
 
 static TABLE: ThreadTable = ThreadTable::new();
-/// Highest index ever given out. A drain reads no slots beyond it.
+/// Highest index ever assigned. A drain scans only up to this slot.
 static HIGHEST: AtomicU32 = AtomicU32::new(0);
 
 thread_local! {
     static INDEX: Local<u32> = const { Local::new(0) };
 }
 
-/// Returns the number of this thread's slot in every gate, counted from 1. Slots above [`SLOTS`]
-/// are shared with other threads. The first call of a thread makes a few system calls, the
-/// others read a thread-local variable. Never fails, never allocates, takes no lock.
+/// Returns this thread's 1-based slot index, which is the same for every gate. Slots above
+/// [`SLOTS`] are shared between threads. A thread's first call makes a few system calls; later
+/// calls read a thread-local variable. Never fails, allocates or locks.
 #[inline]
 pub fn thread_index() -> u32 {
     let index = INDEX.get();
@@ -66,7 +64,7 @@ fn claim() -> u32 {
         TABLE.pid.store(pid, SeqCst);
     }
     let index = TABLE.claim(tid, |owner| is_gone(pid, owner));
-    // Raised before the thread can count anything.
+    // Publish before this thread takes a permit, so that a drain scans its slot.
     HIGHEST.fetch_max(index, SeqCst);
     INDEX.set(index);
     index
@@ -83,8 +81,8 @@ impl ThreadTable {
         }
     }
 
-    /// Retires every index after a fork. The one surviving thread may have its index cached, and
-    /// there is no telling which index that is.
+    /// Retires every index after a fork. The surviving thread may have cached its index, and the
+    /// table cannot identify which one.
     fn retire_all(&self) {
         for owner in &self.owners[..self.given.load(Acquire).min(SLOTS)] {
             owner.store(u64::from(RETIRED), SeqCst);
@@ -99,7 +97,7 @@ impl ThreadTable {
     fn claim(&self, tid: u32, is_gone: impl Fn(u32) -> bool) -> u32 {
         let given = self.given.load(Acquire).min(SLOTS);
         for at in 0..given {
-            // An owner with this thread's id is this thread itself, or a thread that is gone.
+            // An entry with our thread ID belongs to this thread or to one that has exited.
             let seen = self.owners[at].load(Acquire);
             if seen as u32 == tid && self.take(at, seen, tid) {
                 return at as u32 + 1;
@@ -125,7 +123,7 @@ impl ThreadTable {
 }
 
 fn is_gone(pid: i32, tid: u32) -> bool {
-    // SAFETY: signal 0 only asks whether the thread is there.
+    // SAFETY: signal 0 is never delivered; it only checks that the thread exists.
     let answer = unsafe { libc::syscall(libc::SYS_tgkill, pid, tid, 0) };
     answer != 0 && std::io::Error::last_os_error().raw_os_error() == Some(libc::ESRCH)
 }
@@ -179,8 +177,8 @@ mod tests {
         let t = ThreadTable::new();
         t.claim(10, |_| false);
         let seen = t.owners[0].load(Relaxed);
-        // Another thread has found the owner gone. Before it takes the index, a new thread with
-        // the owner's id takes it.
+        // Another thread saw that the owner had exited. Before it can claim the index, a new thread
+        // with the same ID claims it.
         assert_eq!(t.claim(10, |_| false), 1);
         assert!(!t.take(0, seen, 12));
     }

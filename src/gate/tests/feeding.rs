@@ -1,4 +1,4 @@
-//! Tests of grants, heartbeats, epochs and clocks: what opens a gate, and for how long.
+//! Tests of grants, heartbeats, epochs and clocks.
 
 use super::*;
 use crate::waiting::wait_until;
@@ -28,7 +28,7 @@ fn a_lease_ends_by_itself_and_says_so_once() {
     assert!(
         matches!(r.events()[..], [GateEvent::AtRisk { epoch: 1, remaining_ns }] if remaining_ns <= HELD_1S / 3)
     );
-    // In the last tenth of the lease no write is let in, and writes in flight may still finish.
+    // In the last tenth of the TTL, new writes are rejected but in-flight writes may finish.
     r.pass(195);
     assert_eq!(r.refusal(), DenialReason::Expired);
     assert_eq!(r.events(), [GateEvent::Lost { epoch: 1, reason: DenialReason::Expired }]);
@@ -61,19 +61,19 @@ fn a_gate_whose_keeper_stalls_closes_within_the_leash() {
 
 #[test]
 fn the_longer_of_both_clocks_counts() {
-    // The machine is suspended: only BOOTTIME moves on.
+    // During a suspend, only BOOTTIME advances.
     let mut r = rig(&[("gate.leash_ms", "10000")]);
     r.grant(1, 10_000).unwrap();
     r.clock.suspend(11_000 * MS);
     assert_ne!(r.refusal(), DenialReason::NeverGranted);
-    // BOOTTIME runs at a twentieth of its speed: RAW ends the lease at the next tick.
+    // BOOTTIME runs at 1/20 speed, so RAW expires the lease on the next tick.
     let mut r = rig(&[]);
     r.grant(1, 10_000).unwrap();
     r.clock.slew(10_000 * MS, 500 * MS);
     r.tick();
     assert_eq!(r.refusal(), DenialReason::Expired);
-    // BOOTTIME is slewed as far as the kernel goes, and the publisher does not tick. The gate is
-    // closed before the lease ends by RAW.
+    // BOOTTIME is slewed by the kernel's maximum and the publisher does not tick. The gate still
+    // closes before the lease expires on RAW.
     let mut r = rig(&[("gate.leash_ms", "10000")]);
     r.grant(1, 1_000).unwrap();
     r.clock.slew(HELD_1S, HELD_1S * 9 / 10 - HELD_1S / 1_000);
@@ -109,8 +109,8 @@ fn a_heartbeat_that_waited_in_a_queue_renews_nothing() {
     let mut r = rig(&[]);
     let nonce = r.nonce();
     assert!(r.beat(1, 1_000, Some(nonce)).unwrap().grant.accepted);
-    // The process stops and its successor is promoted. Then the process goes on, and reads a
-    // heartbeat that was queued.
+    // The process is paused and a successor is promoted. The process then resumes and reads a
+    // queued heartbeat.
     r.clock.advance(10_000 * MS);
     let reply = r.beat(1, 1_000, Some(nonce)).unwrap();
     assert_eq!(
@@ -119,7 +119,7 @@ fn a_heartbeat_that_waited_in_a_queue_renews_nothing() {
     );
     r.tick();
     assert_eq!(r.refusal(), DenialReason::Expired);
-    // The nonce in the reply is valid: its lease counts from now.
+    // The nonce in the response is fresh, so the next TTL counts from now.
     assert!(r.beat(1, 1_000, Some(reply.next_nonce)).unwrap().grant.accepted);
     assert!(r.enter().is_ok());
 }
@@ -215,7 +215,7 @@ fn a_wild_epoch_locks_nobody_out() {
     }
     assert!(r.beat(10, 1_000, None).unwrap().grant.accepted);
     assert_eq!(r.grant(1 << 63, 1_000).unwrap_err().status(), Status::InvalidArgument);
-    // Grants of the node's own ledger are trusted: the epoch may rise by any step.
+    // Grants from the node's own ledger are trusted, so the epoch increase is not limited.
     assert!(r.grant(1 << 40, 1_000).unwrap().accepted);
 }
 
@@ -227,7 +227,7 @@ fn an_epoch_that_cannot_be_stored_does_not_open_the_gate() {
     assert_eq!(r.grant(2, 1_000).unwrap_err().status(), Status::Io);
     assert_eq!(r.enter().unwrap().epoch(), 1);
     assert!(r.grant(1, 1_000).unwrap().accepted, "a renewal stores nothing");
-    // Another node's epoch closes the gate before it is stored.
+    // Another node's epoch closes the gate without having to be persisted first.
     r.core.observe(3, "b", &mut r.events).unwrap();
     assert_eq!(r.refusal(), DenialReason::Superseded);
     assert_eq!(r.grant(3, 1_000).unwrap_err().status(), Status::Fenced);
@@ -263,7 +263,7 @@ fn settings_that_contradict_each_other_are_refused() {
     assert!("log_only".parse::<GateMode>().is_err());
 }
 
-/// Runs the fast modes on the machine's own clocks, and on the TSC where there is one.
+/// Exercises the fast-path modes on the system clocks, and on the TSC if available.
 #[test]
 fn the_real_clocks_open_and_close_a_gate() {
     let clock = crate::base::SystemClock;
@@ -280,7 +280,7 @@ fn the_real_clocks_open_and_close_a_gate() {
         let mut events = Vec::new();
         let mut core =
             Publisher::new(setup, &ClockReading::now(&clock, true), &mut events).unwrap();
-        // Learning the rate of the TSC would take a part of the short lease, and a pause the rest.
+        // Calibrate first: calibration plus a scheduling pause could outlast the short lease.
         wait_until("the TSC is calibrated", || {
             !core.wants_tsc()
                 || core.calibration.observe(&ClockReading::now(&clock, true)).is_some()

@@ -1,4 +1,4 @@
-//! Tests of the publisher and its writers under virtual time, so that no test sleeps.
+//! Publisher and writer tests. They use virtual time instead of sleeping.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod feeding;
@@ -11,7 +11,7 @@ use super::*;
 use crate::base::{Clock, Config, Error, Moment, Result, SeededRng, Status, VirtualClock};
 
 const MS: u64 = 1_000_000;
-/// Usable part of a lease of 1 s: 99/101 of it, as the clocks' possible error is taken off.
+/// Usable part of a 1 s TTL after the clock drift allowance.
 const HELD_1S: u64 = 1_000 * MS * 99 / 101;
 
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ impl EpochStore for FlakyEpochs {
     }
 }
 
-/// A gate on a virtual clock, ticked by hand.
+/// A gate with a virtual clock and manual ticks.
 struct GateRig {
     clock: VirtualClock,
     epochs: Arc<FlakyEpochs>,
@@ -84,7 +84,7 @@ impl GateRig {
         self.core.next_nonce(now, &mut self.rng)
     }
 
-    /// Lets `ms` milliseconds pass, with a tick whenever the publisher asks for one.
+    /// Advances time by `ms` milliseconds, ticking at the intervals the publisher requests.
     fn pass(&mut self, ms: u64) {
         let end = self.now().boottime_ns + ms * MS;
         while self.now().boottime_ns < end {

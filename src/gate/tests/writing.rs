@@ -1,4 +1,4 @@
-//! Tests of the writers' side: permits, write classes, modes, drains, and the end of a gate.
+//! Tests of permits, write classes, modes, drains and closing.
 
 use super::*;
 
@@ -74,8 +74,8 @@ fn a_drain_waits_for_every_permit_and_ends_the_epoch() {
     assert!(!r.core.cell().wait_idle(expired));
     let now = r.now();
     assert_eq!(r.core.end_drain(now, &mut r.events).unwrap_err().status(), Status::Timeout);
-    // The lease is still renewed during a drain, so writes in flight can be acknowledged.
-    // Another thread finishes one of them here.
+    // Renewal continues during a drain, so in-flight writes can be acknowledged. One of them
+    // finishes on another thread.
     r.pass(100);
     assert!(r.grant(1, 2_000).unwrap().accepted);
     assert_eq!(first.finish(), Verdict::Held);
@@ -220,7 +220,7 @@ fn a_forked_child_finds_every_gate_closed() {
     let mut disabled = rig(&[("gate.mode", "disabled")]);
     let mut permit = enter_slow(r.core.cell(), WriteClass::Client).unwrap();
     let (cell, other) = (r.core.cell(), disabled.core.cell());
-    // SAFETY: the child reads gates and leaves without running anything of the test process.
+    // SAFETY: the child only accesses gates, then exits without running any other test code.
     #[allow(unsafe_code)]
     let child = unsafe { libc::fork() };
     if child == 0 {
@@ -235,7 +235,7 @@ fn a_forked_child_finds_every_gate_closed() {
         };
     }
     let mut code = -1;
-    // SAFETY: waits for the child just made.
+    // SAFETY: `child` was just forked, and `code` is writable.
     #[allow(unsafe_code)]
     unsafe {
         libc::waitpid(child, &mut code, 0)
