@@ -1,12 +1,21 @@
-//! Admission of messages between nodes: only members are obeyed. A valid certificate alone is
-//! not enough.
+//! Admission control for peer messages.
 //!
-//! Any node may send [`PeerRequest::Probe`] and [`PeerRequest::Join`]. All other requests are
-//! for members, which are identified by name and data directory. A member that was away may not
-//! know the newest members yet. Before it accepts messages of an unknown node, it asks the
-//! members that it knows.
+//! A valid certificate does not prove membership: a removed node may still have one, and could
+//! disrupt Raft or submit commands. So the sender of every message is checked:
 //!
-//! A member's own requests are here as well, because their answers are admitted in the same way.
+//! 1. The sender must pass the checks of [`super::roster`], which detect removed, wiped, restored
+//!    and cloned data directories.
+//! 2. Any node may send [`PeerRequest::Probe`] and [`PeerRequest::Join`]. All other requests
+//!    require membership. A member is identified by its name and data directory.
+//! 3. A member that was offline may not know the current leader or a candidate. It rejects Raft
+//!    messages from an unknown node until a known member vouches for that node. A node that has no
+//!    membership yet accepts them, because it needs the log to learn the membership.
+//! 4. A message may raise the term by at most `TERM_STEP_MAX`, once the membership is known.
+//!
+//! To Raft a rejected message is a lost message, so rejections cannot violate its safety.
+//!
+//! Outgoing requests are also sent from this module, because their responses need the roster and
+//! term checks too. Otherwise a vote or acknowledgement from a wiped node could count in a quorum.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -28,20 +37,20 @@ use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
 
-/// Maximum step by which a message may raise this node's term. Terms rise by one with each
-/// election. A larger step comes from a broken sender, and could use up all terms.
+/// Maximum term increase that one message may cause. An election adds one, so a larger jump
+/// indicates a faulty sender, which could exhaust the term space.
 const TERM_STEP_MAX: u64 = 1 << 24;
-/// Time for which the confirmation of a member by another one is valid.
+/// How long a member's confirmation of an unknown node is cached.
 const VOUCHED_FOR: Duration = Duration::from_secs(60);
-/// Pause before the members are asked about the same node again.
+/// Delay before a failed membership query for the same node is retried.
 const ASK_AGAIN: Duration = Duration::from_millis(200);
-/// Timeout of a question to a member about a node.
+/// Timeout of one membership query.
 const VOUCH_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of unknown nodes in `strangers`. Others have to wait.
+/// Maximum number of unknown nodes tracked at once. Others are rejected until a slot is free.
 const STRANGERS_MAX: usize = 16;
 
 impl MemberCore {
-    /// Sends a request to a member, and checks that the answer comes from the member's disk.
+    /// Sends a request to a member, and verifies that the responder has that member's disk ID.
     pub async fn ask(
         self: &Arc<MemberCore>,
         to: &MemberIdentity,
@@ -51,6 +60,7 @@ impl MemberCore {
         timeout: Duration,
     ) -> Result<PeerResponse> {
         let (sender, answer) = self.ask_anybody(to, lane, ask, records, timeout).await?;
+        // Disk ID 0 denotes a seed or an initial member whose disk ID is not known yet.
         let expected = to.disk == 0 || sender.sighting.disk == to.disk;
         if !expected && !mutant!("any-voter-counts") {
             return Err(NodeRefusal::OtherDisk.error(&sender.name));
@@ -58,8 +68,8 @@ impl MemberCore {
         Ok(answer)
     }
 
-    /// Sends a request to the address of `to`, and returns the answer with the identity of the
-    /// node that gave it.
+    /// Sends a request to the address of `to` without verifying the responder's disk ID. Returns
+    /// the responder's identity and the response.
     pub async fn ask_anybody(
         self: &Arc<MemberCore>,
         to: &MemberIdentity,
@@ -68,7 +78,7 @@ impl MemberCore {
         records: &[Bytes],
         timeout: Duration,
     ) -> Result<(SenderIdentity, PeerResponse)> {
-        // openraft continues for a while after the end, and would stand for election.
+        // openraft keeps running briefly after the member stops, and must not campaign meanwhile.
         self.check_running()?;
         let body = wire::encode_request(&self.me, ask, records)?;
         let sent = now();
@@ -78,7 +88,7 @@ impl MemberCore {
             PeerRequest::Append { .. } if lane == MessageLane::Bulk => {
                 self.links.record_append(number_of(to.disk), sent.elapsed());
             }
-            // Their responses wait for no disk.
+            // These responses do not wait for a disk sync, so they measure the network round trip.
             PeerRequest::Append { .. }
             | PeerRequest::Keepalive { .. }
             | PeerRequest::Vote { pre: true, .. } => {
@@ -92,8 +102,9 @@ impl MemberCore {
         }
         check_answer(self, &sender, &answer)?;
         if let PeerResponse::Removed(failure) = answer {
-            // One member's word is enough: it has this from the log, and nothing undoes it. After a
-            // recovery the others may all be former members, who would go on without it.
+            // One member's report suffices, because a removal is committed and irreversible.
+            // Waiting for more is unsafe: after a forced recovery the remaining peers may all be
+            // former members, which would keep running as a separate cluster.
             let error = Error::from(failure);
             self.shared.observer.removed(&error);
             self.end(&error);
@@ -110,8 +121,8 @@ impl MemberCore {
         Err(error)
     }
 
-    /// Takes note that another member refuses this node. One member may be wrong. So this node
-    /// ends only when the leader refuses it, or when more than half of the other members do.
+    /// Records that a peer rejected this node. A single peer may have stale state, so this node
+    /// stops only when the leader or a majority of the other members reject it.
     pub fn refused_by(self: &Arc<MemberCore>, by: &SenderIdentity, why: &Error) {
         let mut refusals = self.refusals();
         refusals.insert(by.name.clone(), why.clone());
@@ -123,8 +134,8 @@ impl MemberCore {
         }
     }
 
-    /// Returns the number of other nodes whose refusals count: the other voters or, while no
-    /// members are known, the other founders or the seeds.
+    /// Returns the number of peers whose rejections count: the other voters or, while the
+    /// membership is unknown, the other initial members or the seeds.
     fn others(&self) -> usize {
         let members = self.raft().map_or(0, |raft| {
             let metrics = raft.server_metrics();
@@ -138,10 +149,10 @@ impl MemberCore {
         }
     }
 
-    /// Checks that messages of this sender may be accepted.
+    /// Checks the sender against the roster.
     ///
     /// # Errors
-    /// As [`NodeRefusal::error`].
+    /// See [`NodeRefusal::error`].
     pub fn admit(self: &Arc<MemberCore>, sender: &SenderIdentity) -> Result<()> {
         if self.is_noted(sender) {
             return Ok(());
@@ -149,15 +160,17 @@ impl MemberCore {
         self.admit_opening(sender, self.is_member(&sender.name, sender.sighting.disk))
     }
 
-    /// Returns whether the log already has this start of the sender. That is so for nearly all
-    /// messages.
+    /// Returns whether the roster already records this instance of the sender. This is the fast
+    /// path for nearly all messages.
     pub fn is_noted(&self, sender: &SenderIdentity) -> bool {
         self.shared.live().state.roster.is_known(&sender.name, &sender.sighting)
     }
 
-    /// As [`MemberCore::admit`], for a start that is not the last one in the log. A leader has
-    /// a member's start written to the log. `remember` adds the start to `admitted`; it is
-    /// false for nodes that are not members, so that they leave nothing behind.
+    /// Slow path of [`MemberCore::admit`], for a node instance that is not the latest one in the
+    /// roster. On the leader, also proposes a member's new instance for the roster.
+    ///
+    /// `remember` adds the instance to `admitted`. It is false for requests from non-members, so
+    /// that they cannot grow that set.
     fn admit_opening(
         self: &Arc<MemberCore>,
         sender: &SenderIdentity,
@@ -169,8 +182,9 @@ impl MemberCore {
             _ => None,
         };
         let opening = (number_of(sender.sighting.disk), sender.sighting.boot);
-        // Every message passes here before it counts. At the first message of a start, these
-        // are therefore the entries that the member acknowledged before that start.
+        // No message counts before it passes this check. So on an instance's first message, the
+        // match index covers only entries acknowledged before the restart. The sender's log must
+        // have contained all of them at startup.
         let acknowledged = match term {
             Some(term) if !self.admitted().contains(&opening) => {
                 self.acknowledged(term).get(&opening.0).copied().unwrap_or(0)
@@ -184,8 +198,8 @@ impl MemberCore {
             (roster.has(&sender.name, &sender.sighting), roster.has_no_room_for(&sender.name));
         drop(live);
         if let Err(refused) = checked {
-            // This member may have been away while the sender's disk was replaced, and still
-            // know the old disk. Then the other members are asked.
+            // The sender may have rejoined with a new disk while this member was offline, which
+            // makes the local roster stale. Query the other members before rejecting it.
             let replaced =
                 refused == NodeRefusal::OtherDisk && term.is_none() && is_vouched_for(self, sender);
             if !replaced {
@@ -212,8 +226,7 @@ impl MemberCore {
     }
 }
 
-/// Writes a start of a node to the log. While that is under way, further calls for the same
-/// start do nothing.
+/// Proposes a node instance for the roster, unless a proposal for it is already in flight.
 fn note_sighting(core: &Arc<MemberCore>, sender: &SenderIdentity) {
     let key = (sender.name.clone(), sender.sighting.boot);
     if !lock(&core.starts_being_written).insert(key.clone()) {
@@ -229,11 +242,11 @@ fn note_sighting(core: &Arc<MemberCore>, sender: &SenderIdentity) {
     }));
 }
 
-/// Checks that the sender may make this request.
+/// Authorizes a request.
 ///
 /// # Errors
-/// [`Status::Refused`] for a node that is not a member; [`Status::Unavailable`] while the
-/// members are being asked about it.
+/// [`Status::Refused`] for a non-member or a term that is too far ahead. [`Status::Unavailable`]
+/// for a Raft message from an unknown node that no member has vouched for yet.
 pub(super) fn check(
     core: &Arc<MemberCore>,
     sender: &SenderIdentity,
@@ -266,10 +279,10 @@ pub(super) fn check(
     }
 }
 
-/// Checks the term in a member's answer.
+/// Validates the term in a response.
 ///
 /// # Errors
-/// [`Status::Refused`] for a term that is too far ahead.
+/// [`Status::Refused`] if the term is too far ahead.
 fn check_answer(core: &MemberCore, sender: &SenderIdentity, answer: &PeerResponse) -> Result<()> {
     match answer {
         PeerResponse::HigherVote(ballot) | PeerResponse::Installed(ballot) => {
@@ -292,7 +305,7 @@ fn refuse(core: &MemberCore, sender: &SenderIdentity) -> Error {
 }
 
 fn check_term(core: &MemberCore, sender: &SenderIdentity, ballot: &StoredVote) -> Result<()> {
-    // A new node begins at term 0, whatever the cluster's term is.
+    // A joining node starts at term 0, so it has to accept any term.
     let step = ballot.term.saturating_sub(core.term());
     if step <= TERM_STEP_MAX || !core.knows_members() {
         return Ok(());
@@ -305,12 +318,11 @@ fn check_term(core: &MemberCore, sender: &SenderIdentity, ballot: &StoredVote) -
     Err(Error::new(Status::Refused, why))
 }
 
-/// Checks a node that acts as leader or candidate, and that this member does not know as a
-/// member.
+/// Checks a Raft message from a leader or candidate that is not in the local membership.
 fn check_stranger(core: &Arc<MemberCore>, sender: &SenderIdentity) -> Result<()> {
     let founders = &core.options.founders;
-    // While this node knows no members, it is joining a cluster or founding one with others. It
-    // must then accept the messages of their leader.
+    // A node without a membership is joining or bootstrapping. It can learn the membership only
+    // by accepting the leader's messages.
     let expected = founders.is_empty() || founders.iter().any(|(name, _)| *name == sender.name);
     if (expected && !core.knows_members()) || is_vouched_for(core, sender) {
         return Ok(());
@@ -322,8 +334,8 @@ fn check_stranger(core: &Arc<MemberCore>, sender: &SenderIdentity) -> Result<()>
     )))
 }
 
-/// Returns whether a member has lately confirmed that this node is one, too. If none has, the
-/// members are asked.
+/// Returns whether a member has recently confirmed the sender's membership. If not, starts a
+/// background query; the sender's retry picks up the result.
 fn is_vouched_for(core: &Arc<MemberCore>, sender: &SenderIdentity) -> bool {
     let key = (sender.name.clone(), sender.sighting.disk);
     let mut strangers = core.admission.strangers();
@@ -348,8 +360,8 @@ fn is_vouched_for(core: &Arc<MemberCore>, sender: &SenderIdentity) -> bool {
     false
 }
 
-/// Asks the known members whether a node is a member. If none of them answers, they may all
-/// have been replaced. Then the founders and seeds of this node's options are asked.
+/// Queries the known members for a node's membership. If none responds, they may all have been
+/// replaced, so the query falls back to the configured initial members and seeds.
 async fn ask_about(core: &Arc<MemberCore>, (name, disk): &(String, u128)) -> bool {
     let ConsensusOptions { founders, seeds, name: me, address, .. } = &core.options;
     let founders = founders.iter().filter(|(founder, _)| founder != name).cloned();

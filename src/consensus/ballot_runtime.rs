@@ -1,16 +1,17 @@
-//! [`BallotRuntime`]: openraft's runtime, with more time for votes.
+//! [`BallotRuntime`]: an openraft runtime wrapper that extends the vote timeout.
 
 use std::time::Duration;
 
 use openraft::{AsyncRuntime, OptionalSend};
 
-/// Time limit for the answer to a request for a vote. A voter answers after its disk has the vote,
-/// which takes a slow disk a second or more.
+/// Timeout of a vote request. A voter responds only after it has persisted its vote, which can take
+/// a second or more on a slow disk.
 pub(super) const BALLOT_LIMIT: Duration = Duration::from_secs(5);
 
-/// The runtime `R`, in which openraft waits longer for answers. Of itself it waits for votes only as
-/// long as `election_timeout_min`, so that members with slow disks never had a leader. All requests have
-/// time limits of their own.
+/// Wraps `R` and raises every relative timeout to at least [`BALLOT_LIMIT`].
+///
+/// By default openraft waits only `election_timeout_min` for votes, so a cluster with slow disks
+/// could never elect a leader. Other requests are unaffected, because each has its own timeout.
 #[derive(Debug)]
 pub(super) struct BallotRuntime<R>(R);
 

@@ -1,4 +1,4 @@
-//! Calls to other members. Their payloads are opaque here, and they need no leader and no quorum.
+//! RPCs with opaque payloads to other members. They need neither a leader nor a quorum.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::base::Result;
 pub struct MemberResponse {
     /// The member's node ID.
     pub name: String,
-    /// The address at which it was called.
+    /// The address that was called.
     pub address: String,
     /// The response and the round-trip time.
     pub result: Result<(Vec<u8>, Duration)>,

@@ -1,5 +1,4 @@
-//! Commands in the log's entries, and the replicated state that results from applying them: the
-//! ledger and the roster of nodes.
+//! Raft commands and the replicated state that they modify: the ledger and the node roster.
 
 use bytes::Bytes;
 
@@ -10,26 +9,24 @@ use crate::base::codec::{self, EnvelopeKind};
 use crate::base::{Error, Result, Status};
 use crate::ledger::{self, Event, Ledger, Outcome, Params};
 
-/// Maximum lengths of an encoded ledger entry and of an encoded roster change, bytes. All
-/// members skip longer ones. Neither number may ever change, because members with different
-/// limits would come to different states.
+/// Maximum encoded sizes of a ledger entry and of a roster change, in bytes. Every member skips
+/// larger commands. These limits must never change: members with different limits would diverge.
 const ENTRY_CAP: usize = 8 << 20;
 const NOTE_CAP: usize = 64 << 10;
-/// First byte of a command with a ledger entry.
+/// Tag byte of a command that contains a ledger entry.
 const OPERATIONS: u8 = 0;
-/// First byte of a command with a [`RosterChange`].
+/// Tag byte of a command that contains a [`RosterChange`].
 const NOTE: u8 = 1;
 
-/// A checked command: every member can decode it. Every command that this node proposes is made
-/// from a `RaftProposal`.
+/// A validated command that every member can decode. This node proposes only such commands.
 #[derive(Debug)]
 pub(super) struct RaftProposal(Bytes);
 
 impl RaftProposal {
-    /// Encodes a ledger entry with operations.
+    /// Encodes a ledger entry.
     ///
     /// # Errors
-    /// As [`ledger::LogEntry::log_into`].
+    /// See [`ledger::LogEntry::log_into`].
     pub fn operations(entry: &ledger::LogEntry) -> Result<RaftProposal> {
         let mut out = Vec::with_capacity(256);
         out.push(OPERATIONS);
@@ -40,13 +37,14 @@ impl RaftProposal {
     /// Encodes a roster change.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for an invalid node name, [`Status::Limit`] for a change
-    /// that is too long.
+    /// [`Status::InvalidArgument`] for an invalid node name, [`Status::Limit`] if the change is
+    /// too large.
     pub fn roster_change(note: &RosterChange) -> Result<RaftProposal> {
         note.check()?;
         let mut out = Vec::with_capacity(256);
         out.push(NOTE);
         codec::encode_into(EnvelopeKind::Meta, note, &mut out)?;
+        // Decode under the limit that applies on replicas, which would otherwise skip the command.
         match codec::decode::<RosterChange>(EnvelopeKind::Meta, &out[1..], NOTE_CAP) {
             Ok(again) if again == *note => Ok(RaftProposal(out.into())),
             _ => Err(Error::new(
@@ -56,14 +54,14 @@ impl RaftProposal {
         }
     }
 
-    /// Turns the proposal into a command.
+    /// Converts the proposal into a Raft command.
     pub fn command(self) -> RaftCommand {
         RaftCommand::new(self.0)
     }
 }
 
-/// The replicated state. The result of applying an entry depends only on this state and on the
-/// entry.
+/// The replicated state. Applying an entry is deterministic: the result depends only on this state
+/// and the entry.
 #[derive(Debug)]
 pub(super) struct ReplicatedState {
     pub ledger: Ledger,
@@ -76,14 +74,13 @@ impl ReplicatedState {
         ReplicatedState { ledger: Ledger::new(params), roster: Roster::default(), applied: None }
     }
 
-    /// Applies the command of the entry at `at`, and adds its results to `outcomes` and
-    /// `events`. Returns false when the command cannot be decoded. All members skip such a
-    /// command, because whether it can be decoded depends only on its bytes.
+    /// Applies the command at log position `at`, and appends its results to `outcomes` and
+    /// `events`. Returns false if the command is undecodable and was skipped. Skipping is safe
+    /// because decoding depends only on the bytes, so every member skips the same commands.
     ///
     /// # Errors
-    /// [`Status::DataCorrupt`] when the bytes are not those that were proposed,
-    /// [`Status::DataVersion`] for a command of a newer version, which other members may be
-    /// able to apply.
+    /// [`Status::DataCorrupt`] if the bytes differ from those proposed. [`Status::DataVersion`] for
+    /// a command in a newer format, which must not be skipped because other members may apply it.
     pub fn apply(
         &mut self,
         at: LogPosition,
@@ -117,9 +114,8 @@ impl ReplicatedState {
         Ok(read.is_some())
     }
 
-    /// Applies a roster change.
     fn apply_roster_change(&mut self, note: RosterChange) {
-        // The cluster's parameters replace those of this member's settings, so that all members
+        // The bootstrap command's parameters override the local configuration, so that all members
         // start from the same state.
         if let RosterChange::Founded { params, .. } = &note
             && self.roster.lineage() == 0
@@ -138,7 +134,7 @@ impl ReplicatedState {
     }
 }
 
-/// Returns a command with each kind of roster change.
+/// Returns one encoded command for each kind of roster change.
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 pub(crate) fn sample_commands() -> Vec<Vec<u8>> {
@@ -159,7 +155,7 @@ pub(crate) fn sample_commands() -> Vec<Vec<u8>> {
     changes.iter().map(command).collect()
 }
 
-/// Returns whether the bytes are a command that can be applied.
+/// Returns whether the bytes decode and apply as a command.
 #[cfg(test)]
 pub(crate) fn is_command(bytes: &[u8]) -> bool {
     let mut state = ReplicatedState::new(Params::default());

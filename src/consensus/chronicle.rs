@@ -1,24 +1,24 @@
-//! [`ClusterChronicle`]: changes of the leader and of the members, in words for operators.
+//! [`ClusterChronicle`]: describes leader and membership changes for operators.
 
 use std::collections::BTreeMap;
 
 use super::encoding::LogPosition;
 use super::types::StoredMembership;
 
-/// Leader and members of the cluster as operators were last told of them.
+/// The leader and membership that were last reported.
 #[derive(Default)]
 pub(super) struct ClusterChronicle {
-    /// Number of the last leader, and its term.
+    /// Raft ID and term of the last leader.
     leader: Option<(u64, u64)>,
-    /// Entry of the log with the members below.
+    /// Log position of the membership in `members`.
     seated_at: Option<LogPosition>,
-    /// Names of the members, and whether each has a vote.
+    /// Member names, each mapped to whether the member is a voter.
     members: BTreeMap<String, bool>,
 }
 
 impl ClusterChronicle {
-    /// Returns a sentence for each change since the last call. Every member says the same of one
-    /// change. The members that this node finds when it starts are no change.
+    /// Returns one message per change since the last call. All members describe a change with the
+    /// same text. The membership found at startup is not reported.
     pub fn changes(
         &mut self,
         leader: Option<u64>,

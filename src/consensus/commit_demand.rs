@@ -1,7 +1,9 @@
-//! [`CommitDemand`]: which followers have to learn at once that entries are committed.
+//! [`CommitDemand`]: tracks which followers need commit index updates immediately.
 //!
-//! A commit needs no message of its own where nobody waits for it: the next entries carry it. Each
-//! follower says in its answers whether it can wait, and [`MergedCommits`] holds its messages back.
+//! A separate message for every commit is wasted on a follower where no caller is waiting, because
+//! the next append carries the commit index anyway. Each follower reports in its append responses
+//! whether it can wait. If so, [`MergedCommits`] defers its updates until the next append or
+//! heartbeat. This only delays when the follower applies entries, so it does not affect safety.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -19,17 +21,17 @@ use super::types::TypeConfig;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 
-/// Time for which a follower needs commits at once after it has passed a caller's request on.
+/// How long a follower needs immediate commit updates after it forwards a caller's request.
 const IN_USE: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 struct FollowerDemand {
     can_wait: bool,
-    /// Time of the follower's last request for a caller.
+    /// When the follower last forwarded a caller's request.
     asked_at: Option<Instant>,
 }
 
-/// Demand of this member while it follows, and that of the others while it leads.
+/// This member's own demand as a follower, and its followers' demand as the leader.
 #[derive(Default)]
 pub(super) struct CommitDemand {
     used_at: Mutex<Option<Instant>>,
@@ -37,50 +39,52 @@ pub(super) struct CommitDemand {
 }
 
 impl CommitDemand {
-    /// On a follower: notes that a caller's request is passed on to the leader.
+    /// On a follower: records that a caller's request is being forwarded to the leader.
     pub fn note_use(&self) {
         *lock(&self.used_at) = Some(now());
     }
 
-    /// On a follower: returns whether callers have used this member lately.
+    /// On a follower: returns whether a caller has used this member recently.
     pub fn is_in_use(&self) -> bool {
         lock(&self.used_at).is_some_and(|at| at.elapsed() < IN_USE)
     }
 
-    /// On the leader: notes that a follower has passed a caller's request on.
+    /// On the leader: records that a follower has forwarded a caller's request.
     pub fn note_request(&self, follower: u64) {
         let demand = FollowerDemand { can_wait: false, asked_at: Some(now()) };
         lock(&self.followers).insert(follower, demand);
     }
 
-    /// On the leader: notes a follower's answer to a message that was sent at `sent`. An answer
-    /// from before the follower's last request no longer counts.
+    /// On the leader: records a follower's response to an append sent at `sent`. `can_wait` is
+    /// stale, and treated as false, if the append predates the follower's last forwarded request.
     pub fn note_answer(&self, follower: u64, sent: Instant, can_wait: bool) {
         let mut followers = lock(&self.followers);
         let demand = followers.entry(follower).or_default();
         demand.can_wait = can_wait && demand.asked_at.is_none_or(|at| at < sent);
     }
 
-    /// On the leader: returns whether nobody at a follower waits for commits.
+    /// On the leader: returns whether commit updates to this follower may be deferred.
     pub fn can_wait(&self, follower: u64) -> bool {
         mutant!("commit-held-back")
             || lock(&self.followers).get(&follower).is_some_and(|demand| demand.can_wait)
     }
 }
 
-/// openraft's append requests to one follower. Those without entries only tell it what is
-/// committed. While the follower can wait, they are held back until the next entries replace them,
-/// or the next heartbeat wakes the follower anyway.
+/// Coalesces commit index updates in openraft's append stream to one follower.
 ///
-/// None may be left out for good. Their answers keep the leader's lease while the follower is busy,
-/// and openraft slows down a stream that ends with unanswered requests.
+/// An append without entries only carries the commit index. While the follower can wait, such a
+/// request is deferred until a later append supersedes it or the next heartbeat is due.
+///
+/// A deferred request that is not superseded must eventually be sent. The responses maintain the
+/// leader lease while the follower is busy, and openraft backs off if a stream closes with
+/// unacknowledged requests.
 pub(super) struct MergedCommits<S> {
     input: Fuse<S>,
     core: Arc<MemberCore>,
     follower: u64,
     held: Option<AppendEntriesRequest<TypeConfig>>,
-    /// Time of the next heartbeat. Stays set when entries replace the request, so that a busy
-    /// stream rarely sets a timer.
+    /// Fires at the next heartbeat. Stays armed when an append supersedes the deferred request, so
+    /// that a busy stream rarely creates a timer.
     limit: Option<Pin<Box<Sleep>>>,
 }
 

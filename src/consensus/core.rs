@@ -1,4 +1,4 @@
-//! [`MemberCore`]: the state that all parts of a member share.
+//! [`MemberCore`]: the state shared by all tasks of a member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -32,7 +32,7 @@ use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
 use crate::ledger::{Op, Outcome, Request};
 
-/// Role of this node, as far as the node knows.
+/// This node's view of its own role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RaftRole {
     Leader {
@@ -41,20 +41,20 @@ pub(super) enum RaftRole {
     Follower {
         leader: u64,
     },
-    /// The node knows no leader.
+    /// No leader is known.
     Leaderless,
 }
 
-/// State of a node that this member does not know as a member.
+/// Verification state of a node that is not in the local membership.
 #[derive(Clone, Copy)]
 pub(super) enum VouchState {
-    /// The members are being asked about the node.
+    /// A membership query is in progress.
     Asked,
-    /// A member has confirmed at this time that the node is a member.
+    /// A member confirmed the node's membership at this time.
     Vouched(Instant),
 }
 
-/// Nodes that this member does not know as members, and numbers of refused messages.
+/// Verification state of unknown nodes, and counters of rejected messages.
 #[derive(Default)]
 pub(super) struct AdmissionState {
     strangers: Mutex<BTreeMap<(String, u128), VouchState>>,
@@ -64,12 +64,11 @@ pub(super) struct AdmissionState {
 
 impl AdmissionState {
     pub fn strangers(&self) -> MutexGuard<'_, BTreeMap<(String, u128), VouchState>> {
-        // Only single insertions and removals happen under this lock, so a panic leaves the map
-        // intact.
+        // Poisoning is harmless: no update under this lock can leave the map inconsistent.
         lock(&self.strangers)
     }
 
-    /// Returns the number of refused messages of other nodes, by reason.
+    /// Returns the number of rejected peer messages, by reason.
     pub fn turned_away(&self) -> BTreeMap<&'static str, u64> {
         let counts = [("not_member", &self.not_member), ("term", &self.term)];
         counts.into_iter().map(|(why, n)| (why, n.load(Relaxed))).filter(|(_, n)| *n > 0).collect()
@@ -89,32 +88,32 @@ pub(super) struct MemberCore {
     pub raft: OnceLock<Raft>,
     pub election: Mutex<ElectionState>,
     pub links: Links,
-    /// Notified when a connection to another member has closed.
+    /// Notified when a peer connection closes.
     pub connection_lost: Notify,
-    /// Time at which this member sends its next heartbeat while it leads.
+    /// On the leader: when the next heartbeat is due.
     heartbeat_due: Mutex<Option<Instant>>,
-    /// The term and, for each member, the index after the last entry that the member has
-    /// acknowledged to this leader in that term.
+    /// A term, and for each member the index after the last entry that it acknowledged to this
+    /// leader in that term.
     acknowledged: Mutex<(u64, BTreeMap<u64, u64>)>,
-    /// Member number and boot number of each start that was admitted. Entries that a member
-    /// acknowledges after that are not compared with the log that it had at its start.
+    /// Raft ID and boot ID of each admitted node instance. Entries acknowledged after admission
+    /// must not be compared with the log end that the instance reported at startup.
     admitted: Mutex<BTreeSet<(u64, u64)>>,
-    /// Errors with which other members refuse this node, by the names of those members.
+    /// Errors with which peers currently reject this node, by peer name.
     refusals: Mutex<BTreeMap<String, Error>>,
-    /// Set once the cluster's first command is known to have been applied.
+    /// Set once the bootstrap command is known to be applied.
     founded: AtomicBool,
-    /// Set while the cluster's first command is being proposed.
+    /// Set while the bootstrap command is being proposed.
     pub declaring: AtomicBool,
-    /// Name and boot number of each node whose start is being written to the log.
+    /// Name and boot ID of each node instance whose roster change is being proposed.
     pub starts_being_written: Mutex<BTreeSet<(String, u64)>>,
-    /// Reason why this node has stopped taking part in the cluster.
+    /// Why this member stopped; `None` while it is running.
     ended: watch::Sender<Option<Error>>,
     pub incoming: tokio::sync::Mutex<Option<IncomingSnapshot>>,
-    /// Admission of nodes that this member does not know as members.
+    /// Admission state for nodes outside the local membership.
     pub admission: AdmissionState,
-    /// Number of the next snapshot transfer, which makes the transfer's id unique.
+    /// Counter that makes snapshot transfer IDs unique.
     pub transfers: AtomicU64,
-    /// Number of leaders that this member has seen since it was opened.
+    /// Number of leaders that this member has seen since startup.
     pub leader_changes: AtomicU64,
 }
 
@@ -146,8 +145,8 @@ impl MemberCore {
             connection_lost: Notify::new(),
             heartbeat_due: Mutex::default(),
             acknowledged: Mutex::default(),
-            // This start counts as admitted: entries that the node itself adds to its log must
-            // not be compared with the log that it had at its start.
+            // Admit this instance up front: entries that it appends from now on must not be
+            // compared with its log end at startup.
             admitted: Mutex::new(BTreeSet::from([(number_of(options.disk), sighting.boot)])),
             refusals: Mutex::default(),
             founded: AtomicBool::new(false),
@@ -162,7 +161,7 @@ impl MemberCore {
         }
     }
 
-    /// Checks that this node still takes part in the cluster. The error is the reason why not.
+    /// Fails with the stop reason if this member has stopped.
     pub fn check_running(&self) -> Result<()> {
         self.ended.borrow().as_ref().map_or(Ok(()), |why| Err(why.clone()))
     }
@@ -185,17 +184,18 @@ impl MemberCore {
         }
     }
 
-    /// Returns whether this node leads and a majority has answered it lately. In openraft a leader
-    /// that no majority answers remains the leader. It accepts nothing more, and may have been
-    /// replaced.
+    /// Returns whether this node is the leader and a quorum has responded recently.
+    ///
+    /// An openraft leader does not step down when it loses its quorum. It accepts no more
+    /// proposals, and may already have been replaced.
     pub fn leads_majority(&self) -> bool {
         let timing = self.options.timing;
         let limit = timing.election_max + timing.heartbeat + self.links.longest_round_trip() * 2;
         self.quorum_silence().is_some_and(|silence| silence < limit)
     }
 
-    /// Returns the age of the last request that a quorum has acknowledged; `None` if there is none,
-    /// or this node does not lead.
+    /// Returns the age of the last request that a quorum acknowledged. Returns `None` if there is
+    /// no such request or this node is not the leader.
     pub fn quorum_silence(&self) -> Option<Duration> {
         let metrics = self.raft().ok()?.metrics();
         let metrics = metrics.borrow_watched();
@@ -208,9 +208,10 @@ impl MemberCore {
         metrics.last_quorum_acked.map(|at| at.elapsed())
     }
 
-    /// Submits an operation whose caller repeats a release that is lost. A release that frees its
-    /// lock is answered at once if this node leads. It is in the queue then, ahead of everything
-    /// that is submitted later.
+    /// Submits an operation, allowing early acknowledgement; see [`super::early_releases`].
+    ///
+    /// On the leader, a release that frees its lock is acknowledged as soon as it is queued. The
+    /// caller must retry the release if it is lost.
     pub fn submit_early(
         &self,
         request: Request,
@@ -221,39 +222,42 @@ impl MemberCore {
         let Some(release) = self.begin_release(&request) else {
             return self.queue.submit(request, timeout, forwarding, done);
         };
+        // Queue before acknowledging, so that the caller's next operation is ordered after the
+        // release.
         self.queue.submit(request, timeout, Forwarding::Plain, Box::new(move |_| drop(release)));
         done(Ok(Outcome::Released { left: 0 }));
     }
 
-    /// Notes a release that may be answered before it is applied; `None` for other operations.
+    /// Registers a release that qualifies for early acknowledgement. Returns `None` otherwise.
     fn begin_release(&self, request: &Request) -> Option<EarlyRelease> {
         let Op::Release { key, token } = &request.op else { return None };
         if !self.leads_majority() {
             return None;
         }
-        // Noted before the ledger is read: a release leaves this list after it is applied.
+        // Register before reading the ledger. A release is unregistered only after it is applied,
+        // so a duplicate is detected either here or by the ledger check below.
         let release = self.early_releases.begin(*token)?;
         let live = self.shared.live();
         let ledger = &live.state.ledger;
-        // A release that was applied before and is repeated frees nothing, even if the session took
-        // the lock twice.
+        // A retry of an applied release is deduplicated and frees nothing, even if the session
+        // acquired the lock twice and so still holds it.
         let frees = ledger.frees(key, request.session, *token)
             && !ledger.was_asked(request.session, request.seq);
         frees.then_some(release)
     }
 
-    /// On the leader: notes that a heartbeat was sent. Returns the time of the next one.
+    /// On the leader: records that a heartbeat was sent, and returns when the next one is due.
     pub fn note_heartbeat(&self) -> Instant {
         *lock(&self.heartbeat_due).insert(now() + self.options.timing.heartbeat)
     }
 
-    /// On the leader: returns the time of the next heartbeat.
+    /// On the leader: returns when the next heartbeat is due.
     pub fn next_heartbeat(&self) -> Instant {
         lock(&self.heartbeat_due).unwrap_or_else(now)
     }
 
-    /// Returns whether the cluster's first command has been applied here. Nothing else is proposed
-    /// before it. The first call that finds it applied tells the transport and the observer.
+    /// Returns whether the bootstrap command is applied locally. No operation is proposed before
+    /// then. The first call that returns true notifies the transport and the observer.
     pub fn is_founded(&self) -> bool {
         if !self.founded.load(Relaxed) {
             let (lineage, former) = {
@@ -271,24 +275,24 @@ impl MemberCore {
         true
     }
 
-    /// On a follower: returns whether somebody here waits for what the leader commits.
+    /// On a follower: returns whether a local caller is waiting for commits.
     pub fn needs_commits(&self) -> bool {
         self.commit_demand.is_in_use() || self.shared.observer.needs_commits()
     }
 
-    /// Returns the member with this number.
+    /// Looks up a member by Raft ID.
     pub fn member(&self, number: u64) -> Option<MemberIdentity> {
         let metrics = self.raft().ok()?.server_metrics();
         let metrics = metrics.borrow_watched();
         metrics.membership_config.get_node(&number).cloned()
     }
 
-    /// Returns whether a node is a member, by its name and data directory.
+    /// Returns whether a node with this name and disk ID is a member.
     pub fn is_member(&self, name: &str, disk: u128) -> bool {
         self.member(number_of(disk)).is_some_and(|member| member.name == name)
     }
 
-    /// The members, as far as this node knows them.
+    /// Returns the latest locally known membership, which may be uncommitted.
     pub fn members(&self) -> Vec<MemberIdentity> {
         let Ok(raft) = self.raft() else { return Vec::new() };
         let metrics = raft.server_metrics();
@@ -296,13 +300,13 @@ impl MemberCore {
         metrics.membership_config.nodes().map(|(_, member)| member.clone()).collect()
     }
 
-    /// The highest term that this node has voted in or heard of.
+    /// Returns the highest term that this node has seen.
     pub fn term(&self) -> u64 {
         self.raft().map_or(0, |raft| raft.server_metrics().borrow_watched().vote.leader_id.term)
     }
 
-    /// Returns whether a member is a voter, according to the last change that this node knows to be
-    /// committed. A later one may be undone.
+    /// Returns whether a member is a voter in the last membership known to be committed. A later,
+    /// uncommitted membership could still be rolled back.
     pub fn is_voter(&self, number: u64) -> bool {
         let Ok(raft) = self.raft() else { return false };
         let metrics = raft.server_metrics();
@@ -310,7 +314,7 @@ impl MemberCore {
         metrics.committed_membership_config.membership().voter_ids().any(|voter| voter == number)
     }
 
-    /// Returns whether this node is the only voter. Then nobody else adds entries to the log.
+    /// Returns whether this node is the sole voter, in which case no other node appends entries.
     pub fn is_alone(&self) -> bool {
         let Ok(raft) = self.raft() else { return false };
         let metrics = raft.server_metrics();
@@ -318,20 +322,19 @@ impl MemberCore {
         metrics.membership_config.membership().voter_ids().eq([self.number])
     }
 
-    /// Returns whether this node knows the members of its cluster.
+    /// Returns whether this node has a membership yet.
     pub fn knows_members(&self) -> bool {
         self.raft().is_ok_and(|raft| {
             raft.server_metrics().borrow_watched().membership_config.nodes().next().is_some()
         })
     }
 
-    /// Returns the errors with which other members refuse this node, by the names of those
-    /// members.
+    /// Returns the errors with which peers reject this node, by peer name.
     pub fn refusals(&self) -> MutexGuard<'_, BTreeMap<String, Error>> {
         lock(&self.refusals)
     }
 
-    /// Returns the reasons why other members refuse this node, by the names of those members.
+    /// Returns the messages of [`MemberCore::refusals`].
     pub fn refusal_texts(&self) -> BTreeMap<String, String> {
         self.refusals().iter().map(|(name, why)| (name.clone(), why.message().to_owned())).collect()
     }
@@ -340,8 +343,8 @@ impl MemberCore {
         lock(&self.admitted)
     }
 
-    /// Returns, for each follower, the index after the last entry that it has acknowledged to
-    /// this leader in this term.
+    /// Returns, for each follower, the index after the last entry that it acknowledged to this
+    /// leader in `term`.
     pub fn acknowledged(&self, term: u64) -> BTreeMap<u64, u64> {
         let mut kept = lock(&self.acknowledged);
         if kept.0 != term {
@@ -359,7 +362,7 @@ impl MemberCore {
         kept.1.clone()
     }
 
-    /// On the leader: writes a roster change to the log, and waits until it is applied here.
+    /// On the leader: proposes a roster change, and waits until it is applied locally.
     pub async fn write_roster_change(&self, note: &RosterChange) -> Result<()> {
         let command = RaftProposal::roster_change(note)?.command();
         let (tell, told) = tokio::sync::oneshot::channel();
@@ -374,9 +377,11 @@ impl MemberCore {
         }
     }
 
-    /// Ends this node's part in the cluster, until the node is opened again.
+    /// Stops this member's participation in the cluster until it is reopened. The first reason
+    /// wins.
     pub fn end(&self, why: &Error) {
-        // openraft buries a log failure in its own details, and C callers see only 256 bytes.
+        // Report a log failure directly: openraft wraps it in a long message, and C callers see
+        // only the first 256 bytes.
         let failure =
             (why.status() == Status::Poisoned).then(|| self.shared.log.failure()).flatten();
         let failure = failure.map(|cause| {

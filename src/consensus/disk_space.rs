@@ -1,9 +1,9 @@
-//! [`DiskSpace`]: lets a member live with a full disk. The member then accepts no new sessions
-//! or locks, and its writes wait until there is space.
+//! [`DiskSpace`]: keeps a member running on a full disk. The member rejects new sessions and locks,
+//! and its writes block until space is available.
 //!
-//! A write that fails for want of space, file descriptors or memory has not begun, so it can
-//! safely be repeated. The member must not end because of it: the disks of all members tend to
-//! fill up together, so a short lack of space would end the whole cluster.
+//! A write that fails for lack of space, file descriptors or memory has not started, so retrying
+//! it is safe. The failure must not be fatal: the disks of all members tend to fill up together,
+//! so a brief shortage would stop the whole cluster.
 
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
@@ -16,46 +16,46 @@ use crate::base::{Error, Result, Status};
 use crate::store::disk::Disk;
 use crate::store::{SpaceReserve, is_shortage};
 
-/// Pause before a write that could not begin is tried again.
+/// Delay before retrying a write that failed for lack of resources.
 const AGAIN: Duration = Duration::from_millis(100);
-/// Minimum time between two attempts of a leader with a full disk to hand over. The other disks
-/// may be full as well.
+/// Minimum interval between leadership transfers caused by a full disk. The other members' disks
+/// may be full too.
 const HAND_OVER_AGAIN: Duration = Duration::from_secs(30);
-/// Time for which a leader with a full disk goes on as before after it began to hand over.
+/// How long a leader with a full disk keeps accepting new work after it starts a transfer.
 const HAND_OVER: Duration = Duration::from_secs(1);
-/// Pause before a log segment that could not be prepared for want of space is tried again.
+/// Delay before retrying a log segment preallocation that failed for lack of space.
 const PREPARE_AGAIN: Duration = Duration::from_millis(500);
 
 struct DiskSpaceState {
     began: Instant,
     reserve: Mutex<SpaceReserve>,
-    /// Time of the last failure to prepare the log's next segment for want of space; `None`
-    /// once a segment was prepared.
+    /// When segment preallocation last failed for lack of space. Cleared by a successful one.
     short: Mutex<Option<Instant>>,
-    /// Time at which this member last began to hand over the leadership for want of space.
+    /// When this member last started a leadership transfer because its disk was full.
     handed_over: Mutex<Option<Instant>>,
     stopped: Mutex<bool>,
     stop: Condvar,
     segment_bytes: u64,
 }
 
-/// Free space for a member's data. Clones share one state. The default value neither checks the
-/// space nor waits for it; it is for simulations, which have one thread.
+/// Free-space monitor for a member's data directory. Clones share their state.
+///
+/// The default value never checks or waits for space. It is meant for single-threaded simulations.
 #[derive(Clone, Default)]
 pub struct DiskSpace(Option<Arc<DiskSpaceState>>);
 
-/// Returns whether an operation could not begin for want of space, file descriptors or memory.
+/// Returns whether an operation failed to start for lack of space, file descriptors or memory.
 pub(super) fn lacks_room(error: &Error) -> bool {
     error.status() == Status::Limit && is_shortage(error.os_errno())
 }
 
-/// Behaviour of a leader whose disk is full, see [`DiskSpace::as_leader`].
+/// What a leader does while its disk is full; see [`DiskSpace::as_leader`].
 pub(super) enum FullDiskAction {
-    /// Hands over to another member.
+    /// Start a leadership transfer.
     HandsOver,
-    /// Goes on as before while it hands over.
+    /// Keep accepting work while the transfer is in progress.
     GoesOn,
-    /// Refuses new sessions and locks, because no other member has taken over.
+    /// Reject new sessions and locks, because no other member has taken over.
     Refuses,
 }
 
@@ -66,8 +66,7 @@ impl DiskSpaceState {
 }
 
 impl DiskSpace {
-    /// Watches the space of the data directory `disk`, whose log has segments of
-    /// `segment_bytes`.
+    /// Monitors the data directory `disk`. `segment_bytes` is the size of a log segment.
     pub fn new(disk: Arc<dyn Disk>, segment_bytes: u64) -> DiskSpace {
         let reserve = SpaceReserve::new(disk, segment_bytes).into();
         let (short, handed_over, stopped, stop) = Default::default();
@@ -82,8 +81,7 @@ impl DiskSpace {
         })))
     }
 
-    /// Checks the free space. Returns the error for new sessions and locks if there is too
-    /// little.
+    /// Returns the error with which to reject new sessions and locks, if free space is too low.
     pub(super) fn refusal(&self, snapshot_bytes: u64) -> Option<Error> {
         let inner = self.0.as_ref()?;
         let mut reserve = lock(&inner.reserve);
@@ -91,13 +89,13 @@ impl DiskSpace {
         reserve.check_space(inner.now_ns()).then(|| reserve.refusal())
     }
 
-    /// Returns whether there is too little space for new sessions and locks.
+    /// Returns whether free space is too low for new sessions and locks.
     pub(super) fn is_full(&self) -> bool {
         self.0.as_ref().is_some_and(|inner| lock(&inner.reserve).check_space(inner.now_ns()))
     }
 
-    /// Returns how a leader whose disk is full behaves now. It hands over first, because
-    /// another member may have space.
+    /// Decides what a leader with a full disk does now. It first tries to transfer leadership,
+    /// because another member may have space.
     pub(super) fn as_leader(&self) -> FullDiskAction {
         let Some(inner) = &self.0 else { return FullDiskAction::Refuses };
         let mut last = lock(&inner.handed_over);
@@ -111,8 +109,8 @@ impl DiskSpace {
         }
     }
 
-    /// Runs `body`, and repeats it while it fails for want of space and the member has not
-    /// ended. Blocks, so it must not be called on the consensus thread.
+    /// Runs `body`, and retries on a resource shortage until the member stops. Blocks, so it must
+    /// not be called on the consensus thread.
     pub(super) fn retry_while_full<T>(&self, mut body: impl FnMut() -> Result<T>) -> Result<T> {
         loop {
             let lack = match (body(), &self.0) {
@@ -120,6 +118,7 @@ impl DiskSpace {
                 (done, _) => return done,
             };
             let (error, inner) = lack;
+            // If deleting the ballast file freed space, retry immediately.
             if !lock(&inner.reserve).release_ballast(&error, inner.now_ns())? {
                 let waited =
                     inner.stop.wait_timeout_while(lock(&inner.stopped), AGAIN, |stopped| !*stopped);
@@ -130,7 +129,7 @@ impl DiskSpace {
         }
     }
 
-    /// Ends all waits for space, because the member ends.
+    /// Aborts all waits for space. Called when the member stops.
     pub(super) fn stop(&self) {
         if let Some(inner) = &self.0 {
             *lock(&inner.stopped) = true;
@@ -138,14 +137,14 @@ impl DiskSpace {
         }
     }
 
-    /// Returns whether the log's next segment may be prepared now.
+    /// Returns whether the next log segment may be preallocated now.
     pub(super) fn may_prepare(&self) -> bool {
         self.0.as_ref().is_none_or(|inner| {
             lock(&inner.short).is_none_or(|at| now().saturating_duration_since(at) >= PREPARE_AGAIN)
         })
     }
 
-    /// Takes note of the result of preparing the log's next segment.
+    /// Records the result of preallocating the next log segment.
     pub(super) fn prepared(&self, done: &Result<()>) {
         let Some(inner) = &self.0 else { return };
         let lack = done.as_ref().err().filter(|error| lacks_room(error));
@@ -161,14 +160,14 @@ impl DiskSpace {
         }
     }
 
-    /// Returns whether there was no space for the log's next segment. A snapshot is then made
-    /// early, so that the log can use an old segment again.
+    /// Returns whether the last segment preallocation failed for lack of space. This triggers an
+    /// early snapshot, so that the log can recycle an old segment.
     pub(super) fn is_short(&self) -> bool {
         self.0.as_ref().is_some_and(|inner| lock(&inner.short).is_some())
     }
 
-    /// Returns the size of the log since the last snapshot from which on an early snapshot
-    /// helps, bytes.
+    /// Returns the log growth since the last snapshot, in bytes, that makes an early snapshot
+    /// worthwhile.
     pub(super) fn helps_after(&self) -> u64 {
         self.0.as_ref().map_or(u64::MAX, |inner| inner.segment_bytes / 4)
     }

@@ -1,4 +1,16 @@
-//! [`EarlyReleases`]: releases that this leader has answered before they are applied.
+//! Early acknowledgement of lock releases.
+//!
+//! Waiting for a release to commit would add a quorum round trip and a disk sync to every unlock.
+//! So the leader acknowledges a release as soon as it is queued, provided that it frees the lock
+//! in the applied state and a quorum has responded recently. [`EarlyReleases`] tracks each such
+//! release until it is applied or lost.
+//!
+//! - Mutual exclusion holds, because the lock is granted again only after the release is applied.
+//!   A release that is lost with its leader leaves the lock held, and the caller must retry it.
+//! - The release is queued before it is acknowledged, so later acquisitions are ordered after it.
+//! - A linearizable read waits for the releases that were pending when it started, so it observes
+//!   every acknowledged release that was not lost. See [`super::serve::read_index`].
+//! - Only the first release of a grant is acknowledged early. A duplicate goes through the log.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -9,28 +21,28 @@ use crate::base::Token;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 
-/// Tokens of the grants whose releases were answered and are neither applied nor lost.
+/// Fencing tokens of the releases that are acknowledged but neither applied nor lost yet.
 #[derive(Default)]
 pub(super) struct EarlyReleases {
     tokens: Mutex<BTreeSet<Token>>,
     settled: Notify,
 }
 
-/// One of the [`EarlyReleases`]. Dropped when the release is applied or lost.
+/// Guard for one pending release. Dropped when the release is applied or lost.
 pub(super) struct EarlyRelease {
     releases: Arc<EarlyReleases>,
     token: Token,
 }
 
 impl EarlyReleases {
-    /// Notes the release of a grant. `None` if a release of the same grant was answered before: the
-    /// second one has to learn that the session no longer holds the lock.
+    /// Registers the release of a grant. Returns `None` if one is already pending: the duplicate
+    /// must go through the log to report that the session no longer holds the lock.
     pub fn begin(self: &Arc<EarlyReleases>, token: Token) -> Option<EarlyRelease> {
         let is_new = lock(&self.tokens).insert(token) || mutant!("second-release-answered");
         is_new.then(|| EarlyRelease { releases: self.clone(), token })
     }
 
-    /// Returns the releases that were answered and are not applied yet.
+    /// Returns the tokens of the pending releases.
     pub fn unsettled(&self) -> Vec<Token> {
         lock(&self.tokens).iter().copied().collect()
     }
@@ -39,7 +51,7 @@ impl EarlyReleases {
     pub async fn wait_for(&self, releases: &[Token]) {
         loop {
             let mut settled = std::pin::pin!(self.settled.notified());
-            // From here on no notification is missed.
+            // Register before checking, so that no notification is missed.
             settled.as_mut().enable();
             if releases.iter().all(|token| !lock(&self.tokens).contains(token)) {
                 return;

@@ -1,17 +1,17 @@
 //! Heartbeats, failure detection and pre-votes.
 //!
-//! openraft's timeouts are fixed when it starts, and no fixed value suits both a rack and a link
-//! between regions. So its timers are off, its leader lease is long ([`LEADER_LEASE`]), and this
-//! module decides when an election starts:
+//! openraft's timeouts are fixed at startup, and no fixed value suits both a rack and a link
+//! between regions. So its timers are disabled, its leader lease is long ([`LEADER_LEASE`]), and
+//! this module decides when an election starts:
 //!
-//! 1. The leader sends a heartbeat at every interval. openraft waits for each response before it
-//!    sends the next one, so on a slow link the leader adds keepalives. They carry the measured
+//! 1. The leader sends periodic heartbeats. openraft waits for each response before it sends the
+//!    next heartbeat, so on a slow link the leader adds keepalives. They carry the measured
 //!    round-trip time.
-//! 2. A follower suspects the leader after `election_max` plus three round trips of silence.
+//! 2. A follower suspects the leader after `election_max` plus three round trips without a message.
 //! 3. After a further random delay it requests pre-votes (Ongaro's dissertation, section 9.6). A
-//!    member grants one if it suspects the leader too, and its own log is not ahead.
+//!    member grants one if it also suspects the leader and its own log is not ahead.
 //! 4. With a quorum of pre-votes the follower starts an election. Voters that suspect the leader
-//!    tell openraft to disregard its lease.
+//!    make openraft ignore the leader lease.
 //!
 //! None of this affects safety: reads confirm leadership with a quorum and never rely on the lease.
 
@@ -39,7 +39,7 @@ const LEADER_LEASE: Duration = Duration::from_millis(1_200);
 /// A reported round-trip time is ignored once a leader message arrives this long after the
 /// keepalive that carried it.
 const REPORT_VALIDITY: Duration = Duration::from_secs(2);
-/// Maximum number of times that the pause between elections doubles.
+/// Maximum number of times that the election backoff doubles.
 const DOUBLINGS: u32 = 5;
 
 /// Returns the leader lease that openraft is configured with.
@@ -50,7 +50,7 @@ pub(super) fn leader_lease(timing: ElectionTiming) -> Duration {
 /// A member's view of its leader and of votes in progress.
 #[derive(Default)]
 pub(super) struct ElectionState {
-    /// Time of the leader's last accepted message.
+    /// When the last message from the leader was accepted.
     led_at: Option<Instant>,
     /// The last round-trip time that the leader reported, and when.
     reported: Option<(Duration, Instant)>,
@@ -61,7 +61,7 @@ pub(super) struct ElectionState {
     votes_in_progress: u32,
     /// Estimated time to persist a vote. Reset once a leader is stable.
     vote_latency: Duration,
-    /// This member leads, but withholds its heartbeats; see [`must_yield`].
+    /// This member is the leader, but withholds its heartbeats; see [`must_yield`].
     is_yielding: bool,
 }
 
@@ -89,12 +89,12 @@ impl Drop for VoteInProgress<'_> {
 }
 
 impl MemberCore {
-    /// Records that a message of the leader was accepted.
+    /// Records that a message from the leader was accepted.
     pub fn note_leader(&self) {
         lock(&self.election).led_at = Some(now());
     }
 
-    /// Handles a keepalive from the member that leads under `ballot`.
+    /// Handles a keepalive. Ignores it unless `ballot` matches this member's current vote.
     pub fn note_keepalive(&self, ballot: StoredVote, round_trip: Duration) {
         if self.ballot() == Some(ballot) {
             let mut state = lock(&self.election);
@@ -103,7 +103,7 @@ impl MemberCore {
         }
     }
 
-    /// Returns when this member will suspect its leader; `None` if it never had a message from one.
+    /// Returns when this member will suspect the leader; `None` before the first leader message.
     pub fn suspects_leader_at(&self) -> Option<Instant> {
         let state = lock(&self.election);
         Some(state.led_at? + self.options.timing.election_max + state.leader_round_trip() * 3)
@@ -118,7 +118,7 @@ impl MemberCore {
         }
     }
 
-    /// Answers a pre-vote of a member whose log ends at `last`.
+    /// Decides a pre-vote for a candidate whose log ends at `last`.
     pub fn grants_pre_vote(&self, last: Option<LogPosition>) -> bool {
         self.may_elect() && self.shared.log.ends().0 <= last
     }
@@ -158,7 +158,7 @@ struct ElectionTimer {
     /// Number of term changes since the last stable leader. Each doubles the election backoff, in
     /// case voting takes longer than measured.
     failed_terms: u32,
-    /// End of the pause that lets a candidate or a new leader finish.
+    /// End of the backoff that gives a candidate or a new leader time to finish.
     pause_end: Instant,
     last_attempt: Instant,
     /// Random part of the election timeout, which keeps members from splitting the vote.
@@ -227,8 +227,8 @@ impl ElectionTimer {
     }
 }
 
-/// Sends heartbeats while this member leads, and starts elections while nobody does. Ends with the
-/// member.
+/// Sends heartbeats while this member is the leader, and starts elections while there is none.
+/// Exits when the member stops.
 pub(super) async fn run(core: Arc<MemberCore>) {
     let Ok(raft) = core.raft() else { return };
     let mut roles = raft.server_metrics();
@@ -252,7 +252,7 @@ pub(super) async fn run(core: Arc<MemberCore>) {
             core.queue.stirred.notify_one();
             core.note_heartbeat()
         } else {
-            // A sole voter has nobody to wait for.
+            // A sole voter campaigns immediately.
             let is_first = core.is_alone() && timer.failed_terms == 0;
             if is_first || now() >= timer.next_attempt(&core) {
                 timer.restart(&core);
@@ -272,9 +272,9 @@ pub(super) async fn run(core: Arc<MemberCore>) {
 
 /// Returns whether the leader must withhold its heartbeats.
 ///
-/// A leader that can send but not receive would suppress elections forever. So after its lease has
-/// lapsed it alternates between silence, long enough for an election, and heartbeats, in case the
-/// quorum has returned.
+/// A leader that can send but not receive would suppress elections forever. So after its lease
+/// expires it alternates between two phases: no heartbeats, long enough for an election, and normal
+/// heartbeats, in case the quorum has returned.
 fn must_yield(core: &MemberCore, leader_since: Instant) -> bool {
     let timing = core.options.timing;
     let silence = core.quorum_silence().unwrap_or_else(|| leader_since.elapsed());
@@ -303,7 +303,7 @@ fn send_keepalives(core: &Arc<MemberCore>) {
 /// Requests pre-votes, and starts an election if a quorum grants them.
 async fn campaign(core: Arc<MemberCore>) {
     let (Ok(raft), Some(ballot)) = (core.raft(), core.ballot()) else { return };
-    // Two sets during a joint consensus, each of which needs a majority.
+    // Joint consensus has two voter sets, and needs a majority of each.
     let voter_sets = {
         let metrics = raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -336,7 +336,7 @@ async fn campaign(core: Arc<MemberCore>) {
             None => return,
         }
     }
-    // The leader may have been heard from, or another election begun, during the round trip.
+    // A leader message may have arrived, or another election started, during the round trip.
     if core.ballot() == Some(ballot) && core.may_elect() {
         lock(&core.election).started = Some((ballot.term, now()));
         if let Err(error) = raft.trigger().elect(false).await {

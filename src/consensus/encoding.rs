@@ -1,5 +1,5 @@
-//! Encodings of log positions, votes, memberships and entries, for the disk and the network.
-//! They do not depend on openraft's own encodings.
+//! Disk and wire formats of log positions, votes, memberships and entries. They are independent of
+//! openraft's own serialization.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,11 +14,11 @@ use super::types::{
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
 use crate::base::{Error, Result, Status};
 
-/// Maximum length of an encoded membership that is read, bytes: the maximum payload of a message.
-/// [`super::types::check_members`] limits the memberships that are proposed.
+/// Maximum size of an encoded membership when decoding, in bytes. Equals the maximum message
+/// payload. [`super::types::check_members`] bounds the memberships that are proposed.
 const MEMBERSHIP_CAP: usize = 8 << 20;
 
-/// Position of an entry in the log. `term` and `leader` are those under which it was proposed.
+/// Log position of an entry. `term` and `leader` identify the leader that proposed it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(super) struct LogPosition {
     pub term: u64,
@@ -38,8 +38,7 @@ impl From<LogPosition> for RaftEntryId {
     }
 }
 
-/// A node's vote: the term, and the node that it is for. `won`: that node has become the
-/// leader.
+/// A Raft vote for `node` in `term`. `won` is set once that node has been elected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct StoredVote {
     pub term: u64,
@@ -60,7 +59,7 @@ impl From<StoredVote> for Vote {
     }
 }
 
-/// A membership: the sets of voters, of which there are two during a change, and all members.
+/// A membership: the voter sets (two during joint consensus), and all members including learners.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct EncodedMembership {
     configs: Vec<BTreeSet<u64>>,
@@ -87,7 +86,7 @@ impl TryFrom<EncodedMembership> for Membership {
     }
 }
 
-/// A membership and the entry that holds it.
+/// A membership and the position of its log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct LoggedMembership {
     at: Option<LogPosition>,
@@ -107,16 +106,16 @@ impl TryFrom<LoggedMembership> for StoredMembership {
     }
 }
 
-/// Length of a record's header, bytes: kind, index, term and leader.
+/// Size of a record header (kind, index, term and leader), in bytes.
 pub(super) const RECORD_HEAD: usize = 25;
-// First byte of a record: the kind of its entry.
+// Record kinds, stored in the first byte.
 const BLANK: u8 = 0;
 const COMMAND: u8 = 1;
 const MEMBERSHIP: u8 = 2;
-/// The first byte of a journal record that is not an entry.
+/// Kind of a state record, the only journal record that is not a log entry.
 pub(super) const STATE: u8 = 3;
 
-/// Encodes an entry for the log and for messages.
+/// Encodes an entry. The log and append requests use the same format.
 pub(super) fn encode_entry(entry: &Entry) -> Result<Bytes> {
     let (kind, body) = match &entry.payload {
         EntryPayload::Blank => (BLANK, Bytes::new()),
@@ -135,7 +134,7 @@ pub(super) fn encode_entry(entry: &Entry) -> Result<Bytes> {
     Ok(out.freeze())
 }
 
-/// Reads the position of a record's entry.
+/// Decodes only the log position of an entry record.
 pub(super) fn decode_position(record: &[u8]) -> Result<LogPosition> {
     let word =
         |at: usize| record.get(at..at + 8).and_then(|b| b.try_into().ok()).map(u64::from_le_bytes);
@@ -147,7 +146,7 @@ pub(super) fn decode_position(record: &[u8]) -> Result<LogPosition> {
     }
 }
 
-/// Decodes the entry of a record. A command shares the memory of the record.
+/// Decodes an entry record. A command's payload shares the record's buffer.
 pub(super) fn decode_entry(record: &Bytes) -> Result<Entry> {
     let at = decode_position(record)?;
     let body = record.slice(RECORD_HEAD..);
@@ -162,8 +161,7 @@ pub(super) fn decode_entry(record: &Bytes) -> Result<Entry> {
     Ok(Entry { log_id: at.into(), payload })
 }
 
-/// Returns the sets of voters in a record, if its entry changes the members. While the voters
-/// change, there are two sets.
+/// Returns the voter sets of a membership record (two during joint consensus); `None` otherwise.
 #[cfg(test)]
 pub(super) fn decode_voters(record: &[u8]) -> Option<Vec<BTreeSet<u64>>> {
     let body = record.get(RECORD_HEAD..).filter(|_| record[0] == MEMBERSHIP)?;

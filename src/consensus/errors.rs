@@ -1,16 +1,14 @@
-//! Errors of a member, and their conversions for callers and for other nodes.
+//! Error constructors, and error translation for callers and peers.
 
 use crate::base::{Error, Status};
 
-/// Returns the error for a fatal failure of openraft, after which this node cannot take part
-/// any more.
+/// Wraps a fatal openraft error, after which this member cannot continue.
 pub(super) fn fatal(error: impl std::fmt::Display) -> Error {
     Error::new(Status::Poisoned, format!("consensus has ended: {error}"))
 }
 
-/// Converts an error of this member into one for other nodes and for clients. If only this
-/// member has failed, they get [`Status::Unavailable`]. Then they ask another member, and treat
-/// the result of their request as unknown.
+/// Translates a local error for peers and clients. A failure of this member alone becomes
+/// [`Status::Unavailable`], so that they treat the outcome as unknown and try another member.
 pub(crate) fn error_for_peers(error: Error) -> Error {
     match error.status() {
         Status::Unavailable
@@ -22,7 +20,7 @@ pub(crate) fn error_for_peers(error: Error) -> Error {
     }
 }
 
-/// Converts the error of a request that this member cannot decode into one for the sender.
+/// Translates a request decoding error for the sender.
 pub(crate) fn undecodable(error: Error) -> Error {
     if error.status() != Status::DataVersion {
         return error;
@@ -33,9 +31,8 @@ pub(crate) fn undecodable(error: Error) -> Error {
     )
 }
 
-/// Converts the error of a request to the leader into one for callers. Between members
-/// [`Status::Io`] means that the request was never sent; callers get [`Status::Unavailable`]
-/// instead.
+/// Translates the error of a request to the leader for callers. Between members, [`Status::Io`]
+/// means that the request was never sent. Callers get [`Status::Unavailable`] instead.
 pub(super) fn unreached(error: Error) -> Error {
     if error.status() == Status::Io { unavailable(error.message().to_owned()) } else { error }
 }

@@ -1,10 +1,9 @@
-//! [`JournalIndex`]: index of the journal, the [`LogStore`] that holds the Raft log. The
-//! journal's records are log entries and state records.
+//! [`JournalIndex`]: in-memory index of the journal, the [`LogStore`] that backs the Raft log.
 //!
-//! A state record holds everything besides the entries: the vote, the last committed entry, and
-//! where the log begins and ends. Only the newest state record counts. New records are always
-//! appended, so one write and one sync make all gathered entries and votes durable, in their
-//! order. Records at the start of the journal are not needed any more once their entries are
+//! The journal contains log entries and state records. A state record holds the vote, the commit
+//! position and the bounds of the log, and supersedes all earlier state records. Truncating or
+//! purging the Raft log also appends a state record. So one write and one sync persist a whole
+//! batch of entries and votes, in order. Leading records can be deleted once their entries are
 //! purged.
 
 use std::collections::VecDeque;
@@ -16,10 +15,9 @@ use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
 use crate::base::{Error, Result, Status};
 use crate::store::LogStore;
 
-/// Maximum length of an encoded state record, bytes.
+/// Maximum size of an encoded state record, in bytes.
 const STATE_CAP: usize = 512;
-/// Maximum size of the recent entries that are kept in memory for followers and for snapshots,
-/// bytes.
+/// Capacity of the cache of recent entries, which serves replication and snapshots, in bytes.
 const CACHE: usize = 12 << 20;
 
 /// Content of a state record.
@@ -27,16 +25,15 @@ const CACHE: usize = 12 << 20;
 pub(super) struct StoredRaftState {
     pub vote: Option<StoredVote>,
     pub committed: Option<LogPosition>,
-    /// The last entry that is only in a snapshot.
+    /// The last purged entry, which only a snapshot still covers.
     pub purged: Option<LogPosition>,
     /// Index after the last entry.
     pub end: u64,
 }
 
-/// An entry of the log.
 #[derive(Clone, Debug)]
 struct IndexedEntry {
-    /// Number of its record in the journal.
+    /// Journal record number.
     number: u64,
     term: u64,
     leader: u64,
@@ -44,24 +41,24 @@ struct IndexedEntry {
     record: Option<Bytes>,
 }
 
-/// Index of the journal, in memory. A change is made here first, and written to the journal
-/// afterwards.
+/// In-memory index of the journal. Every change updates the index before it is written to the
+/// journal.
 #[derive(Debug)]
 pub(super) struct JournalIndex {
-    /// Content of the next state record, except for `end`, which is set when the record is made.
+    /// Content of the next state record. `end` is filled in when the record is encoded.
     pub marks: StoredRaftState,
     slots: VecDeque<IndexedEntry>,
     /// Log index of the first slot.
     first: u64,
-    /// Number of the journal's next record.
+    /// Next journal record number.
     next_record: u64,
-    /// Size of all cached records, bytes.
+    /// Total size of the cached records, in bytes.
     cached: usize,
-    /// Position of the first slot whose record is cached. All later slots are cached too.
+    /// Offset of the first cached slot. All later slots are cached too.
     first_cached: usize,
 }
 
-/// Place of an entry's record: the cache, or the journal under this record number.
+/// Location of an entry's record: the cache, or a journal record number.
 #[derive(Debug)]
 pub(super) enum RecordLocation {
     Cached(Bytes),
@@ -69,7 +66,7 @@ pub(super) enum RecordLocation {
 }
 
 impl JournalIndex {
-    /// Reads a journal. It must hold every record since the last purge.
+    /// Rebuilds the index from a journal, which must contain every record since the last purge.
     pub fn load(store: &dyn LogStore) -> Result<JournalIndex> {
         let mut index = JournalIndex {
             marks: StoredRaftState::default(),
@@ -90,8 +87,8 @@ impl JournalIndex {
                 return Ok(());
             }
             let place = encoding::decode_position(bytes)?;
-            // Records of purged entries stay in the journal until their segment is deleted. So
-            // the first entry may have any index.
+            // Purged entries stay in the journal until their segment is deleted, so the first
+            // entry may have any index.
             let expected = index.end();
             if index.slots.is_empty()
                 && index.marks.purged.is_none()
@@ -128,7 +125,7 @@ impl JournalIndex {
         Ok(index)
     }
 
-    /// Applies a state record: drops the entries that it no longer includes.
+    /// Replays a state record, dropping the entries outside its bounds.
     fn set(&mut self, marks: StoredRaftState) {
         self.marks = marks;
         self.drop_after(marks.end);
@@ -150,7 +147,7 @@ impl JournalIndex {
         }
     }
 
-    /// Adds an entry, which must follow the last one.
+    /// Appends an entry, which must directly follow the last one.
     pub fn push(&mut self, place: LogPosition, record: Bytes) -> Result<()> {
         if self.slots.is_empty() && self.marks.purged.is_none() {
             self.first = place.index;
@@ -198,7 +195,7 @@ impl JournalIndex {
         }
     }
 
-    /// Forgets the entries from `end` on.
+    /// Drops the entries from `end` on.
     pub fn truncate(&mut self, end: u64) {
         debug_assert!(
             self.marks.committed.is_none_or(|committed| committed.index < end),
@@ -207,7 +204,7 @@ impl JournalIndex {
         self.drop_after(end);
     }
 
-    /// Forgets the entries up to and including `upto`, which may be after the last one.
+    /// Drops the entries up to and including `upto`, which may be past the end of the log.
     pub fn purge(&mut self, upto: LogPosition) {
         if self.marks.purged.is_none_or(|p| p.index < upto.index) {
             self.marks.purged = Some(upto);
@@ -216,8 +213,8 @@ impl JournalIndex {
         debug_assert!(!self.slots.is_empty() || self.cached == 0, "the cache is accounted for");
     }
 
-    /// Creates the next state record. Also returns the number of the last record that is not
-    /// needed any more once the new record is written.
+    /// Encodes the next state record. Also returns the highest record number that may be deleted
+    /// once the new record is written.
     pub fn state_record(&mut self) -> Result<(Bytes, u64)> {
         self.marks.end = self.end();
         let mut out = BytesMut::with_capacity(64);
@@ -229,8 +226,8 @@ impl JournalIndex {
         Ok((out.freeze(), needed.saturating_sub(1)))
     }
 
-    /// Finds the records of the entries in `start..end`, as far as these exist. Stops after
-    /// about `budget` bytes, but finds at least one record if there is any.
+    /// Locates the existing entries in `start..end`. Stops after about `budget` bytes, but returns
+    /// at least one entry if there is any.
     pub fn find(&self, start: u64, end: u64, budget: usize) -> Vec<RecordLocation> {
         let (mut found, mut bytes) = (Vec::new(), 0);
         for at in start.max(self.first)..end.min(self.end()) {
@@ -238,7 +235,7 @@ impl JournalIndex {
                 break;
             }
             let slot = &self.slots[(at - self.first) as usize];
-            // The size of a record on disk is not known here, so a typical size is assumed.
+            // The index does not store the size of an uncached record, so assume a typical one.
             bytes += slot.record.as_ref().map_or(4096, Bytes::len);
             found.push(
                 slot.record
@@ -255,10 +252,10 @@ impl JournalIndex {
     }
 }
 
-/// Queries for simulations.
+/// Accessors for simulations.
 #[cfg(test)]
 impl JournalIndex {
-    /// Returns the position of the entry at `index`, if the log has that entry.
+    /// Returns the position of the entry at `index`, if the log contains it.
     pub fn place(&self, index: u64) -> Option<LogPosition> {
         let slot = self.slots.get(index.checked_sub(self.first)? as usize)?;
         Some(LogPosition { term: slot.term, leader: slot.leader, index })
@@ -269,7 +266,7 @@ impl JournalIndex {
         self.first
     }
 
-    /// Index after the last entry whose record has at most this number.
+    /// Index after the last entry whose record number is at most `number`.
     #[cfg(test)]
     pub fn end_upto(&self, number: u64) -> u64 {
         self.first + self.slots.partition_point(|slot| slot.number <= number) as u64

@@ -1,12 +1,11 @@
-//! Feature levels of the members, see [`FeatureLevel`].
+//! Feature gating for mixed-version clusters; see [`FeatureLevel`].
 //!
-//! An operation that a release has added goes into the log once every member can read it. From then
-//! on the ledger has the operation's level, and a node below that level is refused where it
-//! connects.
+//! An operation introduced by a new release is proposed only once every member can decode it.
+//! Applying it raises the ledger's feature level. From then on, nodes below that level are rejected
+//! when they connect.
 //!
-//! A member that is not connected may come back with any release, so nobody knows what it can read.
-//! That matters only until the first operation of a level is in the log. Later ones are accepted
-//! whoever is away.
+//! A disconnected member could restart with any release, so it blocks the first operation of a new
+//! level. Later operations of that level are accepted even while members are offline.
 
 use super::core::MemberCore;
 use super::errors::unavailable;
@@ -15,10 +14,10 @@ use super::types::MemberIdentity;
 use crate::base::mutant::mutant;
 use crate::base::{Error, FeatureLevel, Result, Status};
 
-/// Checks that a node of this level can read the ledger.
+/// Checks that a node at this feature level can read the ledger.
 ///
 /// # Errors
-/// [`Status::Refused`] for a node of an older release.
+/// [`Status::Refused`] if the node's release is too old.
 pub(super) fn check_node(core: &MemberCore, name: &str, level: FeatureLevel) -> Result<()> {
     let needed = core.shared.live().state.ledger.level();
     if level >= needed || mutant!("older-node-let-in") {
@@ -33,8 +32,8 @@ pub(super) fn check_node(core: &MemberCore, name: &str, level: FeatureLevel) -> 
     ))
 }
 
-/// Refuses the operations of a batch that are new to the ledger and that not all of `readers` can
-/// read.
+/// Rejects the operations in `batch` that would raise the ledger's feature level, unless all
+/// `readers` are connected and support the new level.
 pub(super) fn refuse_unreadable(
     core: &MemberCore,
     batch: &mut OperationBatch,

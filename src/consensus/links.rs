@@ -1,4 +1,4 @@
-//! Measurements of the links from this member to the other members.
+//! Latency and reachability of this member's links to its peers.
 //!
 //! Timeouts are derived from these measurements, so that the same settings work within a rack and
 //! between regions.
@@ -12,13 +12,13 @@ use tokio::time::Instant;
 use super::runtime::now;
 use crate::base::sync::lock;
 
-/// Largest round-trip time that is recorded. A longer delay is an outage, not distance.
+/// Cap on round-trip samples. A longer delay indicates an outage rather than a distant peer.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(600);
-/// Largest append latency that is recorded.
+/// Cap on append latency samples.
 const APPEND_LATENCY_MAX: Duration = Duration::from_secs(3);
 
-/// A latency estimate that rises at once and decays slowly: a timeout that is too short causes an
-/// election, while one that is too long only delays a failover.
+/// A latency estimate that rises immediately and decays slowly: a timeout that is too short causes
+/// an election, while one that is too long only delays a failover.
 #[derive(Clone, Copy, Default)]
 struct PeakLatency(Duration);
 
@@ -40,7 +40,7 @@ struct Link {
     is_probing: bool,
 }
 
-/// Link state by member number.
+/// Link state by Raft ID.
 #[derive(Default)]
 pub(super) struct Links(Mutex<BTreeMap<u64, Link>>);
 
@@ -49,7 +49,7 @@ impl Links {
         access(lock(&self.0).entry(member).or_default())
     }
 
-    /// Forgets the links to former members.
+    /// Drops the links to former members.
     pub fn retain(&self, is_member: impl Fn(u64) -> bool) {
         lock(&self.0).retain(|member, _| is_member(*member));
     }
@@ -78,7 +78,7 @@ impl Links {
         self.with(member, |link| _ = link.waiting_since.get_or_insert_with(now));
     }
 
-    /// Records a response over the direct link, which ends any relaying.
+    /// Records a response over the direct link, which stops any relaying.
     pub fn record_response(&self, member: u64) {
         self.with(member, |link| (link.waiting_since, link.relay) = (None, None));
     }
@@ -93,7 +93,7 @@ impl Links {
     }
 
     /// Sets the relay, unless the direct link has responded in the meantime. A relayed link thus
-    /// always counts as silent, and keeps being probed.
+    /// always counts as unresponsive, and keeps being probed.
     pub fn set_relay(&self, member: u64, relay: Option<u64>) {
         self.with(member, |link| link.relay = relay.filter(|_| link.waiting_since.is_some()));
     }

@@ -1,10 +1,11 @@
-//! [`RaftLog`]: stores the Raft log for openraft, with one thread that writes it.
+//! [`RaftLog`]: openraft's log storage, with a dedicated writer thread and group commit.
 //!
-//! Every change is made in the [`JournalIndex`] first, under its lock, and handed to the writer
-//! in the same order. The writer takes all jobs that have gathered, writes their records
-//! together, syncs once, and only then calls back. Votes are written in the same way. The first
-//! failure ends the log: all present and later callers get the error, and the node takes no
-//! part in the cluster until it is opened again.
+//! Every change updates the [`JournalIndex`] and is queued for the writer under the same lock, so
+//! the journal has the same order as the index. The writer takes the queued jobs, writes their
+//! records together, syncs once, and only then runs the callbacks. Votes take the same path.
+//!
+//! The first I/O failure poisons the log. All pending and later writes fail with that error, and
+//! the member stays out of the cluster until it is reopened.
 
 use crate::base::mutant::mutant;
 use std::fmt::Debug;
@@ -33,24 +34,22 @@ use crate::store::LogStore;
 #[path = "simulated_sight.rs"]
 pub(super) mod sight;
 
-/// Approximate maximum size of the entries that openraft reads at once, bytes.
+/// Approximate size limit of one read by openraft, in bytes.
 const READ_BUDGET: usize = 1 << 20;
-/// Approximate maximum size of the entries that a replay reads at once, bytes.
+/// Approximate size limit of one read during replay, in bytes.
 const REPLAY_BUDGET: usize = 8 << 20;
-/// Number of appended entries after which a state record is written, which stores the position
-/// of the last committed entry.
+/// Number of appended entries between the state records that persist the commit position.
 const MARK_EVERY: u64 = 64;
-/// Maximum number of jobs that are carried out together.
+/// Maximum number of jobs in one group commit.
 const GROUP: usize = 4096;
-/// Maximum number of bytes that the log adds to a record.
+/// Upper bound on the store's framing overhead per record, in bytes.
 const RECORD_OVERHEAD: usize = 64;
 
 type WriteCallback = Box<dyn FnOnce(&Result<()>) + Send>;
 type ReadCallback = Box<dyn FnOnce(Result<Vec<Bytes>>) + Send>;
 
 enum LogJob {
-    /// Writes these records and syncs. Then the records up to the number `give_up` may be
-    /// deleted.
+    /// Writes and syncs `records`, then deletes the records up to number `give_up`.
     Write {
         records: Vec<Bytes>,
         give_up: Option<u64>,
@@ -65,10 +64,10 @@ enum LogJob {
     },
 }
 
-/// Carries out the jobs of the log.
+/// Executes log jobs.
 enum LogWriter {
     Thread(Sender<LogJob>),
-    /// The calling thread carries out each job. For simulations, which have one thread.
+    /// Executes each job on the calling thread, for single-threaded simulations.
     Inline(Box<LogWriterState>),
 }
 
@@ -83,7 +82,7 @@ struct RaftLogState {
     sync_time: Duration,
 }
 
-/// The log of this node. Clones are the same log.
+/// Shared handle to this node's Raft log.
 #[derive(Clone)]
 pub(super) struct RaftLog(Arc<Mutex<RaftLogState>>);
 
@@ -101,8 +100,8 @@ fn to_io(e: &Error) -> io::Error {
 }
 
 impl RaftLog {
-    /// Reads a log and starts its writer, which waits while `room` has no free space. With
-    /// `inline` no thread is started.
+    /// Loads the log and starts its writer thread, which blocks while `room` reports a full disk.
+    /// With `inline`, jobs run on the calling thread instead.
     pub fn open(
         store: Box<dyn LogStore>,
         room: DiskSpace,
@@ -147,12 +146,12 @@ impl RaftLog {
         (inner.index.last(), inner.index.marks.committed)
     }
 
-    /// Returns the position of the last entry that is only in a snapshot.
+    /// Returns the position of the last purged entry.
     pub fn purged(&self) -> Option<LogPosition> {
         self.lock().index.marks.purged
     }
 
-    /// Returns the I/O error that has made the log unusable, if any.
+    /// Returns the I/O error that poisoned the log, if any.
     pub fn failure(&self) -> Option<Error> {
         self.lock().failure.get().cloned()
     }
@@ -162,8 +161,8 @@ impl RaftLog {
         self.lock().index.marks.vote
     }
 
-    /// Calls `tell` with the records of the existing entries in `start..end`: about `budget`
-    /// bytes at most, and at least one record if there is any.
+    /// Calls `tell` with the records of the existing entries in `start..end`. Reads at most about
+    /// `budget` bytes, but at least one record if there is any.
     fn fetch(&self, start: u64, end: u64, budget: usize, tell: ReadCallback) {
         let mut inner = self.lock();
         let found = inner.index.find(start, end, budget);
@@ -191,8 +190,8 @@ impl RaftLog {
         }
     }
 
-    /// Returns records of the entries in `start..end`: about [`REPLAY_BUDGET`] bytes at most,
-    /// and at least one record if there is any. Blocks, so it must not be called on the
+    /// Returns the records of the entries in `start..end`. Reads at most about [`REPLAY_BUDGET`]
+    /// bytes, but at least one record if there is any. Blocks, so it must not be called on the
     /// consensus thread.
     pub fn read_blocking(&self, start: u64, end: u64) -> Result<Vec<Bytes>> {
         let (tell, told) = channel();
@@ -208,8 +207,8 @@ impl RaftLog {
         records.iter().map(|r| encoding::decode_entry(r).map_err(|e| to_io(&e))).collect()
     }
 
-    /// Changes the index, stores the resulting state, and calls `tell` when that is durable. With
-    /// `give_up` the records that are no longer needed are deleted afterwards.
+    /// Applies `change` to the index, writes a state record, and calls `tell` once it is durable.
+    /// With `give_up`, also deletes the obsolete records.
     fn mark(
         &self,
         give_up: bool,
@@ -229,14 +228,14 @@ impl RaftLog {
         Ok(())
     }
 
-    /// As [`RaftLog::mark`]. Waits until the change is durable.
+    /// Like [`RaftLog::mark`], but waits until the change is durable.
     async fn mark_durably(&self, change: impl FnOnce(&mut JournalIndex)) -> io::Result<()> {
         let (tell, told) = oneshot::channel();
         self.mark(false, change, Box::new(move |done| drop(tell.send(done.clone()))))?;
         told.await.map_err(io::Error::other)?.map_err(|e| to_io(&e))
     }
 
-    /// Closes the log after all jobs given before. The writer's thread ends.
+    /// Completes the queued jobs, closes the log and stops the writer thread.
     pub fn close(&self) -> Result<()> {
         let (tell, told) = channel();
         self.lock()
@@ -305,8 +304,8 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             committed.map(|at| at.index) >= self.ends().1.map(|at| at.index),
             "the commit index never decreases"
         );
-        // Stored later, together with entries (see `MARK_EVERY`). After a restart the member
-        // learns the rest from the leader.
+        // Persisted lazily, with the next state record (see `MARK_EVERY`). After a restart the
+        // member learns the current commit index from the leader.
         self.lock().index.marks.committed = committed.map(LogPosition::from);
         Ok(())
     }
@@ -344,19 +343,19 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         self.mark_durably(|index| index.truncate(last.map_or(0, |l| l.index + 1))).await
     }
 
-    /// Does not wait for the disk: openraft, which calls this, sends no heartbeats meanwhile. A write
-    /// that fails ends the log. The snapshot that replaces the entries is durable already.
+    /// Does not wait for the disk, because openraft sends no heartbeats during this call. That is
+    /// safe: the snapshot that covers the entries is already durable, and a failed write poisons
+    /// the log.
     async fn purge(&mut self, upto: RaftEntryId) -> io::Result<()> {
         self.mark(true, |index| index.purge(upto.into()), Box::new(|_| ()))
     }
 }
 
-/// State of the writer.
 struct LogWriterState {
     store: Box<dyn LogStore>,
     room: DiskSpace,
     dead: Arc<OnceLock<Error>>,
-    /// Prepares the log's next segment. It writes to the data directory, so it must finish before
+    /// Preallocates the next segment. It writes to the data directory, so it must finish before
     /// the log is closed.
     preparing: Arc<WorkerPool>,
     #[cfg(test)]
@@ -367,20 +366,20 @@ impl LogWriter {
     fn give(&mut self, job: LogJob) {
         match self {
             LogWriter::Inline(writing) => writing.work(vec![job]),
-            // A job for a thread that has ended is dropped with its callback. The caller that
-            // waits for it then gets an error.
+            // If the thread has exited, the job is dropped with its callback, and the waiting
+            // caller gets an error.
             LogWriter::Thread(jobs) => drop(jobs.send(job)),
         }
     }
 }
 
-/// Prepares the log's next segment in the background while the current one is being filled.
+/// Preallocates the next log segment in the background while the current one fills up.
 fn prepare(writing: &mut LogWriterState) {
     if writing.room.may_prepare()
         && let Some(upkeep) = writing.store.upkeep()
     {
         let room = writing.room.clone();
-        // Without this thread the log makes the segment itself when it needs it.
+        // If the job cannot start, the store creates the segment on demand.
         let _ = writing.preparing.submit(Box::new(move || {
             let done = upkeep.run();
             room.prepared(&done);
@@ -420,6 +419,7 @@ impl LogWriterState {
                     give_up = give_up.max(upto);
                 }
                 LogJob::Read { numbers, tell } => {
+                    // The read may refer to records that are still in this batch.
                     self.flush(&mut records, &mut tells, &mut give_up);
                     tell(self.read(&numbers));
                 }
@@ -455,7 +455,8 @@ impl LogWriterState {
         self.finish_sync();
     }
 
-    /// Makes the write that [`LogStore::sync_data`] has left, after the callers have their answers.
+    /// Performs the write that [`LogStore::sync_data`] deferred. Runs after the callbacks, so that
+    /// it adds no commit latency.
     fn finish_sync(&mut self) {
         if self.dead.get().is_none() && !mutant!("replica-acknowledges-before-sync") {
             let done = self.store.sync();
@@ -463,7 +464,7 @@ impl LogWriterState {
         }
     }
 
-    /// Takes note of the result of a write. The first failure ends the log.
+    /// Records the result of a write. The first failure poisons the log.
     fn note(&mut self, done: &Result<()>) {
         if let Err(error) = done
             && self.dead.set(error.clone()).is_ok()
@@ -507,8 +508,7 @@ impl LogWriterState {
         let (Some(&first), Some(&last)) = (numbers.first(), numbers.last()) else {
             return Ok(records);
         };
-        // Reads the whole range at once, because there are only few other records between the
-        // entries.
+        // Read the whole range in one call: only a few other records lie between the entries.
         let mut wanted = numbers.iter().peekable();
         self.store.read(first..=last, &mut |number, bytes| {
             if wanted.next_if(|w| **w == number).is_some() {

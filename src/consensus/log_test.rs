@@ -1,4 +1,4 @@
-//! The writer of the log on a disk that fills up.
+//! Tests of the log writer on a full disk.
 #![allow(clippy::unwrap_used)]
 
 use super::super::disk_space::lacks_room;

@@ -1,4 +1,25 @@
-//! Membership: founds the cluster, admits and removes nodes, and hands over the leadership.
+//! Cluster bootstrap, membership changes and leadership transfer.
+//!
+//! # Bootstrap
+//!
+//! Nodes start in any order, and a node with a wiped disk must not create a second cluster. So
+//! only the lowest-sorting initial member initializes Raft, and only after all the others have
+//! responded that they have no log. If any of them is unreachable or has a log, it does not
+//! proceed. The first leader then commits the bootstrap command, [`RosterChange::Founded`], which
+//! fixes the cluster incarnation and the ledger parameters before any operation is proposed.
+//!
+//! # Membership changes
+//!
+//! Voters change through Raft's joint consensus, which requires a majority of both the old and the
+//! new voters and so rules out two disjoint quorums. The leader completes a change that was
+//! abandoned in the joint configuration.
+//!
+//! A new node sends join requests to its seeds. The leader checks its join token, adds it as a
+//! learner, and promotes it once it has caught up.
+//!
+//! A voter is removed only if a quorum of the remaining voters is healthy. The leader demotes it,
+//! drops it from the membership, and finally retires its disk ID in the roster, so that it cannot
+//! return with the same data directory. A leader that is to be removed transfers leadership first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,29 +41,27 @@ use crate::base::{Error, Result, Status};
 use crate::net::AdminCommand;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause between two attempts, such as to found or to join a cluster.
+/// Delay between attempts to bootstrap, to join, or to reach the leader.
 const RETRY: Duration = Duration::from_millis(100);
-/// Timeout of a request to join, which includes sending a snapshot to the new node.
+/// Timeout of a join request, which includes sending a snapshot to the new node.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// Interval at which a leader checks whether to store the members' progress.
+/// Interval at which the leader checks whether to record replication progress in the roster.
 const MARK_EVERY: Duration = Duration::from_secs(5);
-/// A member's progress is stored when the member has acknowledged more than this many entries
-/// since the last time.
+/// A member's progress is recorded once it has advanced by more than this many entries.
 const MARK_AFTER: u64 = 64;
-/// Time after its last answer from which a voter counts as silent, in multiples of the longest
-/// election timeout.
+/// A voter counts as unreachable after this many times `election_max` without a response.
 const SILENT_AFTER: u32 = 8;
-/// Interval at which a leader checks whether a change of the voters stands still.
+/// Interval at which the leader checks for a stalled membership change.
 const CHANGE_LOOK: Duration = Duration::from_secs(1);
 
-/// On the leader: proposes the cluster's first command, [`RosterChange::Founded`]. One attempt
-/// at a time.
+/// On the leader: proposes the bootstrap command, [`RosterChange::Founded`], unless a proposal is
+/// already in flight.
 pub(super) fn declare(core: &Arc<MemberCore>) {
     if core.declaring.swap(true, Relaxed) {
         return;
     }
-    // The first leader chooses the lineage. It is random, because the numbers of the disk and
-    // of the start are random.
+    // The first leader chooses the cluster incarnation from its random disk and boot IDs. 0 is
+    // reserved for "not bootstrapped".
     let lineage = (core.options.disk ^ (u128::from(core.options.boot) << 64)).max(1);
     let note = RosterChange::Founded {
         lineage,
@@ -69,8 +88,8 @@ pub(super) fn declare(core: &Arc<MemberCore>) {
     }));
 }
 
-/// On a leader: stores now and then in the log which entries the members have acknowledged. So
-/// every later leader recognizes a member that comes back with fewer.
+/// On the leader: periodically records each member's replication progress in the roster, so that
+/// any later leader can detect a member that restarts with a shorter log.
 pub(super) async fn mark(core: Arc<MemberCore>) {
     let mut ended = core.ended();
     while ended.borrow_and_update().is_none() {
@@ -100,6 +119,7 @@ fn to_mark(
     let committed = live.state.applied.map_or(0, |at| at.index + 1);
     let mut ends = Vec::new();
     for (number, member) in members.iter().filter(|(number, _)| **number != core.number) {
+        // Cap at the applied index, because uncommitted entries may legitimately be truncated.
         let end = acknowledged.get(number).copied().unwrap_or(0).min(committed);
         if live
             .state
@@ -113,9 +133,9 @@ fn to_mark(
     ends
 }
 
-/// On a leader: finishes a change of the voters that stands still. It has two steps, and its
-/// leader or its caller may be gone after the first one. Until the second one a majority of the
-/// former voters is needed, as well as one of the new voters.
+/// On the leader: completes a membership change that is stuck in joint consensus, because the
+/// previous leader or the caller failed after the first step. Until the second step commits, the
+/// cluster needs a majority of both the old and the new voters.
 pub(super) async fn finish_changes(core: Arc<MemberCore>) {
     let mut ended = core.ended();
     let mut before = None;
@@ -126,6 +146,8 @@ pub(super) async fn finish_changes(core: Arc<MemberCore>) {
             () = tokio::time::sleep(CHANGE_LOOK) => {}
         }
         let begun = begun_change(&core);
+        // Intervene only if the same joint configuration has lasted a whole interval. An empty
+        // change makes openraft leave joint consensus.
         if begun.is_some()
             && begun == before
             && !mutant!("half-changed-voters")
@@ -139,8 +161,7 @@ pub(super) async fn finish_changes(core: Arc<MemberCore>) {
     }
 }
 
-/// On a leader: returns the entry with the first step of a change of the voters, while the second
-/// one is missing.
+/// On the leader: returns the log ID of the current membership if it is a joint configuration.
 fn begun_change(core: &MemberCore) -> Option<RaftEntryId> {
     let RaftRole::Leader { .. } = core.role() else { return None };
     let metrics = core.raft().ok()?.server_metrics();
@@ -149,11 +170,10 @@ fn begun_change(core: &MemberCore) -> Option<RaftEntryId> {
     (*members.log_id()).filter(|_| members.membership().get_joint_config().len() > 1)
 }
 
-/// Founds the cluster if this node is the founder with the lowest name or, among seeds, the
-/// lowest address. No other node founds it, and this one does so only when all founders answer
-/// and none of them has a log. So there is one cluster, whichever node starts first, and a node
-/// that lost its disk founds no other. The other founders only check whether there is a cluster
-/// already that does not know them.
+/// Bootstraps the cluster if this node is the initial member with the lowest name, or the seed with
+/// the lowest address. See the module documentation.
+///
+/// The other initial members only check for an existing cluster that does not include them.
 pub(super) async fn found(core: Arc<MemberCore>) {
     let options = &core.options;
     let mut founders = options.founders.clone();
@@ -173,8 +193,8 @@ pub(super) async fn found(core: Arc<MemberCore>) {
     }
 }
 
-/// Makes one attempt of [`found`]. Returns true when nothing is left to do. `strange` has the
-/// founders that are known to belong to a cluster without this node.
+/// Makes one bootstrap attempt. Returns true if no further attempt is needed. `strange` collects
+/// the initial members known to belong to a cluster that excludes this node.
 async fn try_to_found(
     core: &Arc<MemberCore>,
     founders: &[(String, String)],
@@ -188,8 +208,8 @@ async fn try_to_found(
     let mut members = BTreeMap::from([(core.number, core.me.member())]);
     let mut missing = false;
     for (name, address) in founders.iter().filter(|(name, address)| !me(name, address)) {
-        // A log is not enough: a node that lost its disk may get messages for its predecessor
-        // before it learns that it is refused.
+        // Require membership, not just a log: a node with a wiped disk may receive messages meant
+        // for its previous disk before it learns that it is rejected.
         if core.member(core.number).is_some() {
             return Ok(true);
         }
@@ -239,8 +259,8 @@ async fn try_to_found(
     }
 }
 
-/// Records the address of a sole member that has none yet, or a different one. This is how a
-/// standalone node becomes a cluster that others can join.
+/// Updates a sole member's address in the membership if it is missing or outdated. This turns a
+/// standalone node into a cluster that others can join.
 pub(super) async fn publish_address(core: Arc<MemberCore>) {
     while core.check_running().is_ok() && !core.options.address.is_empty() {
         match &core.members()[..] {
@@ -259,7 +279,7 @@ pub(super) async fn publish_address(core: Arc<MemberCore>) {
 }
 
 async fn try_to_publish_address(core: &MemberCore, recorded: &MemberIdentity) -> Result<()> {
-    // First, because nobody is admitted while the address is empty.
+    // Require tokens first: joins become possible as soon as the address is recorded.
     if recorded.address.is_empty() && core.options.tokens_required {
         core.write_roster_change(&RosterChange::RequireTokens).await?;
     }
@@ -268,7 +288,7 @@ async fn try_to_publish_address(core: &MemberCore, recorded: &MemberIdentity) ->
     changed.map(drop).map_err(|e| unavailable(e.to_string()))
 }
 
-/// Asks a founder for its identity. If `to` has no name, any node at the address may answer.
+/// Queries an initial member's identity. If `to` has no name, accepts any node at that address.
 async fn probe(
     core: &Arc<MemberCore>,
     to: &MemberIdentity,
@@ -286,8 +306,8 @@ async fn probe(
     }
 }
 
-/// Asks the seeds to admit this node, until a leader has admitted or refused it. Asking again
-/// has no further effect.
+/// Sends join requests to the seeds until a leader admits or rejects this node. Join requests are
+/// idempotent.
 pub(super) async fn join(core: Arc<MemberCore>) {
     let mut seeds = core.options.seeds.clone();
     seeds.retain(|seed| *seed != core.options.address);
@@ -307,7 +327,7 @@ pub(super) async fn join(core: Arc<MemberCore>) {
                 seeds.push(leader)
             }
             Ok(_) => {}
-            // Only the leader checks tokens, so this refusal is final.
+            // Only the leader checks tokens, so this rejection is final.
             Err(error) if error.status() == Status::Refused => core.end(&error),
             Err(error) => tracing::debug!(%error, seed = %to.address, "not let in yet"),
         }
@@ -315,9 +335,9 @@ pub(super) async fn join(core: Arc<MemberCore>) {
     }
 }
 
-/// Introduces this node to the leader, until the log has this start of the node. So a node that
-/// may not take part learns that, even if it has nothing else to send. An answer is not enough: a
-/// leader that has not applied its whole log yet may not know better.
+/// Probes the leader until the roster records this node instance, so that even an idle node learns
+/// if it is rejected. A successful response is not enough, because a leader that has not applied
+/// its whole log may have a stale roster.
 pub(super) async fn introduce(core: Arc<MemberCore>) {
     let Ok(raft) = core.raft() else { return };
     let mut roles = raft.server_metrics();
@@ -359,7 +379,7 @@ fn members(core: &MemberCore) -> Result<(BTreeMap<u64, MemberIdentity>, BTreeSet
     ))
 }
 
-/// On the leader: lets a node in, first as a learner and, once it has caught up, as a voter.
+/// On the leader: adds a node as a learner, and promotes it to voter once it has caught up.
 pub(super) async fn admit_member(
     core: &Arc<MemberCore>,
     member: MemberIdentity,
@@ -385,9 +405,10 @@ pub(super) async fn admit_member(
         check_members(known.values().chain([&member]))?;
         check_token(core, &member, token).await?;
     }
-    // Waits until it has caught up: a known learner, too, may have lost the leader that sent it the
-    // log, and a voter without the log would leave the others without a majority.
+    // Wait for catch-up even if the node is already a learner: its previous leader may have failed
+    // midway, and promoting a voter without the log could cost the cluster its quorum.
     raft.add_learner(number, member, true).await.map_err(|e| unavailable(e.to_string()))?;
+    // The node may have been removed while it was catching up.
     if core.shared.live().state.roster.is_retired(disk) {
         return Err(removed);
     }
@@ -412,7 +433,7 @@ async fn check_token(
     let Some(hash) = token else {
         return refused("this cluster asks for a join token, and none was shown");
     };
-    // An unknown token writes nothing, so that nobody fills the log with guesses.
+    // An unknown token writes nothing, so that guessing cannot fill the log.
     super::node::linearize(core).await?;
     let is_known = core.shared.live().state.roster.has_token(&hash);
     if is_known && !core.shared.live().state.roster.was_let_in(&hash, member.disk) {
@@ -429,7 +450,7 @@ async fn check_token(
     refused("its join token is unknown, has run out, was used, or is another node's")
 }
 
-/// On the leader: carries out an operator's command.
+/// On the leader: executes an admin command.
 pub(super) async fn carry_out(core: &Arc<MemberCore>, command: AdminCommand) -> Result<()> {
     let (known, voters) = members(core)?;
     let named = |name: &str| {
@@ -488,7 +509,8 @@ pub(super) async fn carry_out(core: &Arc<MemberCore>, command: AdminCommand) -> 
     }
 }
 
-/// On the leader: returns those of `voters` that have answered lately, and this node if it is one.
+/// On the leader: returns the `voters` that have responded recently. The leader itself always
+/// qualifies.
 fn answering(core: &MemberCore, voters: &BTreeSet<u64>) -> Result<BTreeSet<u64>> {
     let metrics = core.raft()?.data_metrics();
     let metrics = metrics.borrow_watched();
@@ -528,8 +550,8 @@ async fn remove(
     raft.change_membership(ChangeMembers::RemoveNodes(gone), false)
         .await
         .map_err(|e| unavailable(e.to_string()))?;
-    // The disk is retired last, because the member's acknowledgements were needed until now. If
-    // this write fails, it is made when the operator repeats the command.
+    // Retire the disk last, because the steps above may need this member's acknowledgements. If
+    // the write fails, repeating the command completes it.
     core.write_roster_change(&RosterChange::Retired {
         name: member.name.clone(),
         disk: member.disk,
@@ -537,8 +559,8 @@ async fn remove(
     .await
 }
 
-/// On the leader: hands the leadership to the voter `to`, or to the voter with the longest log
-/// if `to` is `None`. Waits until this node leads no more.
+/// On the leader: transfers leadership to voter `to`, or to the most up-to-date healthy voter if
+/// `to` is `None`. Waits until this node has stepped down.
 async fn hand_over(core: &Arc<MemberCore>, to: Option<u64>, voters: &BTreeSet<u64>) -> Result<()> {
     let raft = core.raft()?;
     let answering = answering(core, voters)?;
@@ -551,7 +573,7 @@ async fn hand_over(core: &Arc<MemberCore>, to: Option<u64>, voters: &BTreeSet<u6
         others.max_by_key(|(_, at)| at.map(|a| a.index)).map(|(n, _)| *n)
     };
     let to = match to {
-        // Leads already, if a majority still says so.
+        // Already the leader; confirm that with a quorum.
         Some(to) if to == core.number => return super::serve::read_index(core).await.map(drop),
         Some(to) => to,
         None if voters.len() == 1 => {
@@ -580,8 +602,8 @@ async fn hand_over(core: &Arc<MemberCore>, to: Option<u64>, voters: &BTreeSet<u6
     waited.await.map_err(|_| unavailable("the leadership was not taken over in time"))
 }
 
-/// Has the leader carry out a command. While the leader is unavailable, tries again until the
-/// node's timeout is over.
+/// Executes an admin command on the leader. Retries while the leader is unavailable, until the
+/// request timeout expires.
 pub(super) async fn admin(core: Arc<MemberCore>, command: AdminCommand) -> Result<()> {
     let deadline = now() + core.options.timeout;
     loop {

@@ -1,5 +1,5 @@
-//! [`MemoryLog`]: a [`LogStore`] in memory, for tests and simulations. It loses in a crash what
-//! was not synced, and fails on request.
+//! [`MemoryLog`]: an in-memory [`LogStore`] with crash and I/O fault injection, for tests and
+//! simulations.
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -24,12 +24,12 @@ pub(super) struct MemoryLog {
 }
 
 impl MemoryLog {
-    /// Makes every write and sync from now on fail.
+    /// Makes all further writes and syncs fail.
     pub fn break_it(&self) {
         self.broken.store(true, SeqCst);
     }
 
-    /// Stops the machine: what was not synced is gone. Returns the log for the next start.
+    /// Simulates a crash that loses the unsynced records. Returns the log for the next start.
     pub fn crash(&self) -> MemoryLog {
         let mut records = self.records.lock().unwrap_or_else(|e| e.into_inner());
         let synced = records.synced;
@@ -38,7 +38,7 @@ impl MemoryLog {
         MemoryLog { records: self.records.clone(), broken: Arc::default() }
     }
 
-    /// Returns a copy of the synced records, as a backup would have them.
+    /// Returns an independent copy of the synced records, like a backup.
     pub fn copy(&self) -> MemoryLog {
         let records = self.records.lock().unwrap_or_else(|e| e.into_inner());
         let copy = Records {

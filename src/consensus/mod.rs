@@ -1,9 +1,11 @@
-//! The Raft cluster: replicates one ledger to all its members. Built on openraft.
+//! Raft replication of the ledger, built on openraft.
 //!
-//! [`Consensus`] is one member. Any member accepts operations through [`Consensus::submit`],
-//! and answers them once a majority has them on disk. Every member reports the ledger's events
-//! to its [`ConsensusObserver`]. openraft's own types and encodings stay inside this module:
-//! they appear in no type of other modules, no stored file and no message.
+//! [`Consensus`] is one cluster member. Any member accepts operations through
+//! [`Consensus::submit`], and acknowledges them once a quorum has persisted them. Every member
+//! reports the ledger's events to its [`ConsensusObserver`].
+//!
+//! openraft's types and serialization are private to this module. They appear in no other module,
+//! file format or network message.
 
 mod admission;
 mod ballot_runtime;

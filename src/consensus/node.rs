@@ -1,4 +1,4 @@
-//! One member of the cluster: opening, operations, reads, status and closing.
+//! [`Consensus`]: a member's lifecycle, writes, reads and status.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak, mpsc};
@@ -48,52 +48,50 @@ const READ_PAUSE: Duration = Duration::from_millis(5);
 /// Status of one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// Node id of the member.
+    /// The member's node ID.
     pub name: String,
-    /// Address at which other members reach the member.
+    /// The member's peer address.
     pub address: String,
-    /// True for a voter, false for a member that is still catching up.
+    /// True for a voter, false for a learner.
     pub voter: bool,
-    /// Index after the last entry that the member has on disk. Only the leader knows it.
+    /// Index after the last entry that the member has persisted. Known only on the leader.
     pub log_end: Option<u64>,
 }
 
-/// Status of the cluster, as one member sees it.
+/// One member's view of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConsensusStatus {
-    /// Node id of the leader, if this member knows one.
+    /// Node ID of the leader, if known.
     pub leader: Option<String>,
-    /// True if this member leads and a majority has answered it lately.
+    /// True if this member is the leader and a quorum has responded recently.
     pub leads: bool,
-    /// True if this member leads, or has heard of its leader lately.
+    /// True if `leads` is set, or this member has recently received a message from the leader.
     pub is_led: bool,
-    /// The present term.
+    /// The current term.
     pub term: u64,
-    /// Index after the last entry of the log.
+    /// Index after the last log entry.
     pub log_end: u64,
-    /// Index after the last entry applied.
+    /// Index after the last applied entry.
     pub applied_end: u64,
-    /// Index after the last entry that is only in the snapshot.
+    /// Index after the last entry purged from the log.
     pub purged_end: u64,
-    /// Number of operations that wait to be proposed, and number of operations that are being
-    /// proposed.
+    /// Numbers of queued and of in-flight operations.
     pub pending: (usize, usize),
-    /// The members.
+    /// All members, including learners.
     pub members: Vec<MemberStatus>,
-    /// Reasons why other members refuse this one, by the names of those members.
+    /// Reasons why peers reject this member, by peer name.
     pub refused: BTreeMap<String, String>,
-    /// Number of messages of other nodes that this member has refused, by reason.
+    /// Number of peer messages that this member has rejected, by reason.
     pub turned_away: BTreeMap<&'static str, u64>,
-    /// For each node, the index after the last entry that it has on disk according to the
-    /// roster.
+    /// For each node, the index after the last entry that the roster records as persisted there.
     pub marked: BTreeMap<String, u64>,
-    /// Number of leaders that this member has seen since it was opened.
+    /// Number of leaders that this member has seen since startup.
     pub leader_changes: u64,
-    /// Reason why this member has stopped taking part in the cluster, if it has.
+    /// Why this member stopped; `None` while it is running.
     pub ended: Option<Error>,
 }
 
-/// One member of a cluster. Its methods may be called from any thread except the consensus
+/// One member of a Raft cluster. Its methods may be called from any thread except the consensus
 /// thread.
 pub struct Consensus {
     core: Arc<MemberCore>,
@@ -108,34 +106,34 @@ impl std::fmt::Debug for Consensus {
     }
 }
 
-/// Stores, clock, transport and callbacks of a member.
+/// A member's dependencies: storage, clock, transport and callbacks.
 pub struct ConsensusParts {
-    /// Store of the member's log.
+    /// Raft log storage.
     pub log: Box<dyn LogStore>,
-    /// Store of the member's snapshots.
+    /// Snapshot storage.
     pub state: Arc<dyn StateStore>,
-    /// Clock from which the member takes its time stamps.
+    /// Clock for entry timestamps.
     pub clock: Arc<dyn Clock>,
-    /// File with the clock readings of the previous process, if the data directory has one.
+    /// The previous process's clock readings, if the data directory has them.
     pub marks: Option<ClockMarkFile>,
-    /// Free space of the disk.
+    /// Free-space monitor of the data directory.
     pub room: DiskSpace,
     /// Transport for requests to other members.
     pub transport: Arc<dyn PeerTransport>,
     /// Receiver of the member's events.
     pub observer: Arc<dyn ConsensusObserver>,
-    /// Server that answers the requests of other nodes for this member.
+    /// Server for incoming peer requests. It is bound to this member at startup.
     pub server: PeerServer,
 }
 
-/// A member that runs in the runtime in which it was started.
+/// A member whose tasks run in the runtime that started it.
 pub(super) struct RunningMember {
     pub core: Arc<MemberCore>,
     log_thread: Option<JoinHandle<()>>,
 }
 
 impl RunningMember {
-    /// Opens a member inside a current-thread runtime.
+    /// Starts a member. Must be called inside a current-thread runtime.
     pub async fn start(options: ConsensusOptions, parts: ConsensusParts) -> Result<RunningMember> {
         let (log, log_thread) = RaftLog::open(parts.log, parts.room.clone(), options.inline)?;
         let workers = (!options.inline).then(|| WorkerPool::unbounded("tenure-snapshot"));
@@ -206,14 +204,15 @@ impl RunningMember {
         drop(spawn(members::mark(core.clone())));
         drop(spawn(members::finish_changes(core.clone())));
         let knows_members = core.raft()?.is_initialized().await.map_err(fatal)?;
-        // A learner asks again, because the leader that has let it in may be gone.
+        // A learner repeats its join request, because the leader that added it may have failed
+        // before promoting it.
         if !knows_members || !(core.is_voter(core.number) || mutant!("learner-for-ever")) {
             drop(spawn(members::join(core.clone())));
         }
         Ok(RunningMember { core, log_thread })
     }
 
-    /// Ends the member, shuts openraft down and closes the log.
+    /// Stops the member, shuts down openraft and closes the log.
     pub async fn stop(self, why: &Error) {
         self.core.end(why);
         if let Some(raft) = self.core.raft.get()
@@ -238,8 +237,8 @@ fn config(options: &ConsensusOptions) -> Result<Arc<openraft::Config>> {
     let lease = ms(election::leader_lease(options.timing));
     let config = openraft::Config {
         cluster_name: "tenure".to_owned(),
-        // `election` sends the heartbeats and starts the elections. Of these three values only the
-        // last has an effect, as the leader lease; openraft requires them to be in this order.
+        // The `election` module drives heartbeats and elections. Only `election_timeout_max` has
+        // an effect, as the leader lease; openraft requires the three values to be increasing.
         enable_tick: false,
         heartbeat_interval: lease - 2,
         election_timeout_min: lease - 1,
@@ -249,7 +248,7 @@ fn config(options: &ConsensusOptions) -> Result<Arc<openraft::Config>> {
         purge_batch_size: (options.keep / 2).max(1),
         install_snapshot_timeout: 10_000,
         allow_log_reversion: Some(false),
-        // A leader that restarts stands for election like everybody else.
+        // A restarted leader must win a new election.
         enable_leader_restore: Some(false),
         backoff: "50ms".to_owned(),
         ..openraft::Config::default()
@@ -257,11 +256,11 @@ fn config(options: &ConsensusOptions) -> Result<Arc<openraft::Config>> {
     config.validate().map(Arc::new).map_err(|e| Error::invalid("timing", e))
 }
 
-/// Ends the node when openraft has ended. Triggers a snapshot when the log has grown enough or
-/// the disk is short of space.
+/// Reports cluster changes, and stops the member if openraft exits. Triggers a snapshot when the
+/// log has grown enough or disk space is low.
 async fn watch(core: Arc<MemberCore>) {
     let Ok(raft) = core.raft() else { return };
-    // The other metrics change several times with each entry.
+    // Watch only the server metrics: the others change several times per entry.
     let mut metrics = raft.server_metrics();
     let mut ended = core.ended();
     let (mut last_leader, mut chronicle) = (None, ClusterChronicle::default());
@@ -308,12 +307,14 @@ async fn watch(core: Arc<MemberCore>) {
 }
 
 impl Consensus {
-    /// Opens a member on its own thread. `prepare` runs inside the member's runtime, before the
-    /// first message is sent. It returns the member's options and parts, and can thus set the
-    /// address at which the network has begun to listen.
+    /// Starts a member on a dedicated consensus thread.
+    ///
+    /// `prepare` runs inside the member's runtime before any message is sent, and returns the
+    /// member's options and dependencies. It can therefore bind a listener and put the bound
+    /// address in the options.
     ///
     /// # Errors
-    /// The error of `prepare`, or of opening the log, the snapshot or the thread.
+    /// Any error from `prepare`, from opening the log or snapshot, or from starting the thread.
     pub fn open<F>(
         has_network: bool,
         prepare: impl FnOnce() -> F + Send + 'static,
@@ -350,7 +351,7 @@ impl Consensus {
                     }
                 }
             });
-            // Drops the runtime and the tasks that are left.
+            // Drops any remaining tasks without waiting for them.
             runtime.shutdown_background();
         })?;
         let (core, runtime) = told
@@ -364,7 +365,7 @@ impl Consensus {
         })
     }
 
-    /// Returns a member that runs in the current runtime, and ends with it.
+    /// Wraps a member that runs in the current runtime and stops with it.
     #[cfg(test)]
     pub(super) fn inside(core: Arc<MemberCore>) -> Consensus {
         Consensus {
@@ -375,24 +376,27 @@ impl Consensus {
         }
     }
 
-    /// Submits an operation. `done` is called once with the result, at the latest after the
-    /// node's timeout. An operation that has to wait for a lock is answered when it is in the
-    /// lock's queue. The end of the wait is an event.
+    /// Submits an operation. `done` is called exactly once with the result, no later than the
+    /// request timeout.
+    ///
+    /// An acquisition that has to wait completes when it enters the lock's wait queue. The result
+    /// of the wait is delivered as an event.
     pub fn submit(&self, request: Request, done: OutcomeCallback) {
         self.core.queue.submit(request, self.core.options.timeout, Forwarding::Plain, done);
     }
 
-    /// As [`Consensus::submit`], but a release that frees its lock is answered early: as soon as
-    /// the leader has it in its queue, on the calling thread if this member leads. There it is
-    /// ahead of everything that is submitted later. The release is lost if that leader fails before
-    /// a majority has it. The caller must therefore check later whether the lock was freed, and
-    /// otherwise release it again.
+    /// Like [`Consensus::submit`], but a release that frees its lock is acknowledged as soon as the
+    /// leader has queued it. On the leader, `done` then runs on the calling thread. The release is
+    /// ordered before all later operations except session renewals.
+    ///
+    /// The release is lost if the leader fails before a quorum has persisted it. The caller must
+    /// therefore check later that the lock was freed, and otherwise release it again.
     pub fn submit_early(&self, request: Request, done: OutcomeCallback) {
         let timeout = self.core.options.timeout;
         self.core.submit_early(request, timeout, Forwarding::EarlyRelease, done);
     }
 
-    /// Calls `body` on the consensus thread after this time, unless the member ends before.
+    /// Runs `body` on the consensus thread after the delay `time`, unless the member closes first.
     pub fn after(&self, time: Duration, body: impl FnOnce() + Send + 'static) {
         drop(spawn_on(&self.runtime, async move {
             tokio::time::sleep(time).await;
@@ -400,11 +404,11 @@ impl Consensus {
         }));
     }
 
-    /// Reads the ledger as of now or later: `body` sees everything that any member answered
+    /// Performs a linearizable read: `body` observes every operation that any member acknowledged
     /// before this call. Blocks.
     ///
     /// # Errors
-    /// [`Code::Unavailable`] without a majority; the error that has ended the node.
+    /// [`Code::Unavailable`] without a quorum, or the error that stopped the member.
     pub fn read<T: Send + 'static>(
         &self,
         body: impl FnOnce(&Ledger) -> T + Send + 'static,
@@ -416,33 +420,33 @@ impl Consensus {
         })
     }
 
-    /// Reads the ledger as this member has applied it so far, which may be out of date.
+    /// Reads the locally applied ledger, which may be stale.
     pub fn read_local<T>(&self, body: impl FnOnce(&Ledger) -> T) -> T {
         body(&self.core.shared.live().state.ledger)
     }
 
-    /// Returns the time since this member last applied an entry. The member's state is at most
-    /// that old, except for changes that were still on their way to it then.
+    /// Returns the time since this member last applied an entry. This bounds the staleness of the
+    /// local state, except for entries that were in flight at that time.
     pub fn applied_age(&self) -> Duration {
         let at = self.core.shared.live().applied_at;
         now().saturating_duration_since(at)
     }
 
-    /// Has the leader carry out a command, and waits until that is done. Blocks.
+    /// Executes an admin command on the leader. Blocks until it completes.
     ///
     /// # Errors
-    /// [`Code::InvalidArgument`] when there is no such member, [`Code::Misuse`] for removing
-    /// the last voter, [`Code::Limit`] for too many join tokens or removed data directories,
-    /// [`Code::Unavailable`] when no leader has done it in time.
+    /// [`Code::InvalidArgument`] for an unknown member, [`Code::Misuse`] for removing the last
+    /// voter, [`Code::Limit`] for too many join tokens or removed data directories, and
+    /// [`Code::Unavailable`] if no leader completes the command in time.
     pub fn admin(&self, command: AdminCommand) -> Result<()> {
         self.run(members::admin(self.core.clone(), command))
     }
 
-    /// Sends `payload` to [`ConsensusObserver::handle_call`] of the other member named `only`, or
-    /// of all other members at once. Blocks for at most `timeout`.
+    /// Sends `payload` to [`ConsensusObserver::handle_call`] on the peer named `only`, or on all
+    /// peers concurrently. Blocks for at most `timeout`.
     ///
     /// # Errors
-    /// The error that has ended the node.
+    /// The error that stopped the member.
     pub fn call(
         &self,
         only: Option<&str>,
@@ -452,8 +456,8 @@ impl Consensus {
         self.run(call_members(self.core.clone(), only.map(str::to_owned), payload, timeout))
     }
 
-    /// Tells the leader that somebody here waits for what it commits from now on. Otherwise it
-    /// learns that with the answer to its next heartbeat. Does not wait.
+    /// Notifies the leader that this member now needs immediate commit updates. Otherwise the
+    /// leader learns that from the next heartbeat response. Does not block.
     pub fn expect_commits(&self) {
         drop(spawn_on(&self.runtime, expect_commits(self.core.clone())));
     }
@@ -463,13 +467,12 @@ impl Consensus {
         ConsensusHandle(Arc::downgrade(&self.core))
     }
 
-    /// Returns the number of log entries that were skipped since the member was opened, because
-    /// they could not be decoded.
+    /// Returns the number of undecodable log entries skipped since startup.
     pub fn skipped_entries(&self) -> u64 {
         self.core.shared.skipped.load(std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// Returns whether this member's disk has too little space for new sessions and locks.
+    /// Returns whether free disk space is too low for new sessions and locks.
     pub fn is_disk_full(&self) -> bool {
         self.core.shared.room.is_full()
     }
@@ -485,20 +488,21 @@ impl Consensus {
     ) -> Result<T> {
         let (tell, told) = mpsc::sync_channel(1);
         drop(spawn_on(&self.runtime, async move { drop(tell.send(work.await)) }));
-        // The end of the runtime drops the task, and with it the sender.
+        // If the runtime shuts down, it drops the task and its sender, which ends this wait.
         receive(&told)?
     }
 
-    /// Returns the member's runtime, which ends with the member. Its one thread must not be blocked.
+    /// Returns the member's single-threaded runtime, which shuts down when the member closes. Tasks
+    /// on it must not block.
     pub fn runtime(&self) -> &Handle {
         &self.runtime
     }
 
-    /// Ends the member; pending operations are answered with [`Code::Closed`].
+    /// Shuts the member down. Pending operations fail with [`Code::Closed`].
     pub fn close(&self) {
         let stop = lock(&self.stop).take();
         if let Some(stop) = stop {
-            // Sending fails only when the thread has already ended.
+            // Sending fails only if the thread has already exited.
             let _ = stop.send(());
         }
         let thread = lock(&self.thread).take();
@@ -508,8 +512,8 @@ impl Consensus {
     }
 }
 
-/// Handle to a member, for tasks inside the member's runtime. It does not keep the member open.
-/// Clones refer to the same member.
+/// Weak handle to a member, for tasks inside the member's runtime. It does not keep the member
+/// open. Clones refer to the same member.
 #[derive(Clone)]
 pub struct ConsensusHandle(Weak<MemberCore>);
 
@@ -518,15 +522,15 @@ impl ConsensusHandle {
         self.0.upgrade().ok_or_else(|| Code::Closed.into())
     }
 
-    /// Checks that the member still takes part in the cluster.
+    /// Checks that the member is still running.
     ///
     /// # Errors
-    /// The reason why it does not.
+    /// The error that stopped the member.
     pub fn check_running(&self) -> Result<()> {
         self.core()?.check_running()
     }
 
-    /// Ends the member as a failure would.
+    /// Stops the member as if it had failed.
     #[cfg(test)]
     pub(crate) fn end(&self, why: &Error) {
         if let Ok(core) = self.core() {
@@ -534,8 +538,8 @@ impl ConsensusHandle {
         }
     }
 
-    /// As [`Consensus::submit_early`], but `done` is called after `limit` at the latest, if
-    /// that is less than the node's timeout.
+    /// Like [`Consensus::submit_early`], but times out after `limit` if that is shorter than the
+    /// request timeout.
     pub fn submit_early(&self, request: Request, limit: Duration, done: OutcomeCallback) {
         match self.core() {
             Ok(core) => {
@@ -546,17 +550,17 @@ impl ConsensusHandle {
         }
     }
 
-    /// As [`Consensus::read`].
+    /// Async version of [`Consensus::read`].
     ///
     /// # Errors
-    /// As [`Consensus::read`].
+    /// See [`Consensus::read`].
     pub async fn read<T>(&self, body: impl FnOnce(&Ledger) -> T) -> Result<T> {
         let core = self.core()?;
         linearize(&core).await?;
         Ok(body(&core.shared.live().state.ledger))
     }
 
-    /// As [`Consensus::read_local`].
+    /// See [`Consensus::read_local`].
     ///
     /// # Errors
     /// [`Code::Closed`].
@@ -564,7 +568,7 @@ impl ConsensusHandle {
         Ok(body(&self.core()?.shared.live().state.ledger))
     }
 
-    /// As [`Consensus::applied_age`].
+    /// See [`Consensus::applied_age`].
     ///
     /// # Errors
     /// [`Code::Closed`].
@@ -573,10 +577,10 @@ impl ConsensusHandle {
         Ok(now().saturating_duration_since(at))
     }
 
-    /// As [`Consensus::admin`].
+    /// Async version of [`Consensus::admin`].
     ///
     /// # Errors
-    /// As [`Consensus::admin`].
+    /// See [`Consensus::admin`].
     pub async fn admin(&self, command: AdminCommand) -> Result<()> {
         members::admin(self.core()?, command).await
     }
@@ -589,8 +593,8 @@ impl ConsensusHandle {
         Ok(status(&*self.core()?))
     }
 
-    /// Returns the address at which clients reach the leader. `None` if this member leads or
-    /// knows no leader.
+    /// Returns the leader's client address. Returns `None` if this member is the leader or no
+    /// leader is known.
     pub fn leader(&self) -> Option<String> {
         let core = self.core().ok()?;
         match core.role() {
@@ -601,8 +605,7 @@ impl ConsensusHandle {
         }
     }
 
-    /// Returns the address at which clients reach the member called `name`, if it differs from
-    /// its address for members.
+    /// Returns the client address of member `name`, if it differs from its peer address.
     pub fn client_address(&self, name: &str) -> Option<String> {
         self.core().ok()?.transport.client_address(name)
     }
@@ -614,7 +617,8 @@ impl Drop for Consensus {
     }
 }
 
-/// On a follower: has the leader send commits at once, as after a caller's request.
+/// On a follower: sends a read-index request, which makes the leader send commit updates
+/// immediately.
 pub(super) async fn expect_commits(core: Arc<MemberCore>) {
     if let RaftRole::Follower { .. } = core.role()
         && let Err(error) = linearize(&core).await
@@ -623,7 +627,7 @@ pub(super) async fn expect_commits(core: Arc<MemberCore>) {
     }
 }
 
-/// Waits until this member has applied everything that was answered before the call.
+/// Read barrier: waits until this member has applied everything acknowledged before the call.
 pub(super) async fn linearize(core: &Arc<MemberCore>) -> Result<()> {
     if mutant!("stale-read") {
         return Ok(());
@@ -642,7 +646,8 @@ pub(super) async fn linearize(core: &Arc<MemberCore>) -> Result<()> {
                 if is_applied() {
                     return Ok(());
                 }
-                // The next leader may lack the last entries, and its log may stay shorter than that.
+                // Retry on a term change: the read index may cover uncommitted entries that the
+                // next leader lacks, and its log may never grow to that index.
                 raft.wait(Some(left))
                     .metrics(|now| now.current_term != term || is_applied(), "read")
                     .await
@@ -657,7 +662,7 @@ pub(super) async fn linearize(core: &Arc<MemberCore>) -> Result<()> {
     }
 }
 
-/// Asks the leader for the index that has to be applied before a read.
+/// Obtains a read index from the leader.
 async fn read_index(core: &Arc<MemberCore>) -> Result<u64> {
     let leader = match core.role() {
         RaftRole::Leader { .. } => return serve::read_index(core).await,
@@ -699,7 +704,7 @@ pub(super) fn status(core: &MemberCore) -> ConsensusStatus {
     let heard =
         core.suspects_leader_at().is_some_and(|at| at + core.options.timing.heartbeat > now());
     status.is_led = status.leads || (!metrics.state.is_leader() && heard);
-    // A member that is cut off keeps the name of its last leader.
+    // openraft still reports the last leader on a partitioned member, so filter it out.
     let leader = metrics.current_leader.filter(|_| status.is_led);
     status.leader = leader.and_then(|n| membership.get_node(&n)).map(|m| m.name.clone());
     status.term = metrics.current_term;

@@ -1,21 +1,22 @@
-//! [`ConsensusOptions`]: options of a member.
+//! [`ConsensusOptions`]: a member's configuration.
 
 use std::time::Duration;
 
 use super::queue::QueueBounds;
 use crate::ledger::Params;
 
-/// Times of heartbeats and elections.
+/// Heartbeat and election timing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ElectionTiming {
-    /// Interval between two heartbeats of the leader.
+    /// Raft heartbeat interval.
     pub heartbeat: Duration,
-    /// Minimum of the random time that a follower waits before it stands for election. The wait
-    /// begins when the follower has not heard from the leader for `election_max`, and lasts at
-    /// most `election_max`. A new leader leads about 1.5 to 2 times `election_max` after the
-    /// last message of the old one.
+    /// Minimum random delay between suspecting the leader and campaigning.
     pub election_min: Duration,
-    /// See `election_min`.
+    /// How long a follower waits for a leader message before it suspects the leader. Also the
+    /// maximum random delay before it campaigns. Both grow with the measured round-trip time.
+    ///
+    /// A new leader is elected about 1.5 to 2 times `election_max` after the old leader's last
+    /// message.
     pub election_max: Duration,
 }
 
@@ -26,45 +27,43 @@ impl Default for ElectionTiming {
     }
 }
 
-/// Options of a member.
+/// A member's configuration.
 #[derive(Clone, Debug)]
 pub struct ConsensusOptions {
-    /// Name of this node.
+    /// This node's ID.
     pub name: String,
-    /// Address at which the other members reach this node.
+    /// This node's advertised peer address.
     pub address: String,
-    /// Random number of this node's data directory.
+    /// Disk ID: the random identifier of this node's data directory.
     pub disk: u128,
     /// Number of times that the data directory has been opened, including this time.
     pub opens: u64,
-    /// Random number of this start of the node, not 0.
+    /// Boot ID: a random, nonzero identifier of this start of the node.
     pub boot: u64,
-    /// Names and addresses of the nodes that found the cluster together, including this one.
-    /// Empty for a node that uses `seeds`.
+    /// Names and addresses of the initial members, including this node. Empty if `seeds` is used.
     pub founders: Vec<(String, String)>,
-    /// Addresses of members that a new node asks to admit it. If there is no cluster yet, the
-    /// nodes at these addresses found one together.
+    /// Addresses to which a new node sends join requests. If no cluster exists yet, the nodes at
+    /// these addresses bootstrap one together.
     pub seeds: Vec<String>,
-    /// Digest of the join token that this node shows when it joins.
+    /// Digest of the join token that this node presents.
     pub join_token: Option<[u8; 32]>,
-    /// True if new nodes need a join token. The options of the cluster's first leader decide.
+    /// Whether new nodes need a join token. The first leader's setting applies to the cluster.
     pub tokens_required: bool,
-    /// Last known token of a lost cluster that this one replaces; 0 for none.
+    /// Last known fencing token of a lost cluster that this one replaces; 0 for none.
     pub first_token: u64,
-    /// Parameters of the ledger. They must be the same on all founders.
+    /// Ledger parameters. They must be the same on all initial members.
     pub params: Params,
-    /// Times of heartbeats and elections.
+    /// Heartbeat and election timing.
     pub timing: ElectionTiming,
-    /// Maximum time until an operation is answered, with a result or an error.
+    /// Request timeout: every operation completes or fails within this time.
     pub timeout: Duration,
-    /// Bounds of the operations that wait to be proposed.
+    /// Limits of the proposal queue.
     pub bounds: QueueBounds,
-    /// Bytes of log after which a snapshot is made. If the last snapshot was larger than that,
-    /// its size counts instead.
+    /// Log growth that triggers a snapshot, in bytes. The size of the last snapshot is used instead
+    /// if it is larger.
     pub snapshot_after: u64,
-    /// Number of entries that stay in the log after a snapshot, for followers that are slightly
-    /// behind.
+    /// Number of log entries retained behind a snapshot, for slightly lagging followers.
     pub keep: u64,
-    /// True in simulations: starts no threads and runs everything on the calling thread.
+    /// Runs everything on the calling thread. For simulations.
     pub inline: bool,
 }

@@ -25,11 +25,11 @@ use super::types::{MemberIdentity, RaftEntryId, TypeConfig, Vote};
 use super::wire::{MessageLane, PeerRequest, PeerResponse, number_of};
 use crate::base::{Error, Result, Status};
 
-/// Maximum number of append requests that are on their way to one follower at once.
+/// Maximum number of append requests in flight to one follower.
 const PIPELINE: usize = 64;
 /// Minimum timeout of an append request.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
-/// Bytes of a snapshot in one message.
+/// Maximum snapshot chunk size, in bytes.
 const CHUNK: usize = 512 << 10;
 /// Maximum number of snapshot chunks in flight. One at a time would cost a round trip each.
 const CHUNKS_IN_FLIGHT: usize = 16;
@@ -65,7 +65,7 @@ impl RaftNetworkFactory<TypeConfig> for PeerClientFactory {
 
 fn failed(error: &Error) -> RPCError<TypeConfig> {
     match error.status() {
-        // openraft waits before it tries again, longer each time.
+        // `Unreachable` makes openraft back off before it retries.
         Status::Io | Status::DataForeign | Status::DataLost | Status::DataLocked => {
             RPCError::Unreachable(Unreachable::from_string(error))
         }
@@ -232,7 +232,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 async move { (prev, last, link.append(rpc).await) }
             })
             .buffered(PIPELINE);
-        // The stream ends with the first answer that makes the later ones useless.
+        // Close the stream at the first response that invalidates the pipelined requests after it.
         let results = stream::unfold(Some((Box::pin(answers), None)), |going_on| async move {
             let (mut answers, had): (_, Option<RaftEntryId>) = going_on?;
             let (prev, last, answer) = answers.next().await?;
@@ -242,9 +242,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 Ok(AppendEntriesResponse::HigherVote(vote)) => {
                     (Ok(Err(StreamAppendError::HigherVote(vote))), false)
                 }
-                // Two append requests have overtaken each other on the way. Reported as a
-                // conflict, that would tell openraft that the follower has lost entries that it
-                // has just stored.
+                // Two appends were reordered in transit. If this were reported as a conflict,
+                // openraft would conclude that the follower has lost acknowledged entries.
                 Ok(AppendEntriesResponse::Conflict) if prev.is_some() && prev <= had => (
                     Err(failed(&Error::new(
                         Status::Unavailable,

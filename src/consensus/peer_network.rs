@@ -1,4 +1,4 @@
-//! [`PeerNetwork`]: carries the messages between members over [`crate::net`].
+//! [`PeerNetwork`]: the peer transport over [`crate::net`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -15,7 +15,7 @@ use crate::net::{
     IncomingRequest, Method, Net, Party, PartyRole, Peer, ResponseFuture, TransportSecurity,
 };
 
-/// The only method of requests between members. The request itself is in the body.
+/// The only RPC method between members. The body identifies the request type.
 pub(crate) const MESSAGE: Method = Method(1);
 
 fn class(lane: MessageLane) -> ConnectionClass {
@@ -27,8 +27,8 @@ fn class(lane: MessageLane) -> ConnectionClass {
     }
 }
 
-/// Admits nodes that can read the ledger, and clients on connections for clients. The messages of a
-/// node are checked one by one, see [`super::admission`].
+/// Connection-level admission: accepts nodes whose feature level can read the ledger, and clients
+/// on client-class connections. [`super::admission`] then checks each peer message.
 struct NodeAdmission(PeerServer);
 
 impl Admission for NodeAdmission {
@@ -87,46 +87,45 @@ impl net::ConnectionHandler for InboundRouter {
     }
 }
 
-/// Identity with which this node introduces itself.
+/// The identity that this node presents in the connection handshake.
 #[derive(Clone, Debug)]
 pub struct LocalIdentity {
     /// The cluster's name.
     pub cluster: String,
     /// The node's name.
     pub name: NodeId,
-    /// Random number of the node's data directory.
+    /// Disk ID: the random identifier of the node's data directory.
     pub disk: u128,
-    /// Random number of this start of the node.
+    /// Boot ID: the random identifier of this start of the node.
     pub boot: u128,
-    /// Number that distinguishes the cluster from others of the same name; 0 while the node
-    /// does not know it.
+    /// Cluster incarnation, which distinguishes clusters of the same name; 0 while unknown.
     pub lineage: u128,
 }
 
-/// Addresses at which this node can be reached.
+/// This node's listen and advertise addresses.
 #[derive(Clone, Debug, Default)]
 pub struct NodeAddresses {
-    /// Address to listen at for other members, and for clients unless `listen_clients` is set.
+    /// Listen address for peers, and also for clients unless `listen_clients` is set.
     pub listen: String,
-    /// Address to listen at for clients only; empty: none.
+    /// Separate listen address for clients; empty for none.
     pub listen_clients: String,
-    /// Address that clients are told; empty: the one that `listen_clients` is bound to.
+    /// Address advertised to clients. If empty, the bound address of `listen_clients` is used.
     pub advertise_clients: String,
 }
 
-/// Network of a member: its connections to other members and to clients.
+/// A member's connections to peers and clients.
 pub struct PeerNetwork {
     net: Net,
     peers: Mutex<BTreeMap<(String, String), Peer>>,
 }
 
 impl PeerNetwork {
-    /// Listens at the addresses `doors`. `server` answers the requests of nodes, and `clients`
-    /// those of clients. Must be called inside the member's runtime. Also returns the address
-    /// for members, with the port that was bound.
+    /// Listens on the addresses in `doors`. `server` handles peer requests, and `clients` handles
+    /// client requests. Also returns the bound peer address, including the port. Must be called
+    /// inside the member's runtime.
     ///
     /// # Errors
-    /// As [`Net::new`] and [`Net::listen`].
+    /// See [`Net::new`] and [`Net::listen`].
     pub async fn open(
         who: LocalIdentity,
         doors: &NodeAddresses,
@@ -179,12 +178,12 @@ impl PeerNetwork {
         Ok((PeerNetwork { net, peers: Mutex::default() }, address))
     }
 
-    /// Returns the status of the network: security, connections and refusals.
+    /// Returns the network status: transport security, connections and rejections.
     pub fn status(&self) -> net::NetStatus {
         self.net.status()
     }
 
-    /// Returns the members that cannot be reached, each with the reason: `b at 10.0.0.2:7000`.
+    /// Returns each unreachable peer, formatted as `b at 10.0.0.2:7000`, with its error.
     pub fn failures(&self) -> Vec<(String, Error)> {
         let peers = lock(&self.peers);
         let who = |name: &str, address: &str| {

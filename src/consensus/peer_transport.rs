@@ -9,18 +9,19 @@ use bytes::Bytes;
 use super::wire::MessageLane;
 use crate::base::{Error, FeatureLevel, Result, Status};
 
-/// Future of another node's answer.
+/// Resolves to a peer's encoded response.
 pub type PeerResponseFuture = Pin<Box<dyn Future<Output = Result<Bytes>> + Send>>;
 
-/// Future of the answer whether a member's process has ended.
+/// Resolves to whether a peer's process has exited.
 pub type GoneFuture = Pin<Box<dyn Future<Output = bool> + Send>>;
 
 /// Transport for requests to other nodes.
 pub trait PeerTransport: Send + Sync {
-    /// Sends a request to the node at `address`, and waits for the answer for at most
-    /// `timeout`. The node must be called `name`, unless `name` is empty. Requests to one node
-    /// in one lane arrive in the order in which they were made, unless one of them fails. The
-    /// error [`crate::base::Status::Io`] means that the request was certainly not sent.
+    /// Sends a request to the node at `address`, and waits up to `timeout` for the response. The
+    /// node must be named `name`, unless `name` is empty.
+    ///
+    /// Requests to the same node on the same lane arrive in order, unless one of them fails.
+    /// [`crate::base::Status::Io`] guarantees that the request was not sent.
     fn call(
         &self,
         name: &str,
@@ -30,28 +31,26 @@ pub trait PeerTransport: Send + Sync {
         timeout: Duration,
     ) -> PeerResponseFuture;
 
-    /// Returns the address at which clients reach the member called `name`, if it differs from
-    /// its address for members.
+    /// Returns the client address of member `name`, if it differs from its peer address.
     fn client_address(&self, name: &str) -> Option<String> {
         let _ = name;
         None
     }
 
-    /// Returns the feature level of each node that is connected now, by its name.
+    /// Returns the feature level of each connected node, by name.
     fn levels(&self) -> BTreeMap<String, FeatureLevel> {
         BTreeMap::new()
     }
 
-    /// Returns whether the member's process has ended, as far as it shows from here: no connection
-    /// to it is open, and its machine refuses new ones.
+    /// Returns whether the member's process appears to have exited: no connection to it is open,
+    /// and new connections are refused.
     fn is_gone(&self, name: &str, address: &str) -> GoneFuture {
         let _ = (name, address);
         Box::pin(std::future::ready(false))
     }
 
-    /// Called when the cluster's lineage has become known: the number that distinguishes the
-    /// cluster from others of the same name. `former` has the lineages from which the cluster was
-    /// recovered, among other numbers.
+    /// Called once the cluster incarnation is known. It distinguishes clusters of the same name.
+    /// `former` contains the incarnations that preceded forced recoveries, and retired disk IDs.
     fn founded(&self, lineage: u128, former: &BTreeSet<u128>) {
         let _ = (lineage, former);
     }

@@ -1,8 +1,7 @@
-//! Brings operations into the log: the leader proposes them, and other members forward them to
-//! the leader.
+//! The proposer task: the leader proposes queued operations, and followers forward them to it.
 //!
-//! All operations that have gathered while the previous entry was being proposed become one
-//! entry.
+//! Operations that accumulate while earlier entries are in flight are batched into one entry. The
+//! leader also proposes clock ticks, so that leases expire in an idle cluster.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -28,37 +27,36 @@ use crate::base::{Error, Result, SessionId, Status};
 use crate::ledger::{LogEntry, Op, Request};
 use crate::net::AdminCommand;
 
-/// Number of entries that are normally proposed at once. Meanwhile operations gather for the
-/// next entry.
+/// Normal number of entries in flight. Further operations accumulate for the next entry.
 const DEPTH: usize = 2;
-/// Maximum number of turns of the runtime for which operations gather.
+/// Maximum number of times that the proposer yields to let a batch fill.
 const GATHER_TURNS: usize = 100;
-/// Number of batches that are normally forwarded to the leader at once.
+/// Normal number of forwarded batches in flight.
 const FORWARD_DEPTH: usize = 4;
-/// Bounds of the time between two ticks of the ledger's clock, ms. Within them it is a quarter
-/// of the time until something can expire. It must be short, because the time since the last
-/// tick is lost when the leader changes.
+/// Bounds on the ledger clock's tick interval, in ms. Within them, the interval is a quarter of the
+/// time to the next expiry. It must be short, because a leader change loses the time since the last
+/// tick.
 const TICK_MS: std::ops::RangeInclusive<u64> = 50..=500;
 
-/// Maximum number of ticks that are proposed at once while the clock of a lone voter catches
-/// up. They are written and synced together.
+/// Maximum number of ticks in flight while a sole voter's clock catches up. They share a group
+/// commit.
 const CATCH_UP_DEPTH: usize = 512;
-/// Poll interval of a lone voter that still applies its log.
+/// Poll interval while a sole voter replays its log.
 const REPLAY_LOOK: Duration = Duration::from_millis(1);
 
-/// Progress of the ledger's clock in counting the time before this process.
+/// Progress of adding the downtime before this process to the ledger clock.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ClockCatchUp {
-    /// The log of the previous process is being applied.
+    /// The previous process's log is being applied.
     Replaying,
-    /// The time is being added in steps, see [`super::stamper::Stamper::add_missed_time`].
+    /// The downtime is being added in steps; see [`super::stamper::Stamper::add_missed_time`].
     Telling,
     Done,
 }
 
 /// Minimum interval between two log entries that contain only renewals.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(125);
-/// Shortest TTL whose renewal may wait for [`RENEWAL_INTERVAL`], ms.
+/// Shortest TTL whose renewal may wait for [`RENEWAL_INTERVAL`], in ms.
 const BATCHED_TTL_MIN_MS: u32 = 5_000;
 
 /// Batches the renewals of idle sessions, which would otherwise cost one sync each.
@@ -74,12 +72,12 @@ impl RenewalBatcher {
             requests.first().filter(|_| !is_for_callers(requests)).map(|r| (now(), r.session));
     }
 
-    /// Returns until when the queue is held back, if it has only renewals that are not urgent.
+    /// Returns until when to delay the next entry, if only non-urgent renewals are queued.
     fn hold_until(&self, core: &MemberCore) -> Option<Instant> {
         let (at, previous) = self.last.filter(|(at, _)| at.elapsed() < RENEWAL_INTERVAL)?;
         let sessions = core.queue.only_renewals()?;
         let live = core.shared.live();
-        // A session that renews twice in a row is not idle: somebody is waiting for the response.
+        // A session that renews twice in a row is not idle: a caller is waiting for the response.
         let can_wait = |session: &SessionId| {
             *session != previous
                 && live.state.ledger.shortest_ttl_ms(*session) >= BATCHED_TTL_MIN_MS
@@ -92,7 +90,7 @@ fn tick() -> Request {
     Request { session: SessionId(0), seq: 0, op: Op::Tick }
 }
 
-/// Proposes or forwards the operations of the queue, until the node ends.
+/// Proposes or forwards queued operations until the member stops.
 pub(super) async fn run(core: Arc<MemberCore>) {
     let Ok(raft) = core.raft() else { return };
     let mut roles = raft.server_metrics();
@@ -109,8 +107,8 @@ pub(super) async fn run(core: Arc<MemberCore>) {
         match role {
             RaftRole::Leader { .. } if !core.is_founded() => super::members::declare(&core),
             _ if held.is_some() => wake = held.map_or(wake, |h| wake.min(h)),
-            // Ahead of all operations, because time that passed before a grant must not count
-            // against the grant.
+            // Catch up before proposing any operation: downtime that preceded a grant must not
+            // count against its TTL.
             RaftRole::Leader { term } if clock != ClockCatchUp::Done => {
                 match catch_up(&core, term, clock).await {
                     Some(next) => {
@@ -169,8 +167,7 @@ pub(super) async fn run(core: Arc<MemberCore>) {
     }
 }
 
-/// Returns whether another batch may start now. If it may start later, advances `wake` to that
-/// time.
+/// Returns whether another batch may start now. If it may start later, lowers `wake` to that time.
 fn may_start_batch(queue: &ProposalQueue, depth: usize, wake: &mut Instant) -> bool {
     match queue.next_batch_at(depth) {
         Some(at) if at > now() => {
@@ -181,9 +178,8 @@ fn may_start_batch(queue: &ProposalQueue, depth: usize, wake: &mut Instant) -> b
     }
 }
 
-/// Waits while operations keep coming, so that those that come together become one entry. Callers
-/// who were answered together ask again within some 0.1 ms, and an entry costs as much as dozens of
-/// operations.
+/// Yields while operations keep arriving, so that a burst becomes one entry. Callers acknowledged
+/// together submit again within about 0.1 ms, and an entry costs as much as dozens of operations.
 async fn gather(queue: &ProposalQueue) {
     let mut before = 0;
     for _ in 0..GATHER_TURNS {
@@ -196,17 +192,17 @@ async fn gather(queue: &ProposalQueue) {
     }
 }
 
-/// Takes the next step of a leader whose clock has not caught up. `None` if the leader has to
-/// wait.
+/// Performs the next step of clock catch-up. Returns `None` if the leader has to wait.
 async fn catch_up(core: &Arc<MemberCore>, term: u64, clock: ClockCatchUp) -> Option<ClockCatchUp> {
     if !core.is_alone() {
-        // Other members may have written to the log meanwhile, so it is not known how much time
-        // has passed.
+        // Other voters may have appended entries during the downtime, so the time since the last
+        // stamp is unknown.
         return Some(ClockCatchUp::Done);
     }
     let stamper = || lock(&core.stamper);
     if clock == ClockCatchUp::Replaying {
         let live = core.shared.live();
+        // Once an entry of the current term is applied, all earlier entries are too.
         live.state.applied.filter(|a| a.term == term)?;
         return Some(if stamper().recover_elapsed(&live.state.ledger) {
             ClockCatchUp::Telling
@@ -235,20 +231,21 @@ fn tick_due(core: &MemberCore, term: u64) -> Option<Duration> {
     let anchor = live.state.ledger.anchor();
     drop(live);
     if (anchor.term, anchor.instance) != (term, core.options.boot) {
-        // The ledger's clock stands still until the first stamp of a term is applied.
+        // The ledger clock does not advance until the first stamp of this term and process is
+        // applied.
         return Some(Duration::ZERO);
     }
     let passed = lock(&core.stamper).ticks_ms().saturating_sub(anchor.ticks_ms);
     Some(until_tick(left, passed, core.options.timing.heartbeat))
 }
 
-/// Returns the time until the next tick. `left_ms`: time until something can expire. `passed_ms`:
-/// time since the last tick.
+/// Returns the delay until the next tick. `left_ms` is the time from the last tick to the next
+/// expiry, and `passed_ms` is the time since the last tick.
 fn until_tick(left_ms: u64, passed_ms: u64, heartbeat: Duration) -> Duration {
     let longest = *TICK_MS.end();
     let step = left_ms.min((left_ms / 4).clamp(*TICK_MS.start(), longest));
     let after = Duration::from_millis(step.saturating_sub(passed_ms));
-    // The proposer is called with each heartbeat. A tick without hurry waits for that.
+    // Every heartbeat wakes the proposer, so a non-urgent tick can wait and go out with one.
     let has_time = step == longest && !after.is_zero();
     if has_time { after + heartbeat.min(Duration::from_millis(longest)) } else { after }
 }
@@ -293,9 +290,10 @@ async fn propose(core: &Arc<MemberCore>, mut batch: OperationBatch, term: u64) {
         let Some(batch) = told.queue.take_in_flight(number) else { return };
         match result {
             Ok(response) => batch.answer(response.data.into_iter().map(Ok)),
-            // Nothing was appended: this node leads no more, or no majority has answered it
-            // lately.
+            // Nothing was appended, so every operation can be retried: this node has lost its
+            // leadership or its quorum.
             Err(ClientWriteError::ForwardToLeader(_)) => told.queue.put_back(batch, false),
+            // The entry was appended and then discarded locally, so its outcome is unknown.
             Err(ClientWriteError::LogEntryDiscarded(_)) => {
                 told.queue.put_back(batch, !mutant!("replaced-entry-repeated"))
             }
@@ -321,7 +319,7 @@ async fn forward(
     let answer = tokio::select! {
         biased;
         answer = send(&core, leader, requests, early) => answer,
-        // A leader that is stopped or cut off does not say that it leads no more.
+        // A paused or partitioned leader never responds, so give up once it has a successor.
         () = succeeded(&core, leader) => Err(unavailable("another leader has been elected")),
     };
     let Some(batch) = core.queue.take_in_flight(number) else { return };
@@ -334,13 +332,14 @@ async fn forward(
             .fail(&Error::new(Status::Internal, format!("an answer that does not fit: {other:?}"))),
         Err(error) => {
             tracing::debug!(node = %core.me.name, %error, "operations were handed to the leader without an answer");
+            // Only `Status::Io` guarantees that the request was not sent.
             core.queue.put_back(batch, error.status() != Status::Io);
         }
     }
     core.queue.stirred.notify_one();
 }
 
-/// Waits until this node knows another leader than `leader`.
+/// Waits until this node learns of a leader other than `leader`.
 async fn succeeded(core: &MemberCore, leader: u64) {
     let Ok(raft) = core.raft() else { return };
     let mut roles = raft.server_metrics();
@@ -356,8 +355,8 @@ async fn succeeded(core: &MemberCore, leader: u64) {
     }
 }
 
-/// Returns whether callers may wait for what follows from these operations. Nobody does after a
-/// session's renewal.
+/// Returns whether a caller may be waiting for the effects of these operations. Session renewals
+/// and ticks have no such caller.
 pub(super) fn is_for_callers(ops: &[Request]) -> bool {
     ops.iter().any(|request| !matches!(request.op, Op::RenewSession | Op::Tick))
 }

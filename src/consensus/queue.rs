@@ -1,8 +1,6 @@
-//! [`ProposalQueue`]: the operations that wait to be proposed, and those that are being
-//! proposed.
+//! [`ProposalQueue`]: queued and in-flight operations.
 //!
-//! The number of both is bounded. Every operation has a deadline, at which it is answered at
-//! the latest.
+//! Both are bounded. Every operation completes or fails by its deadline.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard};
@@ -22,26 +20,26 @@ use crate::ledger::{Op, Outcome, Request};
 /// submitted the operation. Must not block.
 pub type OutcomeCallback = Box<dyn FnOnce(Result<Outcome>) + Send>;
 
-/// Maximum number of operations in one entry.
+/// Maximum number of operations per entry.
 const BATCH_OPS: usize = 1024;
-/// Approximate maximum size of the operations in one entry, bytes.
+/// Approximate size limit of the operations in one entry, in bytes.
 const BATCH_BYTES: usize = 256 << 10;
 /// Shortest interval between the additional batches of [`ProposalQueue::next_batch_at`].
 const BATCH_INTERVAL: Duration = Duration::from_millis(3);
-/// Pause before operations that were put back are proposed again. Without it they would be
-/// tried all the time, because a leader without a majority refuses at once.
+/// Backoff before requeued operations are proposed again. A leader without a quorum rejects
+/// proposals immediately, so the proposer would otherwise spin.
 const PAUSE: Duration = Duration::from_millis(3);
 
-/// Treatment of an operation while another member leads.
+/// How an operation is handled when this member is not the leader.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Forwarding {
     /// Forwarded to the leader.
     Plain,
-    /// Forwarded to the leader, which may answer a release at once, before it is on any disk. The
-    /// caller must repeat a release that is lost then.
+    /// Forwarded to the leader, which may acknowledge a release before it is persisted. The caller
+    /// must retry the release if it is lost.
     EarlyRelease,
-    /// Dropped without an answer. The operation came from another member, which forwards it to the
-    /// next leader itself.
+    /// Dropped without a result. The operation was forwarded by another member, which retries it
+    /// with the next leader.
     Dropped,
 }
 
@@ -59,21 +57,21 @@ pub(super) struct ProposalWaiter {
     pub done: OutcomeCallback,
 }
 
-/// Operations that were taken from the queue together, in order.
+/// Operations dequeued together, in order.
 pub(super) struct OperationBatch {
     pub requests: Vec<Request>,
-    /// Deadline and callback of each operation; `None` once it is answered.
+    /// Deadline and callback of each operation; `None` once the callback has run.
     waiting: Vec<Option<ProposalWaiter>>,
     created: Instant,
 }
 
 impl OperationBatch {
-    /// Creates a batch of one operation, whose result nobody waits for.
+    /// Creates a batch of one operation without a callback.
     pub fn of(request: Request) -> OperationBatch {
         OperationBatch { requests: vec![request], waiting: vec![None], created: now() }
     }
 
-    /// Answers each operation.
+    /// Completes each operation with its result.
     pub fn answer(self, results: impl IntoIterator<Item = Result<Outcome>>) {
         let mut results = results.into_iter();
         for waiting in self.waiting {
@@ -92,13 +90,12 @@ impl OperationBatch {
         }
     }
 
-    /// Answers the operations that would make the state grow with this error, and keeps the
-    /// others.
+    /// Fails and removes the operations that would grow the state.
     pub fn refuse_new_work(&mut self, error: &Error) {
         self.refuse(|request| request.op.is_new_work().then(|| error.clone()));
     }
 
-    /// Answers the operations for which `why` returns an error with it, and keeps the others.
+    /// Fails and removes the operations for which `why` returns an error.
     pub fn refuse(&mut self, why: impl Fn(&Request) -> Option<Error>) {
         let (requests, waiting) =
             (std::mem::take(&mut self.requests), std::mem::take(&mut self.waiting));
@@ -117,7 +114,7 @@ impl OperationBatch {
         }
     }
 
-    /// Returns for each operation whether it is a release that may be answered early.
+    /// Returns, for each operation, whether its caller allows early acknowledgement.
     pub fn early(&self) -> Vec<bool> {
         let early = |w: &ProposalWaiter| w.forwarding == Forwarding::EarlyRelease;
         self.waiting.iter().map(|w| w.as_ref().is_some_and(early)).collect()
@@ -153,18 +150,18 @@ impl OperationBatch {
     }
 }
 
-/// Bounds of the operations that wait to be proposed.
+/// Limits of the proposal queue.
 #[derive(Clone, Copy, Debug)]
 pub struct QueueBounds {
-    /// Maximum number of these operations.
+    /// Maximum number of queued operations.
     pub ops: usize,
-    /// Approximate maximum size of these operations, bytes.
+    /// Approximate maximum size of the queued operations, in bytes.
     pub bytes: usize,
 }
 
 impl QueueBounds {
-    /// Returns the bounds for an operation. A quarter more is for those that keep sessions and
-    /// grants alive or give them back: new work of some clients must not cost others their locks.
+    /// Returns the limits for `op`. Operations that renew or release sessions and grants get 25%
+    /// headroom, so that one client's backlog cannot cost other clients their locks.
     fn of(self, op: &Op) -> QueueBounds {
         match op {
             Op::RenewSession
@@ -190,16 +187,16 @@ struct ProposalQueueState {
     bytes: usize,
     under_way: BTreeMap<u64, OperationBatch>,
     last: u64,
-    /// Time before which no operation is to be taken out.
+    /// End of the retry backoff. Nothing is dequeued before this time.
     held: Option<Instant>,
     ended: Option<Error>,
 }
 
-/// Queue for the operations of one node.
+/// One member's proposal queue.
 pub(super) struct ProposalQueue {
     inner: Mutex<ProposalQueueState>,
     bounds: QueueBounds,
-    /// Notified when an operation has come, a proposal has ended, or the queue has ended.
+    /// Wakes the proposer when an operation arrives, a proposal finishes or the queue closes.
     pub stirred: Notify,
 }
 
@@ -213,7 +210,8 @@ impl ProposalQueue {
         lock(&self.inner)
     }
 
-    /// Adds an operation, or answers it at once with an error.
+    /// Enqueues an operation, or fails it immediately if it is invalid or the queue is full or
+    /// closed.
     pub fn submit(
         &self,
         request: Request,
@@ -240,7 +238,8 @@ impl ProposalQueue {
                 format!("{} bytes of operations wait already, limit {}", inner.bytes, bounds.bytes),
             )
         } else {
-            // The proposer may be holding back a queue that has only renewals.
+            // Wake the proposer if the queue was empty, or has only renewals, which it may be
+            // delaying.
             let first = inner.waiting.back().is_none_or(|last| last.request.op == Op::RenewSession);
             inner.bytes += bytes;
             // Renewals go first: a backlog of other work must not make leases expire.
@@ -260,17 +259,17 @@ impl ProposalQueue {
         done(Err(refused));
     }
 
-    /// Returns the time before which no operation is to be taken out, if it is in the future.
+    /// Returns the end of the retry backoff, if it is still in the future.
     pub fn held(&self) -> Option<Instant> {
         self.lock().held.filter(|h| *h > now())
     }
 
-    /// Returns the number of batches that are being proposed.
+    /// Returns the number of batches in flight.
     pub fn under_way(&self) -> usize {
         self.lock().under_way.len()
     }
 
-    /// Returns the sessions whose renewals are waiting, if nothing else is and they fit one batch.
+    /// Returns the sessions with queued renewals, if nothing else is queued and they fit one batch.
     pub fn only_renewals(&self) -> Option<Vec<SessionId>> {
         let inner = self.lock();
         let session =
@@ -297,14 +296,13 @@ impl ProposalQueue {
         Some(newest.created + BATCH_INTERVAL.max((newest.created - oldest.created) / 16))
     }
 
-    /// Returns the number of operations that wait, and the number of those that are being
-    /// proposed.
+    /// Returns the numbers of queued and of in-flight operations.
     pub fn counts(&self) -> (usize, usize) {
         let inner = self.lock();
         (inner.waiting.len(), inner.under_way.values().map(|b| b.requests.len()).sum())
     }
 
-    /// Takes out the operations that wait, as many as fit into one entry.
+    /// Dequeues as many operations as fit into one entry.
     pub fn take(&self) -> Option<OperationBatch> {
         let mut inner = self.lock();
         let (mut batch, mut bytes) =
@@ -328,7 +326,8 @@ impl ProposalQueue {
         (!batch.requests.is_empty()).then_some(batch)
     }
 
-    /// As [`ProposalQueue::take`], for another member that leads. The batch may be empty.
+    /// Like [`ProposalQueue::take`], but drops operations that another member forwarded. The batch
+    /// may be empty.
     pub fn take_to_forward(&self) -> Option<OperationBatch> {
         let mut batch = self.take()?;
         if !mutant!("forwarded-twice") {
@@ -337,8 +336,7 @@ impl ProposalQueue {
         Some(batch)
     }
 
-    /// Stores a batch while it is being proposed. Returns the number with which
-    /// [`ProposalQueue::take_in_flight`] gives it back.
+    /// Registers a batch as in flight. Returns its ID for [`ProposalQueue::take_in_flight`].
     pub fn track_in_flight(&self, batch: OperationBatch) -> u64 {
         let mut inner = self.lock();
         inner.last += 1;
@@ -347,15 +345,15 @@ impl ProposalQueue {
         number
     }
 
-    /// Takes back a batch whose proposal has ended. `None` if the queue has ended meanwhile.
+    /// Removes a batch whose proposal has finished. Returns `None` if the queue has closed.
     pub fn take_in_flight(&self, number: u64) -> Option<OperationBatch> {
         let batch = self.lock().under_way.remove(&number);
         self.stirred.notify_one();
         batch
     }
 
-    /// Puts the operations of a batch back into the queue. If they may have been applied, those
-    /// that must not be applied twice fail instead.
+    /// Requeues a batch at the front, in order. With `maybe_applied`, operations that are unsafe to
+    /// retry fail instead.
     pub fn put_back(&self, batch: OperationBatch, maybe_applied: bool) {
         let mut lost = Vec::new();
         let mut inner = self.lock();
@@ -385,7 +383,7 @@ impl ProposalQueue {
         }
     }
 
-    /// Answers every operation whose deadline has passed. Returns the next deadline.
+    /// Fails every operation whose deadline has passed. Returns the next deadline.
     pub fn sweep(&self) -> Option<Instant> {
         let now = now();
         let mut late = Vec::new();
@@ -407,6 +405,7 @@ impl ProposalQueue {
             .filter(|(_, b)| b.deadline().is_some_and(|d| d <= now))
             .map(|(n, _)| *n)
             .collect();
+        // Take overdue batches out temporarily, so that their callbacks run without the lock.
         let mut partly: Vec<(u64, OperationBatch)> = overdue
             .into_iter()
             .filter_map(|n| inner.under_way.remove(&n).map(|b| (n, b)))
@@ -430,14 +429,14 @@ impl ProposalQueue {
                 continue;
             }
             batch.deadline().into_iter().for_each(&mut near);
-            // The batch counts as being proposed until the end of its proposal, even if nobody
-            // waits for it any more.
+            // The batch stays in flight until its proposal finishes, even if all its operations
+            // have timed out.
             inner.under_way.insert(number, batch);
         }
         nearest
     }
 
-    /// Ends the queue: all present and later operations are answered with this error.
+    /// Closes the queue. All pending and future operations fail with `error`.
     pub fn end(&self, error: &Error) {
         let mut inner = self.lock();
         inner.ended.get_or_insert_with(|| error.clone());

@@ -1,14 +1,20 @@
-//! [`Survivor`]: what the data directory of a stopped member knows, and the way from there to a
-//! new cluster of this one member, after a majority of the members was lost for good.
+//! Recovery from permanent quorum loss, using one surviving member.
 //!
-//! All entries of the log count, not only those that are known to be committed. A majority may
-//! have had the last ones, and then somebody was told of them: of a grant, or of a shard that has
-//! moved. To apply one that was never committed does no harm: sessions end, locks get a delay, and
-//! tokens only rise.
+//! [`Survivor`] reads the data directory of a stopped member, and turns it into a new single-member
+//! cluster:
 //!
-//! One commit of the state store is the whole recovery, so a crash leaves the old state or the new
-//! one. The new snapshot is ahead of the log, whose entries the next start forgets, as after an
-//! interrupted installation of a snapshot.
+//! 1. It replays the whole log, including entries not known to be committed. A quorum may have
+//!    persisted them, so a grant or a shard migration may have been acknowledged. Applying an entry
+//!    that never committed is harmless, because of the next step.
+//! 2. It closes all sessions, puts a lock-delay on every held lock, and advances the fencing token
+//!    past any that the lost members could have granted; see [`crate::ledger::Ledger::recover`].
+//! 3. It starts a new cluster incarnation and retires the other members' disk IDs, so that they are
+//!    rejected if they return.
+//! 4. It stores the result as a snapshot that is ahead of the log. The next start discards the log,
+//!    as it does after an interrupted snapshot installation.
+//!
+//! The last step is a single state store commit, so a crash leaves either the old or the new state.
+//! Committed entries that the survivor never received are lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,57 +29,56 @@ use crate::base::{Error, Result, Status};
 use crate::ledger::Params;
 use crate::store::{LogStore, StateStore};
 
-/// Number of different steps by which a recovery may raise the tokens. Two members that were
-/// recovered by mistake are then unlikely to give the same ones.
+/// Number of distinct token jumps that a recovery picks from at random. If two members are both
+/// recovered by mistake, they are unlikely to issue the same tokens.
 const RECOVERY_STEPS: u128 = 128;
-/// Largest number that is accepted as the last known token.
+/// Upper bound on the last known token that the operator supplies.
 const KNOWN_TOKEN_MAX: u64 = 1 << 62;
 
-/// State of a stopped member, as its data directory has it.
+/// The state of a stopped member, loaded from its data directory.
 #[derive(Debug)]
 pub struct Survivor {
     log: RaftLog,
     state: ReplicatedState,
-    /// The latest members in the log, committed or not.
+    /// The latest membership in the log, committed or not.
     seated: StoredMembership,
     last: LogPosition,
-    /// Index after the last entry that is known to be committed.
+    /// Index after the last entry known to be committed.
     committed_end: u64,
     disk: u128,
 }
 
-/// Figures by which survivors are compared. The one with the larger `last_term` knows more, and
-/// among equal ones that with the larger `log_end`.
+/// Summary for choosing between survivors. The most up-to-date one has the highest `last_term`,
+/// with ties broken by `log_end`.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct SurvivorStatus {
-    /// Term of the last entry of the log.
+    /// Term of the last log entry.
     pub last_term: u64,
-    /// Index after the last entry of the log.
+    /// Index after the last log entry.
     pub log_end: u64,
     /// Index after the last entry that the member knew to be committed.
     pub applied_end: u64,
-    /// Largest token that was granted.
+    /// Highest fencing token granted.
     pub last_token: u64,
-    /// Members of the cluster, by name.
+    /// Names of all members.
     pub members: Vec<String>,
-    /// Those of them that vote.
+    /// Names of the voters.
     pub voters: Vec<String>,
     /// Addresses of the members, by name.
     pub addresses: BTreeMap<String, String>,
-    /// Number that distinguishes the cluster from others of the same name, in hexadecimal digits.
+    /// Cluster incarnation in hexadecimal. It distinguishes clusters of the same name.
     pub lineage: String,
     /// Number of recoveries so far.
     pub recoveries: u64,
-    /// Longest time for which a lease can outlive its last renewal, ms.
+    /// Maximum time by which a lease can outlive its last renewal, in ms.
     pub longest_lease_ms: u64,
 }
 
 impl Survivor {
-    /// Reads the log and the snapshot of a member. `disk` is the random number of the data
-    /// directory.
+    /// Loads a member's snapshot and replays its whole log. `disk` is the data directory's disk ID.
     ///
     /// # Errors
-    /// [`Status::Misuse`] when the directory has nothing of a cluster; the errors of the stores.
+    /// [`Status::Misuse`] if the directory holds no cluster state, or any storage error.
     pub fn read(log: Box<dyn LogStore>, store: &dyn StateStore, disk: u128) -> Result<Survivor> {
         let (log, _) = RaftLog::open(log, DiskSpace::default(), true)?;
         let (last, committed) = log.ends();
@@ -95,16 +100,16 @@ impl Survivor {
         }
     }
 
-    /// Closes the log. To be called only while the store of the state has not failed: the next
-    /// start trusts both files then.
+    /// Closes the log cleanly. Must not be called after a state store failure, because a clean
+    /// close makes the next start trust both files.
     ///
     /// # Errors
-    /// As [`LogStore::close`].
+    /// See [`LogStore::close`].
     pub fn close(&self) -> Result<()> {
         self.log.close()
     }
 
-    /// Returns what the member knows.
+    /// Returns a summary of the member's state.
     pub fn status(&self) -> SurvivorStatus {
         let members = self.seated.membership();
         let names = |counts: &dyn Fn(u64) -> bool| -> Vec<String> {
@@ -130,12 +135,12 @@ impl Survivor {
         }
     }
 
-    /// Checks that this member can and need be recovered. Returns its entry among the members.
-    /// `known` is the largest token that is known to have been granted.
+    /// Checks that recovery is possible and necessary, and returns this member's identity. `known`
+    /// is the highest token known to have been granted.
     ///
     /// # Errors
-    /// [`Status::Misuse`] with the reason why not; [`Status::InvalidArgument`] for a token above
-    /// 2^62.
+    /// [`Status::Misuse`] if this node is not a member or is already the sole voter.
+    /// [`Status::InvalidArgument`] if `known` exceeds 2^62.
     pub fn check(&self, known: u64) -> Result<MemberIdentity> {
         if known > KNOWN_TOKEN_MAX {
             return Err(Error::invalid(
@@ -157,13 +162,14 @@ impl Survivor {
         Ok(member.clone())
     }
 
-    /// Makes the state that of a new cluster with this member alone, and stores it together with
-    /// these values. See [`crate::ledger::Ledger::recover`] for what becomes of sessions, locks and
-    /// tokens. `lineage` is a new random number. The cluster refuses the other members' data
-    /// directories from now on.
+    /// Converts the state into a new single-member cluster, and commits it atomically with the
+    /// metadata `values`. The new cluster rejects the other members' data directories.
+    ///
+    /// `lineage` is a new random cluster incarnation. See [`crate::ledger::Ledger::recover`] for
+    /// the effect on sessions, locks and tokens.
     ///
     /// # Errors
-    /// As [`Survivor::check`]; the errors of the store, which then has the old state.
+    /// See [`Survivor::check`]. After a storage error, the store still has the old state.
     pub fn recover(
         &mut self,
         store: &dyn StateStore,
@@ -174,7 +180,7 @@ impl Survivor {
         let disks: Vec<u128> = self.seated.membership().nodes().map(|(_, m)| m.disk).collect();
         self.state.ledger.recover(known, (lineage % RECOVERY_STEPS) as u64 + 1);
         self.state.roster.recover(lineage, self.disk, disks);
-        // One entry further than the log, so that the next start forgets all of the log.
+        // Place the snapshot one entry past the log, so that the next start discards the whole log.
         self.last.index += 1;
         self.committed_end = self.last.index + 1;
         self.state.applied = Some(self.last);

@@ -2,8 +2,8 @@
 //!
 //! In a partial partition a follower cannot reach the leader, although both reach a third member.
 //! Raft keeps its quorum, but the follower can neither renew the leases of its own gates nor learn
-//! of grants. So a member whose direct requests go unanswered probes the link. If the peer responds
-//! only through another member, all requests take that path until the direct link recovers.
+//! of grants. So a member whose direct requests get no response probes the link. If the peer
+//! responds only through another member, all requests take that path until the link recovers.
 //!
 //! A relayed request is delivered unchanged and checked like any other, so to Raft the relay is
 //! just a slower network. A request is relayed at most once, which rules out loops. The approach
@@ -84,7 +84,7 @@ async fn call_through(
     unwrap(call_directly(core, relay, lane, body, timeout).await?).map(Bytes::from)
 }
 
-/// On the relay: passes a request on to its destination, and returns the encoded response.
+/// On the relay: forwards a request to its destination, and returns the encoded response.
 pub(super) async fn forward(
     core: &MemberCore,
     to: u64,
@@ -105,7 +105,7 @@ fn unwrap(response: Bytes) -> Result<Vec<u8>> {
     }
 }
 
-/// Looks for a working path to a member whose direct link is silent.
+/// Looks for a working path to a member whose direct link is unresponsive.
 async fn probe(core: Arc<MemberCore>, to: MemberIdentity) {
     let (number, timeout) = (number_of(to.disk), probe_interval(&core));
     let next_probe = now() + timeout;

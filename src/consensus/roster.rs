@@ -1,22 +1,22 @@
-//! [`Roster`]: what the cluster remembers of its nodes and their disks. With it the members
-//! refuse a node that was removed, that lost or swapped its disk, or that runs on a copy of its
-//! disk.
+//! [`Roster`]: the replicated record of nodes and their data directories.
 //!
-//! Every message between members names its sender: the node, its disk, the number of times that
-//! the disk was opened, and a random number of this start of the node. A node is refused when
-//! - its disk was removed from the cluster ([`NodeRefusal::Removed`]);
-//! - the cluster knows the node with another disk ([`NodeRefusal::OtherDisk`]). The disk was
-//!   wiped or replaced, so the node's votes and entries are lost. It may join as a new member
-//!   once the old member is removed;
-//! - its disk was opened fewer times than the cluster remembers, or its log ends before an
-//!   entry that it has acknowledged ([`NodeRefusal::Old`]). The disk was restored from a copy;
-//! - its disk was opened as many times as the cluster remembers, but by another process
-//!   ([`NodeRefusal::Twin`]). One of the two processes runs on a copy of the disk. The one that
-//!   the cluster knows goes on.
+//! Raft assumes that a node never loses its vote or an acknowledged entry. A wiped, restored or
+//! cloned data directory breaks that assumption, and openraft's release build does not detect it.
 //!
-//! Both sides of every exchange check this, so neither the requests nor the answers of such a
-//! node count. The roster is part of the replicated state. openraft's release build does not
-//! notice such nodes.
+//! So every peer message identifies its sender by name, disk ID (a random identifier of the data
+//! directory), open count, and boot ID (a random identifier of this start). A node is rejected if:
+//!
+//! - Its disk was removed from the cluster ([`NodeRefusal::Removed`]).
+//! - The roster has another disk ID for its name ([`NodeRefusal::OtherDisk`]). The disk was wiped
+//!   or replaced, so its votes and entries are lost. The node may join as a new member once the old
+//!   member is removed.
+//! - Its open count is lower than recorded, or its log lacks an entry that it acknowledged
+//!   ([`NodeRefusal::Old`]). The disk was restored from a backup.
+//! - Its open count matches but its boot ID differs ([`NodeRefusal::Twin`]). One of two processes
+//!   runs on a copy of the disk. The process recorded in the roster continues.
+//!
+//! Both sides of every exchange run this check, so neither the requests nor the responses of such a
+//! node count.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,30 +24,28 @@ use crate::base::codec::{Decode, Encode};
 use crate::base::{self, Error, NodeId, Status};
 use crate::ledger::Params;
 
-/// A start of a node, as the node describes it in each message.
+/// A node instance: one start of a node, as described in each of its messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct NodeInstance {
-    /// Random number of the node's data directory, which identifies the disk.
+    /// Disk ID: the random identifier of the node's data directory.
     pub disk: u128,
     /// Number of times that the data directory has been opened, including this time.
     pub opens: u64,
-    /// Random number of this start.
+    /// Boot ID: the random identifier of this start.
     pub boot: u64,
-    /// Index after the last entry that the node's log had at this start.
+    /// Index after the node's last log entry at startup.
     pub log_end: u64,
-    /// Index after the last entry that the node knew to be committed at this start. Its log
-    /// must never end before that again. The roster raises this number as the node acknowledges
-    /// entries.
+    /// Index after the last entry that the node knew to be committed at startup. Its log must never
+    /// become shorter than this. The roster raises its copy as the node acknowledges entries.
     pub committed_end: u64,
 }
 
-/// Reason for which a node is refused.
+/// Why a node is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NodeRefusal {
     Removed,
     OtherDisk,
-    /// `has` is the number of times that the disk was opened, or the index after the last entry
-    /// of the log. `at_least` is the minimum that the cluster remembers.
+    /// `has` is the node's open count or log end, and `at_least` is the required minimum.
     Old {
         has: u64,
         at_least: u64,
@@ -89,14 +87,14 @@ impl NodeRefusal {
 
 /// Maximum number of nodes in the roster, members or not.
 pub(super) const KNOWN_MAX: usize = 1024;
-/// Maximum number of removed disks in the roster. Together with the other bounds it ensures
-/// that the header of a snapshot fits into one message.
+/// Maximum number of retired disk IDs. Together with the other limits, it ensures that a snapshot
+/// header fits into one message.
 pub(super) const RETIRED_MAX: usize = 32_768;
-/// Maximum number of join tokens that are valid at once.
+/// Maximum number of unexpired join tokens.
 pub(super) const TOKENS_MAX: usize = 1024;
 
-/// Returns the digest of a join token. Nodes store and send only the digest, so nobody learns
-/// the token itself from them.
+/// Returns the SHA-256 digest of a join token. Nodes store and send only the digest, so they never
+/// reveal the token itself.
 pub fn token_digest(token: &str) -> [u8; 32] {
     let digest = ring::digest::digest(&ring::digest::SHA256, token.as_bytes());
     let mut bytes = [0; 32];
@@ -104,33 +102,32 @@ pub fn token_digest(token: &str) -> [u8; 32] {
     bytes
 }
 
-/// A change of the [`Roster`].
+/// A replicated change to the [`Roster`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) enum RosterChange {
     /// A node has started.
     Seen { name: String, sighting: NodeInstance },
-    /// An operator has removed a node's disk from the cluster for good.
+    /// An operator has permanently removed a node's disk from the cluster.
     Retired { name: String, disk: u128 },
-    /// The cluster's first command. `lineage` distinguishes the cluster from others of the same
-    /// name. `params` are the ledger's parameters on all members. With `tokens` a new node
-    /// needs a join token.
+    /// The bootstrap command. `lineage` is the cluster incarnation, which distinguishes clusters of
+    /// the same name. `params` are the ledger parameters for all members. With `tokens`, new nodes
+    /// need a join token.
     Founded { lineage: u128, params: Params, tokens: bool },
-    /// A join token was created. It lets the node of this name join once, within `ttl_ms` on
-    /// the ledger's clock.
+    /// Creates a single-use join token for `node`. It expires after `ttl_ms` on the ledger clock.
     TokenMade { hash: [u8; 32], node: String, ttl_ms: u64 },
-    /// A node has shown a join token.
+    /// A node has presented a join token.
     TokenShown { hash: [u8; 32], node: String, disk: u128 },
-    /// Entries that members are known to have on disk. For each member: its name, its disk, and
-    /// the index after the last committed entry that it has acknowledged.
+    /// Replication progress. For each member: its name, its disk ID, and the index after the last
+    /// committed entry that it has acknowledged.
     Marked { ends: Vec<(String, u128, u64)> },
-    /// Last known token of a lost cluster that this one replaces. Comes before `Founded`.
+    /// Last known fencing token of a lost cluster that this one replaces. Precedes `Founded`.
     Succeeds { last_token: u64 },
     /// A standalone node has become a cluster that requires join tokens.
     RequireTokens,
 }
 
 impl RosterChange {
-    /// Checks the names of nodes in the change.
+    /// Validates the node names in the change.
     pub fn check(&self) -> base::Result<()> {
         let name = |name: &str| NodeId::new(name).map(drop);
         match self {
@@ -146,22 +143,21 @@ impl RosterChange {
     }
 }
 
-/// A join token, known by its digest only.
+/// A join token's state. The roster keys it by digest.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 struct JoinToken {
     node: String,
-    /// Time on the ledger's clock at which the token expires, ms.
+    /// Expiry time on the ledger clock, in ms.
     expires_ms: u64,
-    /// Disk of the node that has joined with the token.
+    /// Disk ID of the node that redeemed the token.
     used_by: Option<u128>,
 }
 
-/// Known nodes, removed disks and join tokens of the cluster.
+/// The cluster's known nodes, retired disks and join tokens.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Roster {
     known: BTreeMap<String, NodeInstance>,
-    /// Random numbers that never come back: of removed disks, and of the lineages that the cluster
-    /// had before it was recovered.
+    /// Permanently retired IDs: removed disks, and cluster incarnations from before a recovery.
     retired: BTreeSet<u128>,
     lineage: u128,
     tokens_required: bool,
@@ -169,15 +165,15 @@ pub(super) struct Roster {
 }
 
 impl Roster {
-    /// Applies a change. `clock_ms` is the time on the ledger's clock.
+    /// Applies a change at ledger time `clock_ms`.
     pub fn apply(&mut self, note: RosterChange, clock_ms: u64) {
         match note {
             RosterChange::Seen { name, mut sighting } => {
                 let known = self.known.get(&name);
                 let newer =
                     known.is_none_or(|k| k.disk == sighting.disk && k.opens < sighting.opens);
-                // A new leader may propose this before it has applied all `Marked` changes. So
-                // the node's log is checked here again.
+                // Recheck the log end: a new leader may have proposed this before it applied all
+                // `Marked` changes.
                 let whole = known.is_none_or(|k| sighting.log_end >= k.committed_end);
                 let room = known.is_some() || self.known.len() < KNOWN_MAX;
                 if newer && whole && room && !self.retired.contains(&sighting.disk) {
@@ -230,13 +226,14 @@ impl Roster {
         }
     }
 
-    /// Begins a new lineage, after a majority was lost, with the one member that has `disk`. The
-    /// disks of all other nodes, and those in `disks`, are removed from the cluster.
+    /// Starts a new cluster incarnation after quorum loss, with `disk` as the only member. Retires
+    /// all other known disks, and those in `disks`.
     pub fn recover(&mut self, lineage: u128, disk: u128, disks: Vec<u128>) {
         let known = self.known.values().map(|known| known.disk);
         let mut gone: BTreeSet<u128> = known.chain(disks).filter(|gone| *gone != disk).collect();
         gone.insert(std::mem::replace(&mut self.lineage, lineage));
-        // The lineage alone tells most of the older ones apart.
+        // Evict earlier retired IDs to stay within the limit. The incarnation check alone rejects
+        // most of those nodes.
         while self.retired.len() + gone.len() > RETIRED_MAX && self.retired.pop_first().is_some() {}
         self.retired.append(&mut gone);
         self.retired.remove(&disk);
@@ -244,13 +241,13 @@ impl Roster {
         self.tokens.clear();
     }
 
-    /// Returns the numbers that never come back, the former lineages among them.
+    /// Returns the retired disk IDs and former cluster incarnations.
     pub fn retired(&self) -> &BTreeSet<u128> {
         &self.retired
     }
 
-    /// Checks whether messages of this node may be accepted. `acknowledged` is the index after
-    /// the last entry that the node is known to have had on disk.
+    /// Checks whether messages from this node instance may be accepted. `acknowledged` is the index
+    /// after the last entry that the node is known to have persisted.
     pub fn check(
         &self,
         name: &str,
@@ -278,29 +275,28 @@ impl Roster {
         }
     }
 
-    /// Returns whether the roster is full and does not have a node of this name.
+    /// Returns whether adding this node would exceed [`KNOWN_MAX`].
     pub fn has_no_room_for(&self, name: &str) -> bool {
         self.known.len() >= KNOWN_MAX && !self.known.contains_key(name)
     }
 
-    /// Returns whether no further disk can be removed from the cluster.
+    /// Returns whether the limit on retired disks has been reached.
     pub fn is_full_of_retired(&self) -> bool {
         self.retired.len() >= RETIRED_MAX
     }
 
-    /// Returns whether this start of the node is the last one in the roster.
+    /// Returns whether this is the node's latest recorded instance.
     pub fn is_known(&self, name: &str, s: &NodeInstance) -> bool {
         self.known.get(name).is_some_and(|k| (k.disk, k.opens, k.boot) == (s.disk, s.opens, s.boot))
             && !self.retired.contains(&s.disk)
     }
 
-    /// Returns whether the roster has this start of the node, or a later one.
+    /// Returns whether the roster records this instance of the node or a later one.
     pub fn has(&self, name: &str, s: &NodeInstance) -> bool {
         self.known.get(name).is_some_and(|k| k.disk == s.disk && k.opens >= s.opens)
     }
 
-    /// Returns the number that distinguishes this cluster from others of the same name; 0
-    /// before the cluster is founded.
+    /// Returns the cluster incarnation; 0 before bootstrap.
     pub fn lineage(&self) -> u128 {
         self.lineage
     }
@@ -315,29 +311,28 @@ impl Roster {
         self.tokens.contains_key(hash)
     }
 
-    /// Returns whether the node with this disk has joined with the token of this digest.
+    /// Returns whether the node with this disk ID has redeemed the token.
     pub fn was_let_in(&self, hash: &[u8; 32], disk: u128) -> bool {
         self.tokens.get(hash).is_some_and(|t| t.used_by == Some(disk))
     }
 
-    /// Returns the time on the ledger's clock at which the next unused join token expires, ms.
+    /// Returns the earliest expiry of an unused join token on the ledger clock, in ms.
     pub fn next_deadline(&self) -> Option<u64> {
         self.tokens.values().filter(|t| t.used_by.is_none()).map(|t| t.expires_ms).min()
     }
 
-    /// Returns for each node the index after the last entry that it has on disk according to
-    /// the roster.
+    /// Returns, for each node, the index after the last entry recorded as persisted there.
     pub fn marks(&self) -> BTreeMap<String, u64> {
         self.known.iter().map(|(name, k)| (name.clone(), k.committed_end)).collect()
     }
 
-    /// Returns the disk with which the cluster knows this node, member or not.
+    /// Returns the recorded disk ID of a node, member or not.
     pub fn disk_of(&self, name: &str) -> Option<u128> {
         self.known.get(name).map(|k| k.disk)
     }
 
-    /// Returns the index after the last entry that this node has on disk according to the
-    /// roster. `None` if the roster does not have the node with this disk.
+    /// Returns the index after the last entry recorded as persisted on this node. Returns `None` if
+    /// the roster does not have the node with this disk ID.
     pub fn settled(&self, name: &str, disk: u128) -> Option<u64> {
         self.known.get(name).filter(|k| k.disk == disk).map(|k| k.committed_end)
     }
@@ -497,7 +492,7 @@ mod tests {
         let before = NodeInstance { disk: 1, opens: 3, boot: 100, log_end: 50, committed_end: 0 };
         roster.apply(RosterChange::Seen { name: "a".into(), sighting: before }, 0);
         roster.apply(RosterChange::Marked { ends: vec![("a".into(), 1, 200)] }, 0);
-        // Proposed by a leader that did not know of the mark when it met the node.
+        // Proposed by a leader that had not applied the `Marked` change when it admitted the node.
         let old = NodeInstance { opens: 4, boot: 101, ..before };
         roster.apply(RosterChange::Seen { name: "a".into(), sighting: old }, 0);
         assert_eq!(roster.check("a", &old, 0), Err(NodeRefusal::Old { has: 50, at_least: 200 }));

@@ -1,15 +1,15 @@
-//! Clock and tasks of a member's runtime. In simulations the time is virtual, and a task belongs
-//! to a simulated machine.
+//! Clock and task spawning for a member. In simulations, time is virtual and each task belongs to a
+//! simulated machine.
 
 use tokio::time::Instant;
 
-/// Returns the time of the runtime's clock. In simulations that is virtual time.
+/// Returns the runtime's current time, which is virtual in simulations.
 #[expect(clippy::disallowed_methods, reason = "the layer's only clock")]
 pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
-/// Starts a task of a member.
+/// Spawns a task on the current runtime.
 #[cfg(not(test))]
 pub(super) fn spawn<F>(work: F) -> tokio::task::JoinHandle<F::Output>
 where
@@ -21,7 +21,7 @@ where
 #[cfg(test)]
 pub(super) use super::simulated::spawn;
 
-/// As [`spawn`], from any thread.
+/// Like [`spawn`], but callable from any thread.
 #[cfg(not(test))]
 pub(super) fn spawn_on<F>(
     runtime: &tokio::runtime::Handle,

@@ -1,4 +1,4 @@
-//! [`PeerServer`]: answers the requests of other nodes.
+//! [`PeerServer`]: handles incoming peer requests.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -29,14 +29,14 @@ use crate::base::mutant::mutant;
 use crate::base::{Error, FeatureLevel, Result, Status};
 use crate::ledger::Request;
 
-/// Answers requests of other nodes for a member. Until that member has started, every request
-/// fails with [`Status::Unavailable`].
+/// Handles peer requests for a member. Until that member has started, every request fails with
+/// [`Status::Unavailable`].
 #[derive(Clone, Default)]
 pub struct PeerServer(Arc<OnceLock<Weak<MemberCore>>>);
 
 impl PeerServer {
-    /// Answers one request. `from` is the name and the disk of the node at the other end of the
-    /// connection, if they are known. The future must be polled inside the member's runtime.
+    /// Handles one request. `from` is the name and disk ID of the connection's peer, if known. The
+    /// future must be polled inside the member's runtime.
     pub fn serve(&self, from: Option<(String, u128)>, body: Bytes) -> PeerResponseFuture {
         match self.0.get() {
             Some(core) => match core.upgrade() {
@@ -49,24 +49,23 @@ impl PeerServer {
         }
     }
 
-    /// Returns whether a node is a member, as far as this member knows. While it knows no
-    /// members at all, any node may be one, and the answer is true.
+    /// Returns whether a node is in the local membership. While the membership is unknown, returns
+    /// true for every node.
     pub(super) fn knows(&self, name: &str, disk: u128) -> bool {
         let core = self.0.get().and_then(Weak::upgrade);
         core.is_none_or(|core| !core.knows_members() || core.is_member(name, disk))
     }
 
-    /// Checks that a node of this feature level can read the ledger, as far as this member has
-    /// applied it.
+    /// Checks that a node at this feature level can read the locally applied ledger.
     ///
     /// # Errors
-    /// [`Status::Refused`] for a node of an older release.
+    /// [`Status::Refused`] if the node's release is too old.
     pub(super) fn check_level(&self, name: &str, level: FeatureLevel) -> Result<()> {
         let core = self.0.get().and_then(Weak::upgrade);
         core.map_or(Ok(()), |core| levels::check_node(&core, name, level))
     }
 
-    /// Notes that a connection to another member has closed.
+    /// Reports a closed peer connection, which may trigger a fast failover.
     pub(crate) fn connection_lost(&self) {
         if let Some(core) = self.0.get().and_then(Weak::upgrade) {
             core.connection_lost.notify_one();
@@ -80,13 +79,13 @@ impl PeerServer {
 
 /// The path by which a request arrived.
 enum Origin {
-    /// From the node at the other end of the connection, with its name and disk if they are known.
+    /// Directly from the connection's peer, with its name and disk ID if known.
     Connection(Option<(String, u128)>),
     /// Through a member, which is trusted to name the sender correctly.
     Relay,
 }
 
-/// Answers one request. The future is boxed because a relayed request contains another.
+/// Handles one request. The future is boxed because relayed requests make this recursive.
 fn serve(core: Arc<MemberCore>, origin: Origin, body: Bytes) -> PeerResponseFuture {
     Box::pin(check_and_answer(core, origin, body))
 }
@@ -102,7 +101,7 @@ async fn check_and_answer(core: Arc<MemberCore>, origin: Origin, body: Bytes) ->
             "a message under another name than its connection",
         ));
     }
-    // A member that has ended must not judge other nodes, because its roster may be old.
+    // A stopped member must not validate other nodes, because its roster may be stale.
     core.check_running().map_err(error_for_peers)?;
     let answer = match core.admit(&sender).and_then(|()| admission::check(&core, &sender, &ask)) {
         Ok(()) => {
@@ -173,7 +172,7 @@ async fn answer(
         }
         PeerRequest::Vote { ballot, last, transfer, pre: false } => {
             let mut rpc = VoteRequest::new(Vote::from(ballot), last.map(RaftEntryId::from));
-            // Makes openraft disregard its leader lease, which outlasts the election timeout.
+            // Makes openraft ignore its leader lease, which outlasts the election timeout.
             rpc.leadership_transfer = transfer || !core.has_live_leader();
             let _in_progress = core.begin_vote();
             let voted = raft.vote(rpc).await;
@@ -206,7 +205,7 @@ async fn answer(
             ClusterSnapshotHeader::from_part(&about)?;
             let mut incoming = IncomingSnapshot::begin(id, &core.shared.workers)?;
             incoming.push(about).await?;
-            // A sender that begins a new transfer has given up its previous one.
+            // A new transfer supersedes any unfinished one.
             *core.incoming.lock().await = Some(incoming);
             PeerResponse::Done
         }
@@ -232,8 +231,9 @@ async fn answer(
                 return Err(unavailable("the snapshot is not being taken, or a part is missing"));
             };
             let (about, state) = incoming.finish().await?;
-            // openraft must not install a snapshot that ends inside the log: it would forget that it
-            // has the later entries, and apply them only with the next one.
+            // openraft must not install a snapshot that ends inside the local log: it would lose
+            // track of the later entries, and apply them only when another entry arrives. So probe
+            // with an empty append, and install only on a conflict.
             let last = Some(RaftEntryId::from(about.last));
             let known = AppendEntriesRequest {
                 vote: ballot.into(),
@@ -277,8 +277,8 @@ async fn answer(
         PeerRequest::Probe => {
             let founded = raft.is_initialized().await.map_err(fatal)?;
             if founded && !core.knows_members() {
-                // openraft reports the members a little later than the log. Until then the
-                // sender would not be recognized as a member.
+                // openraft's metrics lag the log slightly. Until they catch up, the sender would
+                // wrongly be reported as a non-member.
                 return Err(unavailable("the node is learning who the members are"));
             }
             PeerResponse::Probed {
@@ -307,9 +307,11 @@ async fn answer(
     })
 }
 
-/// Has openraft take entries of the leader. For a request without entries, too, openraft waits until
-/// all earlier ones are on disk. A leader would then lose its majority while disks are slow. So such
-/// a request is answered once openraft has accepted it and the entry that it names is on disk.
+/// Passes an append request to openraft.
+///
+/// openraft delays the response to a heartbeat until all earlier entries are persisted, so slow
+/// disks would cost the leader its quorum. An empty append is therefore acknowledged as soon as
+/// openraft has accepted the leader's vote and `prev_log_id` is persisted.
 async fn append(
     core: &MemberCore,
     rpc: AppendEntriesRequest<TypeConfig>,
@@ -323,7 +325,7 @@ async fn append(
             && raft.with_raft_state(move |now| *now.vote_ref() == vote).await.unwrap_or(false)
     };
     tokio::select! {
-        // Hands the request to openraft before it asks for openraft's state.
+        // Submit the request to openraft before querying its state.
         biased;
         appended = raft.append_entries(rpc) => appended.map_err(fatal),
         true = accepted, if is_empty => Ok(AppendEntriesResponse::Success),
@@ -351,8 +353,8 @@ async fn operations(
     early: &[bool],
     timeout: Duration,
 ) -> Result<PeerResponse> {
-    // Forwarded operations are not forwarded again. Two nodes that each take the other for the
-    // leader would send them back and forth.
+    // Never forward twice: two nodes that each believe the other is the leader would bounce the
+    // operations back and forth.
     if !matches!(core.role(), RaftRole::Leader { .. }) {
         return Ok(not_leader(core));
     }
@@ -374,15 +376,15 @@ async fn operations(
     for told in waiting {
         answers.push(match told.await {
             Ok(result) => result.map_err(|error| (&error_for_peers(error)).into()),
-            // The sender repeats the operations with the next leader.
+            // The queue dropped the operation. The sender retries it with the next leader.
             Err(_) => return Err(unavailable("this member no longer leads")),
         });
     }
     Ok(PeerResponse::Operations(answers))
 }
 
-/// On the leader: returns the index that a member must have applied before a read. The read
-/// then sees everything that was answered before this call.
+/// On the leader: returns the index that a member must apply before a linearizable read. The read
+/// then observes everything acknowledged before this call.
 pub(super) async fn read_index(core: &Arc<MemberCore>) -> Result<u64> {
     if core.is_yielding() {
         // Confirming the read would send heartbeats, and so prevent the election.
@@ -395,8 +397,9 @@ pub(super) async fn read_index(core: &Arc<MemberCore>) -> Result<u64> {
         .get_read_log_id(ReadPolicy::ReadIndex)
         .await
         .map_err(|e| unavailable(e.to_string()))?;
-    // A release may have been answered before it was committed. So the read has to wait for those
-    // that are in the queue or were the last in the log when it began.
+    // Early releases are acknowledged before they commit, so Raft's read index may not cover them.
+    // Wait for those pending when the read started, and extend the index to the log end at that
+    // time.
     if !mutant!("read-misses-release") {
         core.early_releases.wait_for(&releases).await;
     }

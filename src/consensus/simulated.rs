@@ -1,9 +1,9 @@
-//! Support for simulations: machines that stop, go on and die, random numbers from a seed, and
-//! members without threads.
+//! Simulation support: machines that can be paused or killed, seeded randomness, and members
+//! without threads.
 //!
-//! A task belongs to the [`SimulatedMachine`] of the task that started it. While that machine
-//! is stopped, none of its tasks is polled, as after SIGSTOP. Once it is dead, none is ever
-//! polled again. Tasks without a machine run as usual.
+//! A task inherits the [`SimulatedMachine`] of the task that spawned it. The tasks of a paused
+//! machine are not polled, as after SIGSTOP. Those of a killed machine are never polled again.
+//! Tasks without a machine run normally.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -31,9 +31,9 @@ tokio::task_local! {
     static HERE: SimulatedMachine;
 }
 
-/// Observer of the member on a machine. It is called before the member's step has any effect.
+/// Observes the member on a machine. Each method is called before the step takes effect.
 pub(crate) trait Witness: Send + Sync {
-    /// The member applies an entry.
+    /// The member is about to apply an entry.
     fn applies(&self, entry: &ObservedEntry);
     /// The member has stored a snapshot from the leader.
     fn installs(&self, at: ObservedPosition);
@@ -43,12 +43,12 @@ struct SimulatedMachineState {
     rng: SeededRng,
     stopped: bool,
     dead: bool,
-    /// Wakers of the tasks that were to run while the machine was stopped.
+    /// Wakers of the tasks that became runnable while the machine was paused.
     waiting: Vec<Waker>,
     witness: Option<Arc<dyn Witness>>,
 }
 
-/// A simulated machine, to which tasks belong. Clones refer to the same machine.
+/// A simulated machine that owns tasks. Clones refer to the same machine.
 #[derive(Clone)]
 pub(crate) struct SimulatedMachine(Arc<Mutex<SimulatedMachineState>>);
 
@@ -78,12 +78,12 @@ impl SimulatedMachine {
         lock(&self.0)
     }
 
-    /// Stops the machine: none of its tasks runs until [`SimulatedMachine::go_on`].
+    /// Pauses all tasks of the machine until [`SimulatedMachine::go_on`].
     pub fn stop(&self) {
         self.state().stopped = true;
     }
 
-    /// Lets a stopped machine run again.
+    /// Resumes a paused machine.
     pub fn go_on(&self) {
         let waiting = {
             let mut state = self.state();
@@ -117,7 +117,7 @@ impl SimulatedMachine {
         )
     }
 
-    /// Calls `body` on this machine, outside of its tasks.
+    /// Calls `body` synchronously with this machine as the current one.
     pub fn enter<T>(&self, body: impl FnOnce() -> T) -> T {
         HERE.sync_scope(self.clone(), body)
     }
@@ -127,7 +127,7 @@ fn witness() -> Option<Arc<dyn Witness>> {
     SimulatedMachine::here()?.state().witness.clone()
 }
 
-/// Tells the machine's observer that the member applies an entry.
+/// Notifies the machine's observer that the member is about to apply an entry.
 pub(super) fn applies(entry: &Entry) {
     if let Some(witness) = witness()
         && let Ok(entry) = encoding::encode_entry(entry).and_then(|r| ObservedEntry::of(&r))
@@ -136,7 +136,7 @@ pub(super) fn applies(entry: &Entry) {
     }
 }
 
-/// Tells the machine's observer that the member has stored a snapshot from the leader.
+/// Notifies the machine's observer that the member has stored a snapshot from the leader.
 pub(super) fn installs(state: &change::ReplicatedState) {
     if let (Some(witness), Some(at)) = (witness(), state.applied) {
         witness.installs(ObservedPosition::of(at));
@@ -145,7 +145,7 @@ pub(super) fn installs(state: &change::ReplicatedState) {
 
 struct MachineFuture<F> {
     machine: SimulatedMachine,
-    /// `None` once the machine is dead. The future then never ends.
+    /// `None` once the machine is dead. The future then never completes.
     work: Option<Pin<Box<F>>>,
 }
 
@@ -173,7 +173,7 @@ impl<F: Future> Future for MachineFuture<F> {
     }
 }
 
-/// Starts a task on the machine of the current task.
+/// Spawns a task on the current task's machine.
 pub(super) fn spawn<F>(work: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
@@ -182,7 +182,7 @@ where
     spawn_on(&Handle::current(), work)
 }
 
-/// As [`spawn`], in this runtime.
+/// Like [`spawn`], on the given runtime.
 pub(super) fn spawn_on<F>(runtime: &Handle, work: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
@@ -196,8 +196,8 @@ where
 
 type SeededRuntime = DeterministicRng<TokioRuntime>;
 
-/// The tokio runtime, with tasks that belong to machines and random numbers from the machine's
-/// seed. Tasks without a machine get tokio's own behaviour.
+/// The tokio runtime, with per-machine tasks and randomness derived from the machine's seed. Tasks
+/// without a machine get tokio's default behaviour.
 #[derive(Debug)]
 pub(super) struct SimulatedRuntime(TokioRuntime);
 
@@ -257,8 +257,8 @@ impl AsyncRuntime for SimulatedRuntime {
             Some(machine) => machine.state().rng.next_u64(),
             None => std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), 0),
         };
-        // `DeterministicRng` seeds a generator only inside a future of `scope`. This future
-        // makes the generator and is ready at its first poll.
+        // `DeterministicRng` seeds a generator only inside a `scope` future. This future creates
+        // the generator and completes on its first poll.
         let mut asked = std::pin::pin!(SeededRuntime::scope(seed, async {
             <SeededRuntime as AsyncRuntime>::thread_rng()
         }));

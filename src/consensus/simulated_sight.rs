@@ -1,5 +1,5 @@
-//! Read-only views of a member's log and votes, with which a simulation checks them. A disk
-//! without a running member can be viewed as well.
+//! Read-only views of a member's log and votes, for the simulation's invariant checks. They also
+//! work on the disk of a stopped member.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use super::{LogWriter, RaftLog, Result, WriteCallback};
 use crate::base::codec::{self, EnvelopeKind};
 use crate::store::{LogStore, StateStore};
 
-/// State of the log that was synced to the disk.
+/// The durable state of the log.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SyncedState {
     /// Number of the last synced record.
@@ -26,12 +26,12 @@ pub(super) struct SyncedState {
 }
 
 impl SyncedState {
-    /// Returns the state of a log that was just opened. Opening it has synced it.
+    /// Returns the state of a freshly opened log. Opening syncs the log, so all of it is durable.
     pub fn read(index: &JournalIndex, store: &dyn LogStore) -> SyncedState {
         SyncedState { number: store.last_index(), marks: index.marks }
     }
 
-    /// Takes note that these records were synced. `number` is that of the last one.
+    /// Marks `records` as synced. `number` is the last one's record number.
     pub fn add(&mut self, number: u64, records: &[&[u8]]) {
         self.number = number;
         let state = records.iter().rev().find(|record| record.first() == Some(&STATE));
@@ -44,13 +44,13 @@ impl SyncedState {
 }
 
 impl RaftLog {
-    /// Makes the disk take this long for each write.
+    /// Sets the simulated latency of each write.
     pub fn set_sync_time(&self, time: Duration) {
         self.lock().sync_time = time;
     }
 }
 
-/// Returns a callback that calls `tell` after this time.
+/// Wraps `tell` so that it runs after the delay `time`.
 pub(super) fn tell_after(time: Duration, tell: WriteCallback) -> WriteCallback {
     if time.is_zero() {
         return tell;
@@ -64,7 +64,7 @@ pub(super) fn tell_after(time: Duration, tell: WriteCallback) -> WriteCallback {
     })
 }
 
-/// Position of an entry in the log. `term` and `leader` are those under which it was proposed.
+/// Log position of an entry. `term` and `leader` identify the leader that proposed it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ObservedPosition {
     pub term: u64,
@@ -78,14 +78,14 @@ impl ObservedPosition {
     }
 }
 
-/// An entry of a log, as far as logs are compared.
+/// The parts of an entry that are needed to compare logs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ObservedEntry {
     pub at: ObservedPosition,
     /// Checksum of the entry's record.
     pub digest: u32,
-    /// Numbers of the voters from this entry on, if the entry changes the members. While the
-    /// voters change, there are two sets, and a majority of each has to agree.
+    /// For a membership entry, the Raft IDs of the voters. Joint consensus has two sets, and needs
+    /// a majority of each.
     pub voters: Option<Vec<BTreeSet<u64>>>,
 }
 
@@ -99,7 +99,7 @@ impl ObservedEntry {
     }
 }
 
-/// A node's vote, as in [`encoding::StoredVote`]. A later vote is greater.
+/// A node's vote; see [`encoding::StoredVote`]. Later votes compare greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ObservedVote {
     pub term: u64,
@@ -113,16 +113,15 @@ impl ObservedVote {
     }
 }
 
-/// State of a member, as the member reports it. A position in the log is given as the index
-/// after it.
+/// A member's self-reported state. Log positions are exclusive end indexes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ObservedMember {
     pub number: u64,
     pub leads: bool,
-    /// The member is a voter, and no change of the voters is under way.
+    /// The member is a voter, and no membership change is in progress.
     pub seated: bool,
     pub term: u64,
-    /// Vote that the member believes to be stored.
+    /// The vote that the member believes it has persisted.
     pub vote: ObservedVote,
     pub purged: u64,
     pub snapshot: u64,
@@ -131,17 +130,17 @@ pub(crate) struct ObservedMember {
     pub end: u64,
 }
 
-/// State of the log that was synced to a disk.
+/// The durable state of a log.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ObservedDisk {
     pub vote: ObservedVote,
-    /// Index after the entries that are only in the snapshot.
+    /// Index after the last purged entry.
     pub purged: u64,
     /// Index after the last entry.
     pub end: u64,
 }
 
-/// View of a log. Clones show the same log.
+/// Read-only view of a log. Clones refer to the same log.
 #[derive(Clone, Debug)]
 pub(crate) struct LogView(RaftLog);
 
@@ -150,8 +149,8 @@ impl LogView {
         LogView(log.clone())
     }
 
-    /// Opens the log on a disk. Also returns the index after the last entry in the disk's
-    /// snapshot; 0 without a snapshot.
+    /// Opens the log on a disk. Also returns the index after the snapshot's last entry, or 0 if
+    /// there is no snapshot.
     pub fn of_disk(log: Box<dyn LogStore>, state: &dyn StateStore) -> Result<(LogView, u64)> {
         let (log, _) = RaftLog::open(log, super::DiskSpace::default(), true)?;
         let snapshot = snapshot::stored_about(state)?.map_or(0, |about| about.last.index + 1);
@@ -171,8 +170,8 @@ impl LogView {
         }
     }
 
-    /// Returns the entries from this index on. Entries that are not on the disk yet are
-    /// included. `None` if the entries cannot be read.
+    /// Returns the entries from index `from` on, including unsynced ones. Returns `None` if they
+    /// cannot be read.
     pub fn entries(&self, from: u64) -> Option<Vec<ObservedEntry>> {
         let (mut all, mut next) = (Vec::new(), from);
         loop {
@@ -188,8 +187,7 @@ impl LogView {
         }
     }
 
-    /// Returns the position of the entry at `index`, if the log has that entry, on the disk or
-    /// not yet.
+    /// Returns the position of the entry at `index`, synced or not, if the log contains it.
     pub fn place(&self, index: u64) -> Option<ObservedPosition> {
         self.0.lock().index.place(index).map(ObservedPosition::of)
     }
@@ -213,7 +211,7 @@ impl MemberCore {
 }
 
 impl ConsensusHandle {
-    /// Makes each sync of this member's log take this long.
+    /// Sets the simulated latency of each log sync.
     pub fn set_sync_time(&self, time: Duration) {
         if let Ok(core) = self.core() {
             core.shared.log.set_sync_time(time);
@@ -224,18 +222,17 @@ impl ConsensusHandle {
         Ok(LogView::of(&self.core()?.shared.log))
     }
 
-    /// Has the member make a snapshot.
+    /// Triggers a snapshot.
     pub(crate) async fn make_snapshot(&self) {
         if let Ok(core) = self.core()
             && let Ok(raft) = core.raft()
         {
-            // This fails only when the member has ended.
+            // Fails only if the member has stopped.
             let _ = raft.trigger().snapshot().await;
         }
     }
 
-    /// Returns the state of the member. `None` before the member has started and after it was
-    /// dropped.
+    /// Returns the member's state, or `None` if it has not started or has been dropped.
     pub(crate) fn sight(&self) -> Option<ObservedMember> {
         let core = self.core().ok()?;
         let metrics = core.raft.get()?.metrics();

@@ -1,6 +1,5 @@
-//! [`OrderedWatch`]: a watch channel whose receivers are woken in the order in which they began
-//! to wait. Tokio's own channel wakes them in random order, so a simulation could not be
-//! repeated.
+//! [`OrderedWatch`]: a watch channel that wakes receivers in FIFO order. Tokio's channel wakes them
+//! in random order, which would make simulations nondeterministic.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
@@ -29,14 +28,12 @@ impl<T> WatchChannel<T> {
     }
 }
 
-/// Type of the channel.
 pub(super) struct OrderedWatch;
 
-/// Sender of the channel.
 #[derive(Debug)]
 pub(super) struct OrderedWatchSender<T>(Arc<WatchChannel<T>>);
 
-/// Receiver of the channel, with the last version that it has seen.
+/// A receiver and the last version that it has seen.
 #[derive(Debug)]
 pub(super) struct OrderedWatchReceiver<T>(Arc<WatchChannel<T>>, u64);
 
@@ -121,7 +118,7 @@ impl<T: OptionalSend + OptionalSync> WatchSender<OrderedWatch, T> for OrderedWat
 impl<T: OptionalSend + OptionalSync> WatchReceiver<OrderedWatch, T> for OrderedWatchReceiver<T> {
     async fn changed(&mut self) -> Result<(), RecvError> {
         loop {
-            // Lets other tasks run now and then, as tokio's channel does.
+            // Cooperative yielding, as in tokio's channel.
             tokio::task::consume_budget().await;
             let mut notified = std::pin::pin!(self.0.changed.notified());
             notified.as_mut().enable();

@@ -1,9 +1,9 @@
-//! Snapshots of the replicated state: makes, stores, loads, sends and receives them.
+//! Building, storing, loading and transferring snapshots of the replicated state.
 //!
-//! A new snapshot is made from the stored one and the log's entries since then. That happens on
-//! a worker thread, so the member goes on while a large state is written. A snapshot from the
-//! leader is built part by part into a new state. Only when it is complete and its digest is
-//! right does it replace the member's state.
+//! A worker thread builds a new snapshot by replaying the log on top of the stored one, so the
+//! member keeps serving while a large state is written. A snapshot from the leader is assembled
+//! part by part into a separate state. It replaces the member's state only once it is complete and
+//! its digest is verified.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -26,12 +26,12 @@ use crate::ledger::{Params, Restore};
 use crate::store::{SnapshotHead, StateStore};
 
 const ABOUT_CAP: usize = 16 << 20;
-/// Size from which on the memory used to make a snapshot is given back to the system, bytes.
+/// Snapshot size, in bytes, from which the memory used to build it is returned to the OS.
 const LARGE: u64 = 16 << 20;
-/// Maximum number of snapshot parts that wait between two threads.
+/// Maximum number of snapshot parts buffered between two threads.
 const IN_FLIGHT: usize = 4;
 
-/// First part of a snapshot. The parts of the ledger follow.
+/// First part of a snapshot. The ledger's parts follow.
 #[derive(Clone, Debug, Encode, Decode)]
 pub(super) struct ClusterSnapshotHeader {
     pub last: LogPosition,
@@ -53,11 +53,11 @@ impl ClusterSnapshotHeader {
     }
 }
 
-/// A snapshot as openraft handles it.
+/// The snapshot data type passed to openraft.
 pub(super) enum SnapshotContent {
     /// The snapshot in the store.
     Stored(Arc<dyn StateStore>),
-    /// A snapshot from the leader, complete and checked.
+    /// A snapshot from the leader, complete and verified.
     Received(Box<ReplicatedState>),
 }
 
@@ -69,8 +69,7 @@ impl std::fmt::Debug for SnapshotContent {
 
 pub(super) type RaftSnapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotContent>;
 
-/// Pause before a failed start of a thread is tried again, and time after which no more attempt
-/// is made.
+/// Retry interval and overall timeout for spawning a worker thread.
 const THREAD_AGAIN: Duration = Duration::from_millis(50);
 const THREAD_PATIENCE: Duration = Duration::from_secs(600);
 
@@ -78,8 +77,8 @@ const THREAD_PATIENCE: Duration = Duration::from_secs(600);
 /// unbounded, because a transfer blocks for as long as its peer stalls.
 pub(super) type SnapshotWorkers = Option<Arc<WorkerPool>>;
 
-/// Runs `body` on a worker thread, or on the calling thread if there are none. Waits while the
-/// system gives no thread, because a member ends when its snapshot fails.
+/// Runs `body` on a worker thread, or on the calling thread if there is no pool. Retries while the
+/// OS cannot spawn a thread, because a failed snapshot stops the member.
 pub(super) async fn run_on_thread<T: Send + 'static>(
     workers: &SnapshotWorkers,
     body: impl FnOnce() -> Result<T> + Send + 'static,
@@ -102,12 +101,12 @@ pub(super) async fn run_on_thread<T: Send + 'static>(
             Err(_) => tokio::time::sleep(THREAD_AGAIN).await,
         }
     }
-    // Now only the thread holds the work. If the thread panics, the wait below ends.
+    // Leave the worker as the sole owner, so that a panic drops the sender and ends the wait below.
     drop(work);
     told.await.unwrap_or_else(|_| Err(Error::new(Status::Panic, "a snapshot job panicked")))
 }
 
-/// Builds a state from the parts of a snapshot, which must come in order.
+/// Rebuilds a state from snapshot parts, which must be pushed in order.
 pub(super) struct SnapshotAssembler {
     about: Option<ClusterSnapshotHeader>,
     restore: Restore,
@@ -152,7 +151,7 @@ pub(super) fn load(
 /// Reads the header of the stored snapshot, if there is one.
 pub(super) fn stored_about(store: &dyn StateStore) -> Result<Option<ClusterSnapshotHeader>> {
     let mut first = None;
-    // Only the first part is needed, so an error stops the reading after it.
+    // Only the first part is needed, so abort the read with a sentinel error.
     let done = store.load_snapshot(&mut |part| {
         first = Some(ClusterSnapshotHeader::from_part(part)?);
         Err(Error::from(Status::Cancelled))
@@ -173,7 +172,7 @@ pub(super) fn store(
     store_with(store, state, seated, &[])
 }
 
-/// As [`store`], and sets the values of these keys in the same commit.
+/// Like [`store`], but also writes the metadata `values` in the same commit.
 pub(super) fn store_with(
     store: &dyn StateStore,
     state: &ReplicatedState,
@@ -194,8 +193,8 @@ pub(super) fn store_with(
     Ok(bytes)
 }
 
-/// Applies the log's entries after those of `state`, up to and including entry `upto`. Calls
-/// `seat` with each membership among them. Blocks.
+/// Applies the log entries after `state.applied`, up to and including index `upto`. Calls `seat`
+/// for each membership entry. Blocks.
 pub(super) fn replay(
     state: &mut ReplicatedState,
     log: &RaftLog,
@@ -238,11 +237,11 @@ pub(super) fn replay(
     Ok(())
 }
 
-/// Brings the stored snapshot up to `upto` by replaying the log, and stores the result. Returns
-/// its header and its size in bytes. `None` if a later snapshot was stored meanwhile, which stays:
-/// the log may no longer have the entries before it. `saving` is held while a snapshot is stored.
-/// Blocks. The memory of a large state is given back to the system, which the allocator does not do
-/// by itself.
+/// Advances the stored snapshot to `upto` by replaying the log, and stores the result. Blocks.
+///
+/// Returns the header and the size in bytes, or `None` if the stored snapshot already covers
+/// `upto`. That snapshot must be kept, because the log before it may have been purged. `saving`
+/// serializes snapshot writes.
 pub(super) fn rebuild(
     base: &dyn StateStore,
     log: &RaftLog,
@@ -259,12 +258,14 @@ pub(super) fn rebuild(
     {
         return Ok(None);
     }
+    // Checked only now, because installing a newer snapshot may have purged the entries to replay.
     replayed?;
     let seated = LoggedMembership::from(membership);
     let bytes = store(base, &state, seated.clone())?;
     drop(saving);
     let about =
         ClusterSnapshotHeader { last: upto, seated, roster: std::mem::take(&mut state.roster) };
+    // The allocator does not return this memory to the OS by itself.
     if bytes >= LARGE {
         drop(state);
         process::give_back_memory();
@@ -272,8 +273,7 @@ pub(super) fn rebuild(
     Ok(Some((about, bytes)))
 }
 
-/// Returns the parts of the stored snapshot. Another thread reads them, no faster than they are
-/// taken.
+/// Streams the parts of the stored snapshot. A worker thread reads them, with backpressure.
 pub(super) fn parts(
     base: Arc<dyn StateStore>,
     workers: &SnapshotWorkers,
@@ -296,7 +296,7 @@ pub(super) fn parts(
         let done = base
             .load_snapshot(&mut |part| give.blocking_send(Ok(part.to_vec())).map_err(|_| gone()));
         if let Err(error) = done {
-            // Sending fails when the receiver is gone, which then needs no error.
+            // Sending fails only if the receiver was dropped.
             drop(give.blocking_send(Err(error)));
         }
     }))?;
@@ -306,7 +306,7 @@ pub(super) fn parts(
 /// A snapshot that is being received.
 pub(super) struct IncomingSnapshot {
     pub id: u64,
-    /// Number of the part that must come next. The header is part 0.
+    /// Number of the next expected part. The header is part 0.
     pub next: u64,
     sink: SnapshotSink,
 }
@@ -347,12 +347,12 @@ impl IncomingSnapshot {
         Ok(IncomingSnapshot { id, next: 0, sink: SnapshotSink::Thread { give, done } })
     }
 
-    /// Takes the next part.
+    /// Adds the next part.
     pub async fn push(&mut self, part: Vec<u8>) -> Result<()> {
         self.next += 1;
         match &mut self.sink {
             SnapshotSink::Inline(building) => building.push(&part),
-            // The thread ends early only because of a bad part.
+            // The worker exits early only on a corrupt part.
             SnapshotSink::Thread { give, .. } => give
                 .send(part)
                 .await
@@ -360,7 +360,7 @@ impl IncomingSnapshot {
         }
     }
 
-    /// Returns the header and the state, if the snapshot is complete and its digest is right.
+    /// Verifies that the snapshot is complete and matches its digest. Returns its header and state.
     pub async fn finish(self) -> Result<(ClusterSnapshotHeader, ReplicatedState)> {
         match self.sink {
             SnapshotSink::Inline(building) => building.finish(),

@@ -1,5 +1,19 @@
-//! [`Stamper`]: the clock of the member that proposes entries. The ledger's clock follows its
-//! stamps.
+//! Entry timestamps, which drive the ledger clock.
+//!
+//! Every member must expire a lease at the same log entry, and never before its TTL has elapsed.
+//! Local clocks cannot provide that. So the leader stamps each ledger entry, and the ledger clock
+//! advances by the difference between consecutive stamps from the same process and term.
+//!
+//! A stamp is a running sum. Each step adds the smaller of the intervals measured by
+//! `CLOCK_MONOTONIC` and `CLOCK_MONOTONIC_RAW`, so the sum never runs faster than either clock.
+//! Time that cannot be measured, as during a leader change, is not counted. That can only delay an
+//! expiry.
+//!
+//! A sole voter that restarts often would delay expiry indefinitely, so it also counts its
+//! downtime. Each process saves its clock readings next to the log ([`ClockMark`]). If the machine
+//! has not rebooted, [`Stamper::recover_elapsed`] in the next process computes the time since the
+//! last stamp. That time must be in the log before any new grant, or it would count against the
+//! grant's TTL.
 
 use std::sync::Arc;
 
@@ -9,39 +23,30 @@ use crate::base::mutant::mutant;
 use crate::ledger::{Ledger, Stamp};
 use crate::store::{ClockMark, ClockMarkFile};
 
-/// Makes the time stamps of entries. A stamp is a running sum: for each step it grows by the
-/// smaller of the times that CLOCK_MONOTONIC and CLOCK_MONOTONIC_RAW have measured. So the sum
-/// never grows by more than the time that has passed on either clock.
-///
-/// The ledger's clock moves by the differences between stamps of one process. A node that is
-/// the only voter can also count the time between two processes on the same machine. Each
-/// process leaves readings of its clocks beside the log ([`ClockMark`]), from which
-/// [`Stamper::recover_elapsed`] of the next process computes the time since the last stamp. That time
-/// must be in the log before the next process grants anything, otherwise it would count against
-/// the new grants.
+/// Generates entry timestamps; see the module documentation.
 #[derive(Debug)]
 pub struct Stamper {
     clock: Arc<dyn Clock>,
-    /// Random number of this process.
+    /// Boot ID of this process.
     boot: u64,
     monotonic_ns: u64,
     raw_ns: u64,
-    /// The running sum, ns.
+    /// The running sum, in ns.
     sum_ns: u64,
     marks: Option<ClockMarkFile>,
-    /// Time before this process that no stamp includes yet, ns.
+    /// Downtime that no stamp includes yet, in ns.
     owed_ns: u64,
 }
 
 impl Stamper {
-    /// Creates a stamper whose sum starts at 0 now. `boot`: random number of this process.
-    /// `marks`: file with the clock readings of the previous process.
+    /// Creates a stamper whose sum starts at 0. `boot` is this process's boot ID, and `marks` holds
+    /// the previous process's clock readings.
     pub fn new(clock: Arc<dyn Clock>, boot: u64, marks: Option<ClockMarkFile>) -> Stamper {
         let (monotonic_ns, raw_ns) = (clock.monotonic_ns(), clock.raw_ns());
         Stamper { clock, boot, monotonic_ns, raw_ns, sum_ns: 0, marks, owed_ns: 0 }
     }
 
-    /// Brings the running sum up to now and returns it, ms.
+    /// Updates the running sum and returns it, in ms.
     pub fn ticks_ms(&mut self) -> u64 {
         let (monotonic_ns, raw_ns) = (self.clock.monotonic_ns(), self.clock.raw_ns());
         self.sum_ns += smaller((self.monotonic_ns, self.raw_ns), (monotonic_ns, raw_ns));
@@ -50,14 +55,13 @@ impl Stamper {
         self.sum_ns / NS_PER_MS
     }
 
-    /// Returns a stamp for an entry that is proposed in this term.
+    /// Returns a stamp for an entry proposed in `term`.
     pub fn stamp(&mut self, term: u64) -> Stamp {
         Stamp { term, instance: self.boot, ticks_ms: self.ticks_ms() }
     }
 
-    /// As [`Stamper::stamp`], for a node that is the only voter. Also stores the readings of
-    /// the clocks, from which the next process on this machine computes the time since this
-    /// stamp.
+    /// Like [`Stamper::stamp`], for a sole voter. Also saves the clock readings, from which the
+    /// next process on this machine computes the time since this stamp.
     pub fn stamp_alone(&mut self, term: u64) -> Stamp {
         let stamp = self.stamp(term);
         if let Some(marks) = &self.marks {
@@ -65,7 +69,7 @@ impl Stamper {
                 run: self.clock.run_id(),
                 instance: self.boot,
                 sum_ns: self.sum_ns,
-                // The next process adds this time if this one ends before the log includes it.
+                // Carried over to the next process if this one exits before it has logged the time.
                 owed_ns: self.owed_ns,
                 monotonic_ns: self.monotonic_ns,
                 raw_ns: self.raw_ns,
@@ -75,24 +79,25 @@ impl Stamper {
     }
 
     /// Computes the time since the last stamp in the log, if an earlier process on this machine
-    /// made that stamp. Returns true if there is such time; [`Stamper::add_missed_time`] then adds it to
-    /// the next stamps. The ledger must have applied the whole log, and this node must be the
-    /// only voter.
+    /// wrote that stamp. Returns true if there is time for [`Stamper::add_missed_time`] to add.
+    ///
+    /// The ledger must have applied the whole log, and this node must be the sole voter.
     pub fn recover_elapsed(&mut self, ledger: &Ledger) -> bool {
-        // The stamp from which the next step of the ledger's clock counts.
+        // The stamp from which the ledger clock measures its next step.
         let anchor = ledger.anchor();
-        // An entry that was stamped in an older term does not move the ledger's clock. If the
-        // last entry is of this kind, the anchor is not the last stamp, and no time is added.
+        // An entry stamped in an older term does not advance the ledger clock. If the last entry is
+        // such an entry, the anchor is not the latest stamp, so no time may be added.
         let counted = ledger.applied().term == anchor.term;
         let Some(mark) = self.marks.as_mut().and_then(|marks| marks.of(anchor.instance)) else {
             return false;
         };
+        // Monotonic clock readings are not comparable across reboots.
         let same = mark.run != 0 && mark.run == self.clock.run_id();
         if !same || !counted || anchor.instance == self.boot || mutant!("restart-stops-the-clock") {
             return false;
         }
-        // The anchor is rounded down to whole milliseconds. If the mark is older than the
-        // anchor, a later mark could not be written, and the time since then is not known.
+        // The anchor is rounded down to whole milliseconds, so its own mark is never behind it. An
+        // older mark means that a later write failed, and the elapsed time is unknown.
         let Some(told_ns) = mark.sum_ns.checked_sub(anchor.ticks_ms * NS_PER_MS) else {
             return false;
         };
@@ -102,18 +107,19 @@ impl Stamper {
         self.owed_ns >= NS_PER_MS
     }
 
-    /// Adds time before this process to the next stamp, as much as the ledger accepts in one
-    /// step. Call it after the first stamp of this process, from which the ledger's clock
-    /// counts. Returns false when no such time is left, or when nothing in the ledger can
-    /// expire.
+    /// Adds as much downtime to the next stamp as the ledger accepts in one step. Returns false if
+    /// none is left, or if nothing in the ledger can expire.
+    ///
+    /// Call it only after this process's first stamp, which anchors the ledger clock.
     pub fn add_missed_time(&mut self, ledger: &Ledger) -> bool {
         if self.owed_ns < NS_PER_MS || ledger.next_deadline().is_none() {
-            // The time is dropped, but old marks still include it. Moving the sum by up to 1 ms
-            // makes these marks older than every later stamp, so `succeed` ignores them.
+            // Discard the remaining downtime. Saved marks still include it, so advance the sum by
+            // up to 1 ms. They are then older than every later stamp, and `recover_elapsed` ignores
+            // them.
             self.sum_ns += std::mem::take(&mut self.owed_ns).min(NS_PER_MS);
             return false;
         }
-        // Less than the maximum step, because time also passes by itself between two stamps.
+        // Stay below the maximum step, because real time also passes between two stamps.
         let step_ns = (ledger.params().max_step_ms / 4 * 3)
             .max(1)
             .saturating_mul(NS_PER_MS)
@@ -124,8 +130,7 @@ impl Stamper {
     }
 }
 
-/// Returns the time between two readings of a pair of clocks: the smaller of the two
-/// differences.
+/// Returns the smaller of the intervals measured by a pair of clocks.
 fn smaller(from: (u64, u64), to: (u64, u64)) -> u64 {
     to.0.saturating_sub(from.0).min(to.1.saturating_sub(from.1))
 }
@@ -153,7 +158,7 @@ mod tests {
         assert_eq!(stamper.ticks_ms(), 8);
     }
 
-    /// A ledger with one session, stamped by one process after the other on the same disk.
+    /// A ledger with one session, stamped by successive processes that share a disk.
     struct RestartingLedger {
         disk: CrashDisk,
         clock: VirtualClock,
@@ -197,8 +202,8 @@ mod tests {
             );
         }
 
-        /// Starts the next process, which adds the time before it in `steps` steps at most.
-        /// Returns the time by which the ledger's clock has moved, ms.
+        /// Restarts the process and adds its downtime in at most `steps` steps. Returns how far the
+        /// ledger clock advanced, in ms.
         fn next(&mut self, steps: usize) -> u64 {
             let before = self.ledger.clock_ms();
             let mut stamper = self.begin();
@@ -224,12 +229,11 @@ mod tests {
         assert_eq!(lives.next(9), 499, "the smaller of both clocks");
         lives.clock.suspend(60_000 * NS_PER_MS);
         assert_eq!(lives.next(9), 0, "a suspend counts for nothing");
-        // A process that is killed before the log includes all of this time leaves the rest to
-        // the next one.
+        // A process killed during catch-up leaves the remaining downtime to the next one.
         lives.clock.advance(10_000 * NS_PER_MS);
         assert_eq!(lives.next(2), 3_000);
         assert_eq!(lives.next(9), 6_998);
-        // A process that was killed before any of its stamps was in the log takes nothing away.
+        // No time is lost if a process is killed before it logs its first stamp.
         lives.clock.advance(1_000 * NS_PER_MS);
         lives.begin().recover_elapsed(&lives.ledger);
         let _ = lives.begin().stamp_alone(1);
@@ -243,7 +247,7 @@ mod tests {
         lives.clock.advance(4_000 * NS_PER_MS);
         lives.clock.restart();
         assert_eq!(lives.next(9), 0, "the machine was started anew");
-        // The last stamp in the log is younger than the mark.
+        // The last stamp in the log is newer than the mark.
         let mut stamper = lives.begin();
         lives.apply(&mut stamper, Op::Tick);
         let old = lives.disk.content("clock");
@@ -271,7 +275,7 @@ mod tests {
         let old = lives.disk.content("clock");
         assert!(!second.add_missed_time(&lives.ledger), "nothing can run out");
         lives.apply(&mut second, Op::OpenSession { nonce: 2, name: "t".into(), ttl_ms: 3_600_000 });
-        // The later mark could not be written.
+        // Simulate a failed write of the later mark.
         lives.disk.put("clock", &old);
         assert_eq!(lives.next(99), 0, "the new session is as young as before");
     }

@@ -1,4 +1,4 @@
-//! [`LedgerStateMachine`]: applies the log's entries for openraft, and makes and installs
+//! [`LedgerStateMachine`]: the Raft state machine. Applies entries, and builds and installs
 //! snapshots.
 
 use std::io;
@@ -28,41 +28,39 @@ use crate::ledger::{Event, KeyPattern, WatchStart};
 use crate::store::StateStore;
 
 /// Number of events after which the state machine yields to the other Raft tasks. During a mass
-/// expiry every entry ends a full slice of grants, and openraft applies entries in batches.
+/// expiry every entry expires many grants, and openraft applies entries in batches.
 const EVENTS_PER_TURN: usize = 512;
 
-/// Receiver of what this node has applied. Its methods are called on the consensus thread, and
-/// must not block.
+/// Callbacks for a member's events. They run on the consensus thread and must not block.
 pub trait ConsensusObserver: Send + Sync {
-    /// Takes the events of an applied entry, in order. Every member gets all events.
+    /// Receives the events of an applied entry, in order. Every member gets all events.
     fn events(&self, events: &mut Vec<Event>);
 
-    /// Called when the cluster's lineage has become known: the number that distinguishes the
-    /// cluster from others of the same name. Must not block.
+    /// Called once the cluster incarnation is known. It distinguishes clusters of the same name.
     fn founded(&self, lineage: u128) {
         let _ = lineage;
     }
 
-    /// Called when another member reports that this one was removed from the cluster, just before
-    /// the member ends.
+    /// Called when a peer reports that this member was removed from the cluster, just before the
+    /// member stops.
     fn removed(&self, why: &Error) {
         let _ = why;
     }
 
-    /// Called when this node has installed a snapshot instead of applying entries, so that
-    /// events are missing. `start` returns the state from which a watch goes on.
+    /// Called after this member installs a snapshot, and so has missed events. `start` returns the
+    /// state from which a watch resumes.
     fn skipped(&self, start: &dyn Fn(&KeyPattern) -> WatchStart);
 
-    /// Called when this node has stopped taking part in the cluster, until it is opened again.
+    /// Called when this member stops. It stays out of the cluster until it is reopened.
     fn ended(&self, why: &Error);
 
-    /// Returns whether somebody in this process or one of its clients waits for what the cluster
-    /// commits. Otherwise this member may learn of it up to a heartbeat later. Called often.
+    /// Returns whether this process or one of its clients is waiting for commits. If not, this
+    /// member may learn of commits up to one heartbeat interval late. Called frequently.
     fn needs_commits(&self) -> bool {
         true
     }
 
-    /// Takes a sentence for operators about a change of the leader or of the members.
+    /// Receives an operator-facing description of a leader or membership change.
     fn cluster_changed(&self, change: &str) {
         let _ = change;
     }
@@ -94,15 +92,15 @@ pub(super) struct StateMachineContext {
     pub log: RaftLog,
     pub room: DiskSpace,
     pub workers: SnapshotWorkers,
-    /// Bytes of commands applied since the last snapshot was begun.
+    /// Bytes of commands applied since the last snapshot started.
     pub since_snapshot: Arc<AtomicU64>,
-    /// Bytes of the last snapshot.
+    /// Size of the last snapshot, in bytes.
     pub snapshot_bytes: Arc<AtomicU64>,
-    /// Number of entries that were skipped because they could not be decoded.
+    /// Number of undecodable entries that were skipped.
     pub skipped: Arc<AtomicU64>,
-    /// Notified with each heartbeat, and when the cluster has been founded.
+    /// Wakes the maintenance task on each heartbeat or election timer wakeup, and after bootstrap.
     pub upkeep: Arc<Notify>,
-    /// Held while a snapshot is stored. openraft lets a member make a snapshot while it installs one.
+    /// Serializes snapshot writes: openraft may build one snapshot while it installs another.
     saving: Arc<Mutex<()>>,
 }
 
@@ -132,12 +130,11 @@ impl StateMachineContext {
     }
 
     pub fn live(&self) -> MutexGuard<'_, AppliedState> {
-        // A panic while applying ends the node before anybody can see a half-changed state.
+        // A panic during apply stops the member before a partial update can be observed.
         lock(&self.live)
     }
 }
 
-/// The state machine that openraft calls.
 pub(super) struct LedgerStateMachine {
     shared: StateMachineContext,
     events: Vec<Event>,
@@ -203,8 +200,8 @@ impl LedgerStateMachine {
         if let Some(responder) = responder {
             responder.send(outcomes);
         }
-        // After the answers, so that a caller knows that it has to wait before the wait can
-        // end.
+        // Deliver events after the results, so that a caller learns that it is queued for a lock
+        // before it learns how the wait ended.
         let events = self.events.len();
         if events > 0 {
             self.shared.observer.events(&mut self.events);
@@ -308,7 +305,7 @@ fn described(about: &ClusterSnapshotHeader, store: &Arc<dyn StateStore>) -> Resu
     Ok(Snapshot { meta: about.meta()?, snapshot: SnapshotContent::Stored(store.clone()) })
 }
 
-/// Makes a snapshot of everything that was applied when openraft asked for the snapshot.
+/// Builds a snapshot of the state that was applied when openraft requested the builder.
 pub(super) struct LedgerSnapshotBuilder {
     shared: StateMachineContext,
     upto: Option<LogPosition>,

@@ -1,9 +1,14 @@
-//! Replaces a leader whose process has ended, before its silence shows it.
+//! Fast failover: starts an election as soon as a quorum finds the leader's port closed.
 //!
-//! When a process ends, its connections close at once, and its machine refuses new ones. A follower
-//! that finds both asks the others. If a majority finds the same, it stands for election without
-//! waiting for the end of the leader's lease. So a firewall between two members changes nothing. A
-//! machine that loses power or is cut off refuses nothing, and is replaced after its silence.
+//! Detecting a crashed leader by timeout takes hundreds of milliseconds. But when a process exits,
+//! the kernel immediately closes its connections and refuses new ones. A follower that observes
+//! both asks the other voters to check too. If a quorum agrees, the follower campaigns without
+//! waiting for the leader lease to expire. Followers take turns, to avoid a split vote.
+//!
+//! The election is an ordinary Raft election, so a false positive cannot violate safety. Requiring
+//! a quorum keeps a firewall between one follower and the leader from causing an election. A host
+//! that loses power or is partitioned refuses no connections, and is detected by the timeouts in
+//! [`super::election`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,15 +25,14 @@ use super::wire::{MessageLane, PeerRequest, PeerResponse};
 use crate::base::Result;
 use crate::base::mutant::mutant;
 
-/// Time limit for a look at the leader, and for the answer of another member about it.
+/// Timeout for probing the leader's port, and for another member's confirmation.
 const LOOK: Duration = Duration::from_millis(100);
-/// Time in which the connections of the other members close, too.
+/// Delay that lets the other members' connections to the leader close too.
 const OTHERS_LOOK: Duration = Duration::from_millis(4);
-/// Number of attempts to replace a leader, with pauses that begin at one heartbeat and double.
+/// Maximum number of failover attempts. The backoff starts at one heartbeat interval and doubles.
 const ATTEMPTS: u32 = 8;
 
-/// Looks after the leader each time a connection to another member has closed. Ends with this
-/// member.
+/// Checks the leader whenever a peer connection closes. Exits when the member stops.
 pub(super) async fn run(core: Arc<MemberCore>) {
     let mut ended = core.ended();
     while ended.borrow_and_update().is_none() {
@@ -40,7 +44,7 @@ pub(super) async fn run(core: Arc<MemberCore>) {
     }
 }
 
-/// Returns the leader that this member follows, if its process has ended.
+/// On a follower: returns the leader if its process has exited.
 async fn dead_leader(core: &MemberCore) -> Option<MemberIdentity> {
     let RaftRole::Follower { leader } = core.role() else { return None };
     let member = core.member(leader)?;
@@ -48,8 +52,8 @@ async fn dead_leader(core: &MemberCore) -> Option<MemberIdentity> {
     tokio::time::timeout(LOOK, look).await.unwrap_or(false).then_some(member)
 }
 
-/// Answers another follower that wants to replace the leader of the term of `ballot`. `last` is the
-/// end of its log.
+/// Decides another follower's failover pre-vote. Grants it if both follow the leader of `ballot`,
+/// the candidate's log (ending at `last`) is not behind, and the leader is down from here too.
 pub(super) async fn agrees(
     core: &MemberCore,
     ballot: StoredVote,
@@ -61,7 +65,7 @@ pub(super) async fn agrees(
         && dead_leader(core).await.is_some())
 }
 
-/// Replaces the leader if its process has ended. Gives up when this member ends.
+/// Attempts failover while the leader's process is down. Returns early if this member stops.
 async fn replace_dead_leader(core: &Arc<MemberCore>) {
     let (mut ended, mut pause) = (core.ended(), core.options.timing.heartbeat);
     for _ in 0..ATTEMPTS {
@@ -76,8 +80,8 @@ async fn replace_dead_leader(core: &Arc<MemberCore>) {
     }
 }
 
-/// Stands for election in the place of a leader if a majority agrees that its process has ended.
-/// The voters do so in turn, so that they do not split the votes.
+/// Campaigns if a quorum confirms that the leader's process has exited. Voters start half a
+/// heartbeat interval apart, to avoid a split vote.
 async fn stand_for(core: &Arc<MemberCore>, leader: &MemberIdentity) -> Result<()> {
     let raft = core.raft()?;
     let (vote, voters) = {
@@ -112,8 +116,10 @@ async fn stand_for(core: &Arc<MemberCore>, leader: &MemberIdentity) -> Result<()
             None => return Ok(()),
         }
     }
+    // Another election may have started while this member waited for its turn.
     if StoredVote::from(&raft.server_metrics().borrow_watched().vote) == ballot {
         tracing::info!(leader = leader.name, "the leader's process has ended: electing another");
+        // A leadership transfer to itself starts an election that bypasses the leader lease.
         let own_turn = TransferLeaderRequest::new(vote, core.number, None);
         drop(raft.handle_transfer_leader(own_turn).await.map_err(fatal)?);
     }

@@ -1,4 +1,4 @@
-//! Types with which openraft is configured: [`TypeConfig`] and the types that it names.
+//! openraft's [`TypeConfig`] and its associated types.
 
 use std::fmt;
 
@@ -11,27 +11,27 @@ use crate::base::codec::{Decode, Encode};
 use crate::base::{Error, NodeId, Result, Status};
 use crate::ledger::Outcome;
 
-/// Name, address and disk by which the other members know a member.
+/// A member's identity in the Raft membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct MemberIdentity {
-    /// Node id of the member.
+    /// The member's node ID.
     pub name: String,
-    /// Address at which other members reach the member.
+    /// The member's peer address.
     pub address: String,
-    /// Random number of the member's data directory.
+    /// Disk ID: the random identifier of the member's data directory.
     pub disk: u128,
 }
 
-/// Maximum number of members of a cluster, including those that are still catching up.
+/// Maximum number of members, including learners.
 const MEMBERS_MAX: usize = 256;
-/// Maximum length of an address, bytes.
+/// Maximum address length, in bytes.
 const ADDRESS_MAX: usize = 300;
 
 impl MemberIdentity {
-    /// Checks the name and the length of the address.
+    /// Validates the name and the address length.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] naming the field and its bound.
+    /// [`Status::InvalidArgument`] naming the field and its limit.
     pub(super) fn check(&self) -> Result<()> {
         NodeId::new(&self.name)?;
         match self.address.len() {
@@ -44,10 +44,10 @@ impl MemberIdentity {
     }
 }
 
-/// Checks that these nodes can be the members of one cluster.
+/// Validates a proposed membership.
 ///
 /// # Errors
-/// As [`MemberIdentity::check`]; [`Status::Limit`] when there are too many.
+/// See [`MemberIdentity::check`]. [`Status::Limit`] if there are too many members.
 pub(super) fn check_members<'a>(
     members: impl Iterator<Item = &'a MemberIdentity> + Clone,
 ) -> Result<()> {
@@ -60,8 +60,8 @@ pub(super) fn check_members<'a>(
     members.clone().try_for_each(MemberIdentity::check)
 }
 
-/// Returns the maximum length of an encoded membership, bytes. While a membership changes, it
-/// holds two sets of voters.
+/// Returns the maximum encoded size of a membership, in bytes, allowing for the two voter sets of
+/// joint consensus.
 #[cfg(test)]
 pub(super) fn members_length() -> usize {
     let member =
@@ -69,7 +69,7 @@ pub(super) fn members_length() -> usize {
     MEMBERS_MAX * (crate::base::codec::length(&(u64::MAX, member)) + 2 * 9)
 }
 
-/// Command in a log entry.
+/// Payload of a normal log entry.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct RaftCommand {
     /// An encoded ledger entry or roster change, see [`super::change`].
@@ -98,7 +98,7 @@ impl fmt::Display for RaftCommand {
 pub(super) type Outcomes = Vec<Outcome>;
 
 /// Callback for the result of a proposal, called once on the consensus thread. It is dropped
-/// without a call when the node ends first.
+/// without being called if the member stops first.
 pub(super) struct ProposalResponder<T>(Box<dyn FnOnce(T) + Send>);
 
 impl<T> ProposalResponder<T> {
@@ -113,7 +113,6 @@ impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for ProposalResponder<T
     }
 }
 
-/// The types that openraft is to use.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TypeConfig;
 

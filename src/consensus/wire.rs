@@ -1,5 +1,5 @@
-//! Messages between members: requests, answers and their encoding, which does not depend on
-//! openraft's own.
+//! The peer protocol: requests, responses and their wire format, which is independent of openraft's
+//! serialization.
 
 use bytes::{Buf, Bytes};
 
@@ -11,11 +11,10 @@ use crate::base::{Error, Result, Status, WireError};
 use crate::ledger::{OpResult, Request};
 use crate::net::AdminCommand;
 
-/// Maximum length of a message without the records that follow it, bytes.
+/// Maximum size of a message without its trailing records, in bytes.
 const HEAD_CAP: usize = 16 << 20;
 
-/// Kind of a message. Each kind has its own connection, so that no short message waits behind a
-/// long one.
+/// Traffic class of a message. Each lane has its own connection, to avoid head-of-line blocking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum MessageLane {
     /// Votes, heartbeats, membership.
@@ -46,8 +45,7 @@ impl SenderIdentity {
     }
 }
 
-/// Returns the number by which openraft knows the node with this disk. A node with another disk
-/// is another member.
+/// Derives a node's Raft ID from its disk ID. A node with a new disk is thus a different member.
 pub(super) fn number_of(disk: u128) -> u64 {
     match disk as u64 ^ (disk >> 64) as u64 {
         0 => 1,
@@ -57,16 +55,15 @@ pub(super) fn number_of(disk: u128) -> u64 {
 
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
 pub(super) enum PeerRequest {
-    /// Appends entries to the log, or is a heartbeat if there are none. The entries' records
-    /// follow the message.
+    /// AppendEntries, or a heartbeat if there are no entries. The entry records follow the message.
     Append {
         ballot: StoredVote,
         prev: Option<LogPosition>,
         commit: Option<LogPosition>,
     },
-    /// Asks for a vote. `transfer`: the last leader need not be silent. `pre`: only asks whether
-    /// the member would vote. Both: asks whether the process of the leader of `ballot` has ended,
-    /// see [`super::succession`].
+    /// RequestVote. `transfer` bypasses the leader lease, and `pre` makes it a pre-vote. With both
+    /// set, it asks whether the process of the leader of `ballot` has exited; see
+    /// [`super::succession`].
     Vote {
         ballot: StoredVote,
         last: Option<LogPosition>,
@@ -94,21 +91,20 @@ pub(super) enum PeerRequest {
     },
     Operations {
         ops: Vec<Request>,
-        /// For each operation: true for a release that may be answered before it is durable.
+        /// For each operation, whether a release may be acknowledged before it is durable.
         early: Vec<bool>,
         timeout_ms: u64,
     },
-    /// Asks for the index that a member must have applied before a read. The read then sees
-    /// everything that was answered before this request.
+    /// Requests the index that a member must apply before a linearizable read.
     ReadIndex,
-    /// Asks the node who it is, and whether it has a log.
+    /// Requests the node's identity, and whether it has a log.
     Probe,
-    /// Asks to make the sender a voter. `token`: digest of its join token, if it has one.
+    /// Requests that the sender be added as a voter. `token` is the digest of its join token.
     Join {
         token: Option<[u8; 32]>,
     },
     Admin(AdminCommand),
-    /// Asks whether the node of this name, with this data directory, is a member.
+    /// Queries whether the node with this name and disk ID is a member.
     Vouch {
         name: String,
         disk: u128,
@@ -120,7 +116,7 @@ pub(super) enum PeerRequest {
         ballot: StoredVote,
         round_trip_ms: u64,
     },
-    /// Asks the receiver to pass the request in the first record on to member `to`.
+    /// Asks the receiver to forward the request in the first record to member `to`.
     Relay {
         to: u64,
         lane: MessageLane,
@@ -132,10 +128,10 @@ pub(super) enum PeerRequest {
 
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
 pub(super) enum PeerResponse {
-    /// All entries are stored, and the member has to learn at once that they are committed.
+    /// All entries are persisted, and the follower needs commit updates immediately.
     Appended,
-    /// The entries are stored up to this position. If these are all, the member can wait for the
-    /// next message to learn that they are committed.
+    /// The entries are persisted up to this position. If that covers the whole request, commit
+    /// updates to the follower may be deferred.
     AppendedUpTo(Option<LogPosition>),
     Conflict,
     HigherVote(StoredVote),
@@ -156,21 +152,21 @@ pub(super) enum PeerResponse {
     Installed(StoredVote),
     Operations(Vec<OpResult>),
     ReadFrom(u64),
-    /// The node is not the leader and has done nothing. Holds the leader's address, if known.
+    /// The node is not the leader and did not execute the request. Holds the leader's address, if
+    /// known.
     NotLeader(Option<String>),
-    /// `founded`: the node has a log. `member`: according to that log the sender of the request
-    /// is a member.
+    /// `founded` is set if the node has a log, and `member` if the requester is in its membership.
     Probed {
         founded: bool,
         member: bool,
     },
     Done,
     Failed(WireError),
-    /// True if the node is a member, as far as the answering member knows.
+    /// Whether the queried node is in the responder's membership.
     Vouched(bool),
     /// The response to [`PeerRequest::Call`].
     Call(Vec<u8>),
-    /// The log says that the sender's disk was removed from the cluster for good.
+    /// The requester's disk was permanently removed from the cluster.
     Removed(WireError),
     /// The encoded response to a relayed request.
     Relayed(Vec<u8>),
@@ -220,23 +216,20 @@ pub(super) fn encode_request(
     encode(sender, ask, records)
 }
 
-/// Decodes a request.
 pub(super) fn decode_request(bytes: Bytes) -> Result<(SenderIdentity, PeerRequest, Vec<Bytes>)> {
     decode(bytes)
 }
 
-/// Encodes an answer.
 pub(super) fn encode_response(sender: &SenderIdentity, answer: &PeerResponse) -> Result<Vec<u8>> {
     encode(sender, answer, &[])
 }
 
-/// Decodes an answer.
 pub(super) fn decode_response(bytes: Bytes) -> Result<(SenderIdentity, PeerResponse)> {
     decode(bytes).map(|(sender, answer, _)| (sender, answer))
 }
 
-/// Decodes any bytes as a request and as an answer. A request that can be decoded must be the
-/// same after it was encoded and decoded again.
+/// Fuzz target: decodes arbitrary bytes as a request and as a response. A decodable request must
+/// survive a round trip unchanged.
 #[cfg(any(test, tenure_fuzz))]
 #[allow(clippy::unwrap_used)]
 pub(crate) fn survive_message(bytes: Bytes) {
@@ -248,7 +241,7 @@ pub(crate) fn survive_message(bytes: Bytes) {
     let _ = decode_response(bytes);
 }
 
-/// Encodes the request of a node with this name and disk to join.
+/// Encodes a join request from the node with this name and disk ID.
 #[cfg(any(test, tenure_fuzz))]
 #[allow(clippy::unwrap_used)]
 pub(crate) fn wish_to_join(name: &str, disk: u128, address: String) -> Vec<u8> {
@@ -261,7 +254,7 @@ pub(crate) fn wish_to_join(name: &str, disk: u128, address: String) -> Vec<u8> {
     .unwrap()
 }
 
-/// Returns the error in a member's answer, if it is one.
+/// Returns the error in an encoded response, if any.
 #[cfg(any(test, tenure_fuzz))]
 #[allow(clippy::unwrap_used)]
 pub(crate) fn failure(answer: Vec<u8>) -> Option<Error> {
@@ -272,7 +265,7 @@ pub(crate) fn failure(answer: Vec<u8>) -> Option<Error> {
     }
 }
 
-/// Returns whether the bytes are a message, which would be written again as it is.
+/// Returns whether the bytes decode as a message and re-encode identically.
 #[cfg(test)]
 pub(crate) fn is_message(bytes: &[u8]) -> bool {
     let whole = || Bytes::copy_from_slice(bytes);
@@ -283,7 +276,7 @@ pub(crate) fn is_message(bytes: &[u8]) -> bool {
     again.iter().any(|again| again.as_deref().is_ok_and(|again| again == bytes))
 }
 
-/// Valid messages.
+/// Returns sample encoded requests and responses.
 #[cfg(any(test, tenure_fuzz))]
 #[allow(clippy::unwrap_used)]
 pub(crate) fn sample_messages() -> Vec<Vec<u8>> {

@@ -1,5 +1,4 @@
-//! Clusters of one and of three members: operations, elections, failures and changes of
-//! members.
+//! Operations, elections, failures and membership changes in one- and three-member clusters.
 
 use std::time::Duration;
 
@@ -120,8 +119,7 @@ async fn a_follower_that_was_cut_off_does_not_depose_the_leader() {
     rig.net.heal();
     rig.converge().await;
     assert_eq!(rig.core(leader).role(), term, "the same leader in the same term");
-    // Cut in one direction only: the follower gets nothing from the leader, but the leader gets
-    // the follower's messages.
+    // Asymmetric partition: only messages from the leader to the follower are dropped.
     rig.net.part_one_way(l, a);
     tokio::time::sleep(Duration::from_secs(6)).await;
     rig.net.heal();
@@ -161,7 +159,7 @@ async fn time_passes_in_the_ledger_though_nobody_asks_for_anything() {
     .await;
     let took = start.elapsed();
     assert!(took >= Duration::from_millis(990) && took < Duration::from_millis(1_600), "{took:?}");
-    // The remaining time survives a change of leader, and does not start anew.
+    // A leader change preserves the remaining TTL instead of resetting it.
     let short = rig.open_session(0, 1_000).await;
     rig.acquire(0, short, "k").await.unwrap();
     tokio::time::sleep(Duration::from_millis(600)).await;
@@ -205,7 +203,7 @@ async fn a_follower_that_is_far_behind_gets_a_snapshot() {
         "it was told that events are missing"
     );
     assert_eq!(rig.core(behind).shared.live().state.ledger.counts().locks, 50);
-    // The member starts again from its snapshot and log.
+    // The member restarts from its own snapshot and log.
     rig.kill(behind).await;
     rig.boot(behind).await.unwrap();
     rig.converge().await;
@@ -293,7 +291,7 @@ async fn a_broken_disk_ends_the_leader_and_only_it() {
     );
     wait_until_virtual("it has ended", || rig.hosts[leader].seen.ended.lock().unwrap().is_some())
         .await;
-    // The command is sent to the leader that has failed, and carried out by the next one.
+    // The command is first sent to the failed leader, and then executed by its successor.
     let order = AdminCommand::CreateJoinToken { hash: [7; 32], node: "z".into(), ttl_ms: 60_000 };
     let ordered =
         tokio::spawn(super::super::members::admin(rig.core((leader + 1) % 3).clone(), order));
@@ -328,7 +326,7 @@ async fn nodes_come_and_go() {
     let order = AdminCommand::RemoveMember("a".into());
     super::super::members::admin(rig.core(1).clone(), order).await.unwrap();
     wait_until_virtual("three voters", || !voters(&rig, d).contains(&"a".to_owned())).await;
-    // A removed node does not come back with its old disk.
+    // A removed node cannot rejoin with its old disk.
     rig.kill(0).await;
     rig.boot(0).await.unwrap();
     let ended = &rig.hosts[0].seen.ended;
@@ -354,8 +352,8 @@ async fn a_disk_that_was_wiped_copied_or_doubled_is_refused() {
         let why = rig.hosts[victim].seen.ended.lock().unwrap().clone().unwrap();
         assert_eq!(why.status(), want, "{why}");
     };
-    // An old copy of the disk, made while the member ran, and put back after the member has
-    // acknowledged more entries.
+    // Back up the running member's disk, and restore it after the member has acknowledged more
+    // entries.
     let copy = rig.hosts[victim].log.copy();
     let opens = rig.hosts[victim].opens;
     for i in 0..20 {
@@ -367,7 +365,7 @@ async fn a_disk_that_was_wiped_copied_or_doubled_is_refused() {
     rig.boot(victim).await.unwrap();
     refused(&rig, Status::DataLost).await;
     rig.kill(victim).await;
-    // With its own disk the member is accepted again.
+    // With its original disk the member is admitted again.
     rig.hosts[victim].log = good;
     rig.boot(victim).await.unwrap();
     wait_until_virtual("its start is remembered", || {
@@ -375,7 +373,7 @@ async fn a_disk_that_was_wiped_copied_or_doubled_is_refused() {
         (0..3).all(|i| rig.core(i).shared.live().state.roster.is_known(&me.name, &me.sighting))
     })
     .await;
-    // A twin: another process has opened the same disk as many times.
+    // A cloned disk: same open count, different boot ID.
     rig.kill(victim).await;
     rig.hosts[victim].opens -= 1;
     rig.boot(victim).await.unwrap();
@@ -388,7 +386,7 @@ async fn a_disk_that_was_wiped_copied_or_doubled_is_refused() {
     rig.hosts.swap(victim, wiped);
     rig.boot(victim).await.unwrap();
     refused(&rig, Status::DataForeign).await;
-    // The other members go on.
+    // The remaining members keep serving.
     assert!(rig.execute(leader, SessionId(session.0), Op::RenewSession).await.is_ok());
 }
 
@@ -461,7 +459,7 @@ async fn restarted_member_does_not_vote_twice_in_a_term() {
         let ballot = StoredVote { term: TERM, node: candidate, won: false };
         let ahead = LogPosition { term: TERM, leader: candidate, index: 1 << 40 };
         let mut request = VoteRequest::new(Vote::from(ballot), Some(RaftEntryId::from(ahead)));
-        // With this flag the voter answers even if its leader may be alive.
+        // Bypass the voter's leader lease.
         request.leadership_transfer = true;
         rig.core(voter).raft().unwrap().vote(request).await.unwrap().vote_granted
     };
@@ -471,8 +469,8 @@ async fn restarted_member_does_not_vote_twice_in_a_term() {
     rig.boot(voter).await.unwrap();
     assert!(!ask(&rig, 1_999).await, "it has voted, before its restart");
     assert!(ask(&rig, 2_000).await, "and says so again to whom it voted for");
-    // Votes are ordered by term, then by the candidate's number. A candidate with a higher
-    // number therefore counts as a later one.
+    // Votes are ordered by term, then by the candidate's Raft ID, so a higher ID supersedes a vote
+    // in the same term.
     assert!(ask(&rig, 2_001).await, "one that comes after");
     assert!(!ask(&rig, 2_000).await, "there is no way back");
 }

@@ -1,4 +1,4 @@
-//! Elections, changes of members, and leaders that are killed or replaced in the middle of them.
+//! Elections and membership changes, including leader failures partway through.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::rig::{ClusterRig, acquire};
 use crate::base::Status;
 use crate::waiting::wait_until_virtual;
 
-/// Returns the sets of voters as a member knows them: two while the voters change.
+/// Returns a member's view of the voter sets: two during joint consensus.
 fn voters(rig: &ClusterRig, at: usize) -> Vec<BTreeSet<String>> {
     let metrics = rig.core(at).raft().unwrap().server_metrics();
     let metrics = metrics.borrow_watched();
@@ -39,7 +39,7 @@ async fn two_grants_of_one_voter_elect_nobody() {
     for i in [leader, third, (leader + 4) % 5] {
         rig.kill(i).await;
     }
-    // One of the two that are left also answers at the address of a dead member.
+    // One of the two survivors also responds at a dead member's address.
     rig.net.answer_at(&rig.hosts[third].name, rig.server(other));
     let start = Instant::now();
     while start.elapsed() < Duration::from_secs(10) {
@@ -56,7 +56,7 @@ async fn a_node_that_joins_while_the_leader_is_killed_becomes_a_voter() {
     let mut rig = ClusterRig::start(3, 41).await;
     let leader = rig.leader().await;
     let (left, d) = ((leader + 1) % 3, rig.add("d"));
-    // The log does not reach the newcomer, so that the leader waits after the first step.
+    // Block replication to the new node, so that the leader stalls after adding it as a learner.
     rig.net.fill("d", MessageLane::Bulk);
     rig.boot_with(d, founders()).await.unwrap();
     wait_until_virtual("the first step", || {
@@ -78,7 +78,7 @@ async fn a_learner_that_restarts_asks_again_for_its_vote() {
     let (left, d) = ((leader + 1) % 3, rig.add("d"));
     rig.open_session(leader, 60_000).await;
     rig.boot_with(d, vec!["nobody".into()]).await.unwrap();
-    // The leader takes the first step, and is killed before the second one.
+    // The leader adds the learner, and is killed before promoting it.
     let (number, member) = (rig.core(d).number, rig.core(d).me.member());
     rig.core(leader).raft().unwrap().add_learner(number, member, true).await.unwrap();
     wait_until_virtual("it knows the members", || rig.core(d).knows_members()).await;
@@ -136,7 +136,7 @@ async fn an_entry_of_another_leader_answers_nobody() {
         lost.push(rig.submit(old, session, 0, acquire(name, None, 1)));
         wait_until_virtual("the operation has its place in the log", || end(old) > before).await;
     }
-    // The next leader has entries of its own at the same places.
+    // The next leader writes different entries at the same indexes.
     let new = rig.leader_among(&others).await;
     for name in ["three", "four"] {
         rig.acquire(new, session, name).await.unwrap();

@@ -1,4 +1,4 @@
-//! Members at which nobody waits learn of commits a little later, all others at once.
+//! Commit updates are deferred for idle followers, and immediate for all others.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -11,11 +11,11 @@ use crate::base::Token;
 use crate::ledger::{Event, Op};
 use crate::waiting::wait_until_virtual;
 
-/// Bound for commits that must not be held back until the next heartbeat, which comes every 80 ms.
-/// Messages take up to 1 ms each way.
+/// Latency bound for a commit update that must not be deferred. The heartbeat interval is 80 ms,
+/// and the one-way network delay is at most 1 ms.
 const AT_ONCE: Duration = Duration::from_millis(12);
 
-/// Starts three members, of which only the leader is used. Returns the leader and a follower.
+/// Starts three members and lets the followers become idle. Returns the leader and one follower.
 async fn idle_followers(seed: u64) -> (ClusterRig, usize, usize) {
     let rig = ClusterRig::start(3, seed).await;
     let leader = rig.leader().await;

@@ -1,4 +1,4 @@
-//! Admission: only members are obeyed, and nodes that want to join are answered.
+//! Admission control: non-members may only probe and join.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::base::{Error, Status};
 use crate::net::AdminCommand;
 use crate::waiting::wait_until_virtual;
 
-/// Sends a request to a member in the name of `sender`.
+/// Sends a request to a member, impersonating `sender`.
 async fn say(
     rig: &ClusterRig,
     to: usize,
@@ -145,7 +145,7 @@ async fn a_member_that_was_away_follows_colleagues_that_it_has_not_met() {
     .await;
 }
 
-/// Has a new node join through `seed`, and waits until it is a voter.
+/// Joins a new node through `seed`, and waits until it is a voter.
 async fn let_in(rig: &mut ClusterRig, name: &str, seed: &str) -> usize {
     let new = rig.add(name);
     rig.boot_with(new, vec![seed.into()]).await.unwrap();
@@ -169,8 +169,8 @@ async fn let_go(rig: &mut ClusterRig, member: usize, by: usize) {
 async fn a_new_node_reads_of_members_that_are_gone_and_comes_in() {
     let mut rig = ClusterRig::start(1, 26).await;
     let session = rig.open_session(0, 60_000).await;
-    // More entries than one message carries, between the membership of the founder alone and
-    // the later ones.
+    // Put more than one message's worth of entries between the initial single-member configuration
+    // and the later ones.
     for i in 0..400 {
         rig.acquire(0, session, &format!("k{i}")).await.unwrap();
     }
@@ -195,7 +195,7 @@ async fn a_member_whose_vote_is_needed_is_not_removed() {
     assert!(refused.message().contains("does not answer"), "{refused:?}");
     members::admin(rig.core(leader).clone(), order(silent)).await.unwrap();
     rig.kill(needed).await;
-    // Without a majority nobody can say that the leader still leads.
+    // Without a quorum the leader cannot confirm its leadership.
     let to_itself = AdminCommand::TransferLeader(Some(rig.hosts[leader].name.clone()));
     members::admin(rig.core(leader).clone(), to_itself).await.unwrap_err();
 }

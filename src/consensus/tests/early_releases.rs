@@ -1,4 +1,4 @@
-//! Releases that the leader answers before they are applied.
+//! Releases that the leader acknowledges before they are applied.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::rig::{ClusterRig, key};
 use crate::base::{Key, Result, SessionId, Status, Token};
 use crate::ledger::{Op, Outcome, Request, Spec};
 
-/// Submits a release that may be answered early, and returns the answer.
+/// Submits a release that may be acknowledged early, and returns its result.
 async fn release_early(
     rig: &ClusterRig,
     i: usize,
@@ -39,7 +39,7 @@ async fn a_release_that_was_answered_and_lost_leaves_the_lock_held() {
     let answer = release_early(&rig, old, session, key("k"), token).await.unwrap();
     assert_eq!(answer, Outcome::Released { left: 0 });
     assert!(start.elapsed() < Duration::from_millis(5), "nobody was asked: {:?}", start.elapsed());
-    // The other members never get the release. For them the same grant still holds the lock.
+    // The other members never receive the release, so for them the lock is still held.
     let new = rig.leader_among(&others).await;
     assert_eq!(rig.acquire(new, session, "k").await.unwrap_err().status(), Status::Held);
     rig.kill(old).await;
@@ -47,8 +47,7 @@ async fn a_release_that_was_answered_and_lost_leaves_the_lock_held() {
     rig.net.heal();
     rig.converge().await;
     assert_eq!(rig.holder(old, "k").await.unwrap(), Some(token), "C30: never granted twice");
-    // The repeated release is durable. A release of a lock that is not held is not answered
-    // early.
+    // The retried release commits. A release of a lock that is not held is not acknowledged early.
     assert_eq!(
         release_early(&rig, old, session, key("k"), token).await.unwrap(),
         Outcome::Released { left: 0 }
@@ -120,7 +119,7 @@ async fn a_read_waits_for_a_release_that_has_no_place_in_the_log_yet() {
     let session = rig.open_session(leader, 60_000).await;
     for reader in [leader, (leader + 1) % 3] {
         let token = rig.acquire(leader, session, "k").await.unwrap();
-        // Heartbeats pass, so that the leader may answer reads, and entries do not.
+        // Block appends but not heartbeats, so that the leader can still confirm reads.
         let followers = (0..3).filter(|i| *i != leader);
         followers.for_each(|i| rig.net.fill(&rig.hosts[i].name, MessageLane::Bulk));
         let answer = release_early(&rig, leader, session, key("k"), token).await.unwrap();

@@ -1,5 +1,5 @@
-//! Power cuts at every single step of a disk, while its member installs or makes a snapshot and
-//! purges the log before it.
+//! Injects a power loss at every disk operation while a member installs or builds a snapshot and
+//! purges its log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,38 +21,38 @@ use crate::waiting::VIRTUAL_LIMIT;
 
 /// Index of the member whose disk loses power.
 const VICTIM: usize = 1;
-/// Time after which the writes that are tested are long over.
+/// Long enough for all writes under test to complete.
 const QUIET: Duration = Duration::from_millis(700);
 
-/// Content of a disk after a power cut.
+/// What survives a power loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum PowerLossOutcome {
     /// Everything that was written.
     Everything,
     /// Everything that was synced, and nothing else.
     Synced,
-    /// Everything that was synced, and some sectors and file names of the rest.
+    /// Everything that was synced, plus some unsynced sectors and directory entries.
     Torn,
 }
 
-/// Progress of the disk at the power cut.
+/// How far the member had got when the power failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum InstallStage {
-    /// There was no snapshot.
+    /// No snapshot was stored.
     Before,
-    /// The snapshot was there, and so was the log before it.
+    /// The snapshot was stored, but the log was not purged.
     Between,
-    /// The snapshot was there, and the log before it was purged.
+    /// The snapshot was stored and the log was purged.
     After,
 }
 
-/// Three members that do not run, and the records of all entries that they have had.
+/// Three stopped members, and the records of their complete log history.
 struct StoppedCluster {
     rig: ClusterRig,
     records: Vec<Bytes>,
 }
 
-/// Returns the records of a member's entries, from the index `from` on.
+/// Returns a member's log records from index `from` on.
 fn records(rig: &ClusterRig, i: usize, from: u64) -> Vec<Bytes> {
     let (log, mut all) = (rig.core(i).shared.log.clone(), Vec::new());
     loop {
@@ -68,7 +68,7 @@ fn place(record: &Bytes) -> LogPosition {
     encoding::decode_position(record).unwrap()
 }
 
-/// Returns the state after these entries.
+/// Returns the state that results from applying these entries.
 fn replay(records: &[Bytes]) -> ReplicatedState {
     let (mut state, mut outcomes, mut events) =
         (ReplicatedState::new(Params::default()), Vec::new(), Vec::new());
@@ -93,14 +93,14 @@ async fn kill_all(rig: &mut ClusterRig) {
 async fn hand_over(rig: &ClusterRig, to: usize) {
     while rig.leader().await != to {
         let order = AdminCommand::TransferLeader(Some(rig.hosts[to].name.clone()));
-        // The command is refused while no majority has confirmed the leader.
+        // The command is rejected until a quorum has confirmed the leader.
         let _ = super::super::members::admin(rig.core(to).clone(), order).await;
         sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// Makes a cluster with some entries. With `behind` the victim lacks the later ones, and the
-/// other members have purged these after making snapshots.
+/// Creates a cluster with some entries. With `behind`, the victim lacks the later entries, and the
+/// other members have purged them.
 async fn cluster(behind: bool) -> StoppedCluster {
     let mut rig = ClusterRig::new(3, 51);
     rig.keep = 8;
@@ -140,8 +140,8 @@ async fn cluster(behind: bool) -> StoppedCluster {
     StoppedCluster { rig: rig.image(52), records }
 }
 
-/// Starts all members, with a power cut at the `n`-th operation of the victim's disk, and
-/// checks how the victim recovers. Returns false if the disk did not get to that operation.
+/// Starts all members, injects a power loss at the victim's `n`-th disk operation, and checks its
+/// recovery. Returns false if the disk performed fewer operations.
 async fn cut(
     cluster: &StoppedCluster,
     n: u64,
@@ -159,7 +159,7 @@ async fn cut(
     rig.hosts[VICTIM].crash = Some(disk.clone());
     let own = cluster.rig.snapshot_after;
     rig.snapshot_after = if own == u64::MAX { u64::MAX } else { 512 };
-    // The power cut may come before the member has started.
+    // The power may fail before startup completes.
     let booted = timeout(VIRTUAL_LIMIT, rig.boot(VICTIM)).await.unwrap();
     let start = Instant::now();
     while disk.hits() == 0 && start.elapsed() < QUIET {
@@ -168,7 +168,7 @@ async fn cut(
     let hit = disk.hits() > 0;
     assert!(hit || booted.is_ok(), "{what}: {booted:?}");
     rig.kill(VICTIM).await;
-    // The member was killed only just now, but its disk lost power before that.
+    // The disk has already lost power, before the member was killed.
     let survivor = match left {
         PowerLossOutcome::Everything => disk.kill_process(),
         PowerLossOutcome::Synced => disk.only_synced(),
@@ -196,7 +196,7 @@ async fn cut(
     rig.boot(VICTIM)
         .await
         .unwrap_or_else(|e| panic!("{what}: a disk without damage is refused: {e}"));
-    // The victim must start with the state that the other members had at the same entry.
+    // The victim's recovered state must match the other members' state at the same index.
     let core = rig.core(VICTIM).clone();
     let truth = {
         let mut all = cluster.records.clone();
@@ -223,7 +223,7 @@ async fn cut(
             .map(|record| super::super::log::sight::ObservedPosition::of(place(record)));
         assert_eq!(same, Some(at), "{what}: an entry of its log");
     }
-    // The victim must catch up with the other members, and work.
+    // The victim must catch up and serve requests.
     rig.converge().await;
     let session = rig.open_session(VICTIM, 60_000).await;
     rig.acquire(VICTIM, session, "fresh").await.unwrap_or_else(|e| panic!("{what}: {e}"));

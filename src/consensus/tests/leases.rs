@@ -13,7 +13,7 @@ use crate::ledger::{Event, Op, Outcome, RenewalMode, Spec, TerminationReason};
 use crate::waiting::wait_until_virtual;
 
 const HOUR: Duration = Duration::from_secs(3_600);
-/// Documented delay between the end of a TTL and the next grant, under a stable leader.
+/// Documented delay between TTL expiry and the next grant, under a stable leader.
 const EXPIRY_DELAY: Duration = Duration::from_millis(50);
 /// Documented further delay for each leader change, in addition to the time without a leader.
 const LEADER_CHANGE_DELAY: Duration = Duration::from_millis(500);
@@ -22,7 +22,7 @@ fn millis(duration: Duration) -> u32 {
     duration.as_millis().try_into().unwrap()
 }
 
-/// Starts three members on machines that can be paused and that seed their election timeouts.
+/// Starts three members on pausable machines with seeded election timeouts.
 async fn start(seed: u64) -> (ClusterRig, Vec<SimulatedMachine>) {
     let mut rig = ClusterRig::new(3, seed);
     let machines: Vec<_> = (0..3).map(|i| SimulatedMachine::new(3 * seed + i)).collect();
@@ -76,8 +76,8 @@ async fn granted(rig: &ClusterRig, waiter: SessionId) -> Token {
 // C6.
 #[tokio::test(start_paused = true)]
 async fn paused_leader_expires_no_lease_after_resuming() {
-    // Shorter than the 2 s that the ledger's clock can advance in one step, so the lease is over
-    // by the clock of the resumed leader.
+    // Shorter than the ledger clock's maximum step of 2 s, so the lease has expired by the resumed
+    // leader's clock.
     const TTL: Duration = Duration::from_millis(1_500);
     for (seed, resumes_isolated) in [(60, false), (61, true)] {
         let (rig, machines) = start(seed).await;

@@ -1,6 +1,7 @@
-//! Expiry while the process that stamps the log is killed and started again all the time. I-38:
-//! no session and no grant outlives its ttl, counted from its last renewal, by more than the
-//! documented delay. I-12: none ends before its ttl is over.
+//! Lease expiry while the process that stamps the log restarts repeatedly.
+//!
+//! I-38: no session or grant outlives its TTL, counted from its last renewal, by more than the
+//! documented delay. I-12: none expires before its TTL has elapsed.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::collections::BTreeMap;
@@ -15,12 +16,12 @@ use crate::ledger::{
 use crate::store::ClockMarkFile;
 use crate::store::disk::OsDisk;
 
-/// Delays with which a grant may end, ms: one because time is counted in whole milliseconds,
-/// and one for each restart, because of rounding.
+/// Tolerated expiry delays, in ms: `LATE_MS` for the clock's millisecond resolution, plus
+/// `ROUNDED_MS` per restart for rounding.
 const LATE_MS: u64 = 2;
 const ROUNDED_MS: u64 = 3;
 
-/// Last renewal: its true time and its ttl, ms.
+/// Real time and TTL of the last renewal, in ms.
 #[derive(Clone, Copy, Debug)]
 struct TestLease {
     sent_ms: u64,
@@ -39,7 +40,7 @@ struct RestartRun {
     req: u64,
     sessions: BTreeMap<SessionId, TestLease>,
     grants: BTreeMap<Token, (SessionId, Spec, TestLease)>,
-    /// Number of grants that have run out, and number of restarts.
+    /// Numbers of expired grants and of restarts.
     ended: u64,
     restarts: u64,
 }
@@ -115,8 +116,7 @@ impl RestartRun {
         outcomes.remove(0)
     }
 
-    /// Checks that every held grant was renewed in time (I-38), and that no grant has ended too
-    /// early (I-12).
+    /// Checks that no grant is held past its expiry bound (I-38) or has expired early (I-12).
     fn check(&self) {
         let now_ms = self.now_ms();
         let held: Vec<Token> = self
@@ -144,7 +144,7 @@ impl RestartRun {
         }
     }
 
-    /// Lets time pass, with ticks as an engine makes them.
+    /// Advances the clock, applying periodic ticks as an engine would.
     fn pass(&mut self, mut ms: u64) {
         while ms > 0 {
             let step = ms.min(1_000);
@@ -165,7 +165,7 @@ impl RestartRun {
             Stamper::new(Arc::new(self.clock.clone()), self.boot, ClockMarkFile::open(&self.disk));
         let mut more = self.stamper.recover_elapsed(&self.ledger);
         while more {
-            // The ledger's clock is still behind here, so I-38 cannot be checked yet.
+            // The ledger clock is still catching up, so I-38 cannot be checked yet.
             self.index += 1;
             let entry = LogEntry { stamp: self.stamper.stamp_alone(1), ops: Vec::new() };
             let mut events = Vec::new();

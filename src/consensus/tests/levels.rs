@@ -1,4 +1,4 @@
-//! Members of different releases: an operation that an older one cannot read never reaches it.
+//! Mixed-version clusters: an older member never receives an operation that it cannot decode.
 
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ use crate::ledger::{LATEST, Op, Outcome};
 use crate::net::AdminCommand;
 use crate::waiting::wait_until_virtual;
 
-/// Executes the operation that only the latest release has.
+/// Executes an operation that only the latest release supports.
 async fn use_latest(rig: &ClusterRig, at: usize, session: SessionId) -> Result<Outcome> {
     let op = Op::Annotate { key: key("k"), token: Token(1), metadata: LATEST.to_vec() };
     rig.execute(at, session, op).await
 }
 
-/// Executes it until it is accepted. Members may have to connect first.
+/// Retries `use_latest` until it succeeds, because members may have to connect first.
 async fn use_latest_soon(rig: &ClusterRig, at: usize, session: SessionId) {
     let start = tokio::time::Instant::now();
     while let Err(error) = use_latest(rig, at, session).await {
@@ -47,7 +47,7 @@ async fn a_new_operation_waits_for_the_last_member() {
     for leader in [0, 1] {
         let order = AdminCommand::TransferLeader(Some(rig.hosts[leader].name.clone()));
         while rig.leader().await != leader {
-            // Refused while no majority has confirmed the present leader.
+            // Rejected until a quorum has confirmed the current leader.
             let _ = members::admin(rig.core(leader).clone(), order.clone()).await;
             sleep(Duration::from_millis(20)).await;
         }
@@ -69,7 +69,7 @@ async fn a_new_operation_waits_for_the_last_member() {
     rig.converge().await;
     assert_eq!(ledger_level(&rig, 2), FeatureLevel::OWN);
 
-    // From now on nobody has to be there for it, whoever leads.
+    // Once the level is in use, an offline member no longer blocks the operation under any leader.
     let leader = rig.leader().await;
     rig.kill(leader).await;
     let left = (leader + 1) % 3;

@@ -8,8 +8,7 @@ use crate::base::codec::{self, EnvelopeKind};
 use crate::ledger::Op;
 use crate::waiting::wait_until_virtual;
 
-/// Returns a command to create a join token for a name that is too long. The check of proposals
-/// would refuse it.
+/// Returns a join token command with an oversized node name, bypassing proposal validation.
 fn token_for_a_long_name() -> RaftCommand {
     let note = RosterChange::TokenMade { hash: [1; 32], node: "n".repeat(70_000), ttl_ms: 1_000 };
     assert_eq!(

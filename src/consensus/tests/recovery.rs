@@ -1,4 +1,4 @@
-//! A member goes on alone after the two others are lost for good.
+//! Recovery of one member after the other two are permanently lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +12,8 @@ use crate::ledger::{Op, Outcome};
 use crate::store::crash_disk::CrashDisk;
 use crate::waiting::wait_until_virtual;
 
-/// Returns the disk of member `a` of three: it holds a lock, and its log ends with entries that are
-/// not known to be committed.
+/// Returns the disk of member `a` of a three-member cluster. Its state has a held lock, and its log
+/// ends with entries not known to be committed.
 pub(crate) fn survivor_of_three(disk: u128) -> CrashDisk {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -50,7 +50,7 @@ async fn a_survivor_goes_on_alone_and_its_former_fellows_are_refused() {
         let session = rig.open_session(1, 30_000).await;
         let token = rig.acquire(1, session, "k").await.unwrap();
         rig.converge().await;
-        // What the survivor does not learn: another session, and another lock.
+        // On odd seeds, the survivor misses a session and a grant.
         if seed % 2 == 1 {
             rig.kill(0).await;
             let unknown = rig.open_session(2, 20_000).await;
@@ -84,9 +84,9 @@ async fn a_survivor_goes_on_alone_and_its_former_fellows_are_refused() {
         ));
         assert!(rig.acquire(0, next, "k").await.unwrap() > free);
 
-        // Both former fellows come back at once, with what they had.
+        // Both former members restart together with their old data directories.
         for i in [1, 2] {
-            // It may be told before it has started.
+            // The member may be rejected before startup completes.
             drop(rig.boot(i).await);
         }
         for i in [1, 2] {
@@ -99,7 +99,7 @@ async fn a_survivor_goes_on_alone_and_its_former_fellows_are_refused() {
         }
         assert!(rig.leads(0), "they have not disturbed it");
 
-        // With an empty disk one may come back, even under its old name.
+        // A former member may rejoin with an empty disk, even under its old name.
         let i = rig.add("b");
         rig.boot_with(i, vec!["a".into()]).await.unwrap();
         wait_until_virtual("it is a voter", || {

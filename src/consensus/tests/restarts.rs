@@ -1,4 +1,4 @@
-//! A lone member that restarts again and again while leases run out.
+//! Lease expiry on a sole member that restarts repeatedly.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::base::{Rng, SeededRng, Status};
 use crate::store::crash_disk::CrashDisk;
 
 const TTL_MS: u32 = 5_000;
-/// Delay that each restart may add, ms: the first stamps are in whole milliseconds.
+/// Tolerated expiry delay per restart, in ms, because stamps are rounded to whole milliseconds.
 const LATE_MS: u64 = 3;
 
 // I-12, I-38.

@@ -1,5 +1,5 @@
-//! [`ClusterRig`]: several members in one runtime. Time is virtual, and network and disks fail
-//! on request.
+//! [`ClusterRig`]: several members in one runtime, with virtual time and fault injection for the
+//! network and disks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -30,10 +30,10 @@ use crate::store::crash_disk::CrashDisk;
 use crate::store::{ClockMarkFile, LogStore, RedbState, SnapshotHead, StateStore, Wal};
 use crate::waiting::wait_until_virtual;
 
-/// Size of the log's segments on a [`CrashDisk`], bytes.
+/// Log segment size on a [`CrashDisk`], in bytes.
 const SEGMENT: u64 = 32 << 10;
 
-/// A machine's clocks, and a wall clock that is set back and forth by an hour every second.
+/// A machine's clocks. The wall clock jumps forward or back by an hour every second.
 #[derive(Debug)]
 struct RuntimeClock {
     start: Instant,
@@ -70,7 +70,7 @@ pub(crate) struct MemoryState {
 }
 
 impl MemoryState {
-    /// Returns a copy, as a backup would have it.
+    /// Returns an independent copy, like a backup.
     pub fn copy(&self) -> MemoryState {
         MemoryState { snapshot: Mutex::new(self.snapshot.lock().unwrap().clone()) }
     }
@@ -108,20 +108,20 @@ impl StateStore for MemoryState {
 #[derive(Default)]
 struct TestNetworkState {
     servers: BTreeMap<String, PeerServer>,
-    /// Pairs of sender and receiver between which every message is lost.
+    /// (sender, receiver) pairs whose messages are dropped.
     cut: BTreeSet<(String, String)>,
-    /// Pairs of receiver and lane that get no messages.
+    /// (receiver, lane) pairs that are blocked.
     full: BTreeSet<(String, MessageLane)>,
-    /// Pairs of members of which the first one's connections to the second one are refused.
+    /// (from, to) pairs whose connection attempts are refused.
     refused: BTreeSet<(String, String)>,
-    /// Feature levels that nodes name when they connect. Others name that of this build.
+    /// Feature levels that nodes advertise when they connect. The default is this build's level.
     levels: BTreeMap<String, FeatureLevel>,
     rng: Option<SeededRng>,
-    /// Time that every message needs in addition.
+    /// Extra latency of every message.
     slow: Duration,
 }
 
-/// Network between the members. Clones are the same network.
+/// The simulated network. Clones share their state.
 #[derive(Clone, Default)]
 pub(crate) struct TestNetwork(Arc<Mutex<TestNetworkState>>);
 
@@ -136,7 +136,7 @@ impl TestNetwork {
         !self.0.lock().unwrap().cut.contains(&(from.to_owned(), to.to_owned()))
     }
 
-    /// Cuts one side off from the other, both ways.
+    /// Partitions the two sides in both directions.
     pub fn part(&self, one: &[&str], other: &[&str]) {
         let mut fabric = self.0.lock().unwrap();
         for a in one {
@@ -147,45 +147,46 @@ impl TestNetwork {
         }
     }
 
-    /// Loses everything from `a` to `b`, and nothing from `b` to `a`.
+    /// Drops messages from `a` to `b` only.
     pub fn part_one_way(&self, a: &str, b: &str) {
         self.0.lock().unwrap().cut.insert((a.to_owned(), b.to_owned()));
     }
 
-    /// Closes the connections between two members. From now on a firewall refuses new ones of `from`.
+    /// Simulates a firewall: closes the connections between two members, and refuses new ones from
+    /// `from`.
     pub fn refuse(&self, from: &str, to: &str) {
         self.part(&[from], &[to]);
         self.0.lock().unwrap().refused.insert((from.to_owned(), to.to_owned()));
         self.close_connections(from);
     }
 
-    /// Tells a member that some of its connections have closed.
+    /// Notifies a member that a peer connection has closed.
     fn close_connections(&self, of: &str) {
         let server = self.0.lock().unwrap().servers.get(of).cloned();
         server.iter().for_each(PeerServer::connection_lost);
     }
 
-    /// Blocks one lane to `to`, as if an endless message were on its way there.
+    /// Blocks one lane to `to`, as if an endless message were in transit.
     pub fn fill(&self, to: &str, lane: MessageLane) {
         self.0.lock().unwrap().full.insert((to.to_owned(), lane));
     }
 
-    /// Makes every message take this much longer.
+    /// Sets the extra latency of every message.
     pub fn slow_down(&self, by: Duration) {
         self.0.lock().unwrap().slow = by;
     }
 
-    /// Lets a member answer at another address, too.
+    /// Makes a member also respond at another address.
     pub fn answer_at(&self, address: &str, server: PeerServer) {
         self.0.lock().unwrap().servers.insert(address.to_owned(), server);
     }
 
-    /// Lets a node run a release of this feature level from its next start on.
+    /// Sets the feature level of a node for its next start.
     pub fn set_level(&self, name: &str, level: FeatureLevel) {
         self.0.lock().unwrap().levels.insert(name.to_owned(), level);
     }
 
-    /// Introduces two nodes to each other. Either may refuse the other for its feature level.
+    /// Simulates the handshake, in which either node may reject the other's feature level.
     fn introduce(&self, one: &str, other: &str) -> Result<()> {
         let fabric = self.0.lock().unwrap();
         if fabric.levels.is_empty() {
@@ -281,7 +282,7 @@ pub(crate) struct RecordedEvents {
     pub events: Mutex<Vec<Event>>,
     pub skipped: Mutex<u32>,
     pub ended: Mutex<Option<Error>>,
-    /// Nobody waits for events of this member.
+    /// Set if no caller is waiting for this member's events.
     pub is_idle: AtomicBool,
 }
 
@@ -300,8 +301,7 @@ impl ConsensusObserver for RecordedEvents {
     }
 }
 
-/// Opens the library's own stores on a disk that can lose power. Creates them if the disk is
-/// empty.
+/// Opens the production stores on a disk that can lose power. Creates them if the disk is empty.
 pub(crate) fn stores(crash: &CrashDisk, id: u128) -> Result<(Wal, RedbState)> {
     let (shared, rng) = (Arc::new(crash.clone()), || Box::new(SeededRng::new(9)));
     if crash.used() == 0 {
@@ -320,14 +320,14 @@ pub(crate) struct TestMachine {
     pub opens: u64,
     pub log: MemoryLog,
     pub state: Arc<MemoryState>,
-    /// Disk with the library's own stores, which then replace `log` and `state`.
+    /// If set, the member uses the production stores on this disk instead of `log` and `state`.
     pub crash: Option<CrashDisk>,
     pub seen: Arc<RecordedEvents>,
     pub running: Option<RunningMember>,
 }
 
 pub(crate) struct ClusterRig {
-    /// Time at which all machines were started.
+    /// Boot time of all machines.
     began: Instant,
     pub net: TestNetwork,
     pub hosts: Vec<TestMachine>,
@@ -462,7 +462,7 @@ impl ClusterRig {
         for name in &self.founders {
             self.net.close_connections(name);
         }
-        // From now on the process writes nothing more.
+        // A killed process must not write anything during shutdown.
         host.log.break_it();
         host.crash = host.crash.take().map(|crash| crash.kill_process());
         if let Some(running) = host.running.take() {
@@ -470,7 +470,7 @@ impl ClusterRig {
         }
     }
 
-    /// Returns the server that answers requests to a member.
+    /// Returns a member's peer server.
     pub fn server(&self, i: usize) -> PeerServer {
         self.net.0.lock().unwrap().servers[&self.hosts[i].name].clone()
     }
@@ -555,7 +555,7 @@ impl ClusterRig {
     }
 
     pub async fn acquire(&self, i: usize, session: SessionId, key: &str) -> Result<Token> {
-        // With a number of its own the operation is repeated if the leader changes meanwhile.
+        // A unique sequence number makes the operation safe to retry after a leader change.
         let seq = self.seq.fetch_add(1, std::sync::atomic::Ordering::SeqCst) + 1;
         match self.submit(i, session, seq, acquire(key, None, seq)).await.unwrap()? {
             Outcome::Granted { token, .. } => Ok(token),
@@ -570,7 +570,7 @@ impl ClusterRig {
         Ok(lock.and_then(|l| l.holders.first().map(|h| h.token)))
     }
 
-    /// Waits until all members that run have applied the same, and checks that they are equal.
+    /// Waits until all running members have applied the same index, and asserts equal state.
     pub async fn converge(&self) {
         let ends = || {
             self.hosts
@@ -597,14 +597,13 @@ impl ClusterRig {
 }
 
 impl ClusterRig {
-    /// Returns the same machines, with copies of their disks and another seed. No member runs
-    /// on them.
+    /// Returns a stopped copy of the cluster, with cloned disks and a new seed.
     pub fn image(&self, seed: u64) -> ClusterRig {
         let mut rig = ClusterRig::new(0, seed);
         rig.founders = self.founders.clone();
         (rig.snapshot_after, rig.keep, rig.timeout) =
             (self.snapshot_after, self.keep, self.timeout);
-        // The new rig must not use the numbers of answered requests again.
+        // The new rig must not reuse the sequence numbers of completed requests.
         rig.seq = (self.seq.load(std::sync::atomic::Ordering::SeqCst)).into();
         for host in &self.hosts {
             rig.hosts.push(TestMachine {

@@ -1,4 +1,4 @@
-//! Many sessions, and many changes of leader: a session that renews loses no lock.
+//! Many sessions and many leader changes: a session that keeps renewing loses no lock.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use super::rig::ClusterRig;
 use crate::base::SessionId;
 use crate::ledger::{Event, Op, Outcome};
 
-/// Returns the number of sessions, and the number of changes of leader. The environment
-/// variable `TENURE_SCALE` sets others than the usual numbers: `10000x1000`.
+/// Returns the numbers of sessions and of leader changes. The environment variable `TENURE_SCALE`
+/// overrides them, for example `10000x1000`.
 fn scale() -> (usize, usize) {
     let chosen = std::env::var("TENURE_SCALE").ok();
     let numbers = chosen
@@ -22,10 +22,10 @@ fn scale() -> (usize, usize) {
 // F19.
 #[tokio::test(start_paused = true)]
 async fn who_renews_loses_nothing_however_often_the_leader_changes() {
-    /// Time between two changes of leader.
+    /// Interval between leader changes.
     const PACE: Duration = Duration::from_millis(500);
     let (count, changes) = scale();
-    // With few sessions each renews at every change of leader, with many only at every tenth.
+    // Sessions renew on every leader change, or on every tenth if there are many.
     let every = if count > 1_000 { 10 } else { 1 };
     let ttl_ms = 3 * every as u32 * PACE.as_millis() as u32;
     let seed = 41;
@@ -47,7 +47,7 @@ async fn who_renews_loses_nothing_however_often_the_leader_changes() {
         for i in part {
             rig.acquire(i % 3, sessions[*i], &format!("k{i}")).await.unwrap();
         }
-        // The first sessions have to live until the last ones are open.
+        // Keep the earlier sessions alive until all are open.
         let renewals: Vec<_> =
             sessions.iter().map(|s| rig.submit(0, *s, 0, Op::RenewSession)).collect();
         for renewal in renewals {
@@ -55,8 +55,8 @@ async fn who_renews_loses_nothing_however_often_the_leader_changes() {
         }
     }
     for change in 0..changes {
-        // Each session renews every third of its ttl, by another member each time, and while
-        // the leader changes.
+        // Each session renews three times per TTL, through rotating members and concurrently with
+        // a leader change.
         let due: &[SessionId] = if change % every == 0 { &sessions } else { &[] };
         let renewals: Vec<_> = due
             .iter()
@@ -86,8 +86,8 @@ async fn who_renews_loses_nothing_however_often_the_leader_changes() {
 #[tokio::test(start_paused = true)]
 async fn an_operation_with_a_leader_that_stopped_goes_to_the_next_one() {
     let mut rig = ClusterRig::new(3, 44);
-    // Longer than any election. Without a new leader the operation would only be answered after
-    // this time.
+    // Longer than any election. Unless it is resent to the new leader, the operation takes this
+    // long.
     rig.timeout = Duration::from_secs(15);
     for i in 0..3 {
         rig.boot(i).await.unwrap();

@@ -1,4 +1,4 @@
-//! Members whose messages or disks are slow, and leaders that fail while others wait for them.
+//! Slow networks, slow disks, and leaders that fail with requests pending.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ use crate::ledger::{Op, Outcome, Request};
 use crate::net::AdminCommand;
 use crate::waiting::wait_until_virtual;
 
-/// Takes a lock now and then while something is slow. Checks that this always succeeds, and that the
-/// leader stays.
+/// Acquires locks periodically after `slow_down`. Asserts that every acquisition succeeds and that
+/// the leader does not change.
 async fn works_under_one_leader(rig: &ClusterRig, slow_down: impl FnOnce()) {
     let leader = rig.leader().await;
     let session = rig.open_session(leader, 3_600_000).await;
@@ -23,7 +23,7 @@ async fn works_under_one_leader(rig: &ClusterRig, slow_down: impl FnOnce()) {
     let role = rig.core(leader).role();
     slow_down();
     for i in 0..10 {
-        // The leader's last entries are long acknowledged by then.
+        // Long enough for the leader's last entries to be acknowledged.
         sleep(Duration::from_secs(1)).await;
         let start = Instant::now();
         let taken = rig.acquire(leader, session, &format!("k{i}")).await;
@@ -81,7 +81,7 @@ async fn members_with_slow_disks_elect_a_leader_that_stays() {
         let new = rig.leader().await;
         println!("{sync_ms} ms: a leader after {:?}", start.elapsed());
         let role = rig.core(new).role();
-        // The next leader needs time for its first entry.
+        // Give the new leader time to commit its first entry.
         sleep(Duration::from_secs(5)).await;
         for i in 0..10 {
             rig.acquire(new, session, &format!("k{i}")).await.unwrap();
@@ -96,7 +96,7 @@ async fn a_read_does_not_wait_for_entries_that_the_next_leader_lacks() {
     let mut rig = ClusterRig::start(3, 92).await;
     let leader = rig.leader().await;
     let (reader, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    // The cluster is founded by then, and nothing else is written.
+    // Wait until bootstrap completes and the log is idle.
     sleep(Duration::from_secs(1)).await;
     for i in [reader, other] {
         rig.net.fill(&rig.hosts[i].name, MessageLane::Bulk);
@@ -112,7 +112,7 @@ async fn a_read_does_not_wait_for_entries_that_the_next_leader_lacks() {
     wait_until_virtual("the leader has entries that nobody else has", || end() >= before + 8).await;
     let core = rig.core(reader).clone();
     let read = tokio::spawn(async move { linearize(&core).await });
-    // Until the reader knows up to which entry it has to wait.
+    // Let the reader obtain its read index.
     sleep(Duration::from_millis(20)).await;
     assert!(!read.is_finished());
     rig.kill(leader).await;

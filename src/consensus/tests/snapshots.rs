@@ -1,4 +1,4 @@
-//! Snapshots that do not fit the log of the member that has them.
+//! Snapshots that overlap, supersede or predate a member's log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use super::rig::ClusterRig;
 use crate::base::{SessionId, Status};
 use crate::waiting::wait_until_virtual;
 
-/// Sends a request of one member to another one, whatever the network does.
+/// Delivers a request from one member to another, bypassing the simulated network.
 async fn send(rig: &ClusterRig, (from, to): (usize, usize), ask: PeerRequest, records: &[Bytes]) {
     let body = wire::encode_request(&rig.core(from).me, &ask, records).unwrap();
     let answer = rig.server(to).serve(None, Bytes::from(body)).await.unwrap();
@@ -73,7 +73,7 @@ async fn a_member_that_has_more_than_a_snapshot_keeps_it() {
     rig.converge().await;
 }
 
-/// Starts members that make snapshots all the time, and keep hardly anything of the log before them.
+/// Starts members that take frequent snapshots and retain almost no log.
 pub(super) async fn short_logs(seed: u64) -> ClusterRig {
     let mut rig = ClusterRig::new(3, seed);
     (rig.snapshot_after, rig.keep) = (512, 1);
@@ -84,12 +84,12 @@ pub(super) async fn short_logs(seed: u64) -> ClusterRig {
     rig
 }
 
-/// Takes locks until a member has purged more of its log.
+/// Acquires locks until a member has purged more of its log.
 pub(super) async fn purge_more(rig: &ClusterRig, i: usize, session: SessionId) {
     let end = status(rig.core(i)).purged_end;
     while status(rig.core(i)).purged_end == end {
         rig.acquire(i, session, &format!("k{}", status(rig.core(i)).log_end)).await.unwrap();
-        // A leader keeps what it is sending to a member until that has failed.
+        // The leader cannot purge entries in flight to a follower until that request fails.
         sleep(Duration::from_millis(50)).await;
     }
 }
@@ -129,7 +129,7 @@ async fn a_state_that_ends_before_the_log_begins_is_refused() {
     purge_more(&rig, behind, session).await;
     rig.kill(behind).await;
     let old = rig.hosts[behind].state.copy();
-    // The member gets a snapshot, because the others have purged what it lacks.
+    // The others purge the entries that the member lacks, so it needs a snapshot.
     purge_more(&rig, leader, session).await;
     purge_more(&rig, leader, session).await;
     rig.boot(behind).await.unwrap();

@@ -1,4 +1,4 @@
-//! A leader whose process has ended is replaced at once, and no other.
+//! Fast failover: a crashed leader is replaced immediately, and a live one is not deposed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ async fn a_killed_leader_is_replaced_at_once() {
         let start = Instant::now();
         rig.kill(leader).await;
         rig.leader().await;
-        // Its silence alone is noticed after 240 ms.
+        // Failure detection by timeout would take at least `election_max` (260 ms).
         assert!(start.elapsed() < Duration::from_millis(100), "{seed}: {:?}", start.elapsed());
         rig.converge().await;
     }
@@ -50,7 +50,7 @@ async fn a_leader_that_dies_with_another_member_is_replaced_at_once() {
         let start = Instant::now();
         rig.kill(leader).await;
         rig.leader().await;
-        // Up to two of the others have their turns before the next leader.
+        // Up to two other voters take their turns before the eventual winner.
         assert!(start.elapsed() < Duration::from_millis(200), "{seed}: {:?}", start.elapsed());
     }
 }
@@ -61,7 +61,7 @@ async fn a_member_that_ends_no_longer_tries_to_replace_its_leader() {
     let leader = rig.leader().await;
     let follower = (leader + 1) % 3;
     rig.net.refuse(&rig.hosts[follower].name, &rig.hosts[leader].name);
-    // By now it pauses for seconds between two attempts.
+    // By then the failover backoff has grown to seconds.
     sleep(Duration::from_secs(6)).await;
     let core = Arc::downgrade(rig.core(follower));
     rig.kill(follower).await;
@@ -91,7 +91,8 @@ async fn a_member_that_missed_elections_does_not_wait_for_them() {
     let name = |i: usize| rig.hosts[i].name.as_str();
     rig.net.part(&[name(behind)], &[name(leader), name(away)]);
     rig.acquire(leader, session, "k").await.unwrap();
-    // Only the member that was away can lead now. The power fails, which closes no connection.
+    // Only the member that was offline has a log that can win. Simulate a power loss on the leader,
+    // which closes no connections.
     rig.net.heal();
     rig.net.part(&[name(leader)], &[name(behind), name(away)]);
     let start = Instant::now();
