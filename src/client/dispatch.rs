@@ -1,5 +1,24 @@
-//! [`RequestDispatcher`]: sends the operations of a link to a member in batches, takes the
-//! answers, and repeats operations with another member.
+//! [`RequestDispatcher`]: batches client operations, and retries them across members.
+//!
+//! When a request times out or its connection breaks, the client cannot tell whether the operation
+//! was applied. A retry must not apply it twice, so operations fall into three groups:
+//!
+//! - Idempotent operations, such as session renewals, are simply resent.
+//! - Any other operation that belongs to a session gets a per-session sequence number on
+//!   submission. The ledger remembers recent results by that number and returns the stored result
+//!   for a duplicate. If the result has been discarded, the ledger does not apply the operation
+//!   again, and may report that the outcome is unknown.
+//! - A non-idempotent operation without a session is sent at most once. If that attempt fails, the
+//!   caller gets [`Status::Unavailable`] and the outcome is unknown.
+//!
+//! Retryable operations are resent to the next member after a connection failure or an
+//! `Unavailable` result, and are hedged if a member is slow (see [`super::hedging`]). The first
+//! conclusive result completes the operation, and later results are ignored. An operation that
+//! reaches its deadline fails with `Unavailable`, and its outcome is unknown.
+//!
+//! Before it uses a connection, the client *attaches* its sessions to it by presenting their
+//! secrets. Events are accepted only from the attached connection. Events may be lost during a
+//! switch, so [`SessionListener::reconnected`] is called after each one.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -19,44 +38,43 @@ use crate::base::{Error, Result, SessionId, Status};
 use crate::ledger::{Op, Outcome, Refusal, Request};
 use crate::net::{self, Connection, ConnectionClass, Net, Party};
 
-/// Approximate maximum size of the operations in one message, bytes.
+/// Approximate maximum size of a batch, in bytes.
 const BATCH_BYTES: usize = 256 << 10;
-/// Number of batches that are normally in flight. Meanwhile operations accumulate for the next one.
+/// Normal limit on in-flight batches. At the limit, operations accumulate into the next batch.
 pub(super) const UNDER_WAY: usize = 4;
-/// Interval at which further batches are sent while responses are slow. Waiting for a free slot
-/// would add up to a round trip to each operation.
+/// Minimum interval between extra batches, which are sent when all slots are busy. Waiting for a
+/// free slot would add up to a round trip to each operation.
 const BATCH_INTERVAL: Duration = Duration::from_millis(3);
-/// Time that a request waits for an address to connect before it tries the next one. The connection
-/// attempt itself continues in the background.
+/// How long a request waits for an address to connect before trying the next one. The connection
+/// attempt continues in the background.
 const CONNECT_WAIT: Duration = Duration::from_millis(100);
-/// Maximum number of sessions that are attached by one message.
+/// Maximum number of sessions per `Attach` request.
 const SHOWN_AT_ONCE: usize = 16_384;
-/// Pause between two attempts.
+/// Delay between retries.
 pub(super) const PAUSE: Duration = Duration::from_millis(20);
-/// Minimum time before a request is also sent to another member.
+/// Minimum delay before a request is hedged to another member.
 const HEDGE_DELAY_MIN: Duration = Duration::from_millis(200);
 
-/// Called once with an operation, as it was sent, and its result. Called on the link's thread
-/// or on the thread that submitted the operation. Must not block.
+/// Completion callback, which receives the operation as it was sent and its result. It runs at most
+/// once, on the link's thread or on the thread that submits the operation or closes the link. It
+/// must not block.
 pub type RequestCallback = Box<dyn FnOnce(Request, Result<Outcome>) + Send>;
 
-/// Receiver of a link's events. Its methods are called on the link's thread, and must not
-/// block.
+/// Receives a link's events. Its methods run on the link's thread and must not block.
 pub trait SessionListener: Send + Sync + 'static {
-    /// Returns the sessions of this process, each with the number with which it was opened.
+    /// Returns this process's sessions, each with the secret that it was opened with.
     fn sessions(&self) -> Vec<(SessionId, u128)>;
-    /// Takes events of the sessions and watches.
+    /// Handles session and watch events.
     fn news(&self, news: Vec<SessionEvent>);
-    /// Called when a connection to this member has ended.
+    /// Called when a connection to `member` closes.
     fn disconnected(&self, member: &str) {
         let _ = member;
     }
-    /// Called when the link uses another connection. Events from the time without a connection
-    /// are missing.
+    /// Called after the sessions are attached to a new connection. Events that occurred while the
+    /// link was disconnected are not redelivered.
     fn reconnected(&self);
 }
 
-/// An operation that is not answered yet.
 pub(super) struct PendingOperation {
     pub request: Request,
     pub deadline: Instant,
@@ -73,14 +91,14 @@ impl PendingOperation {
 pub(super) struct OperationQueue {
     pub waiting: VecDeque<PendingOperation>,
     pub under_way: usize,
-    /// Number of the last operation that was numbered, for each session.
+    /// Last sequence number assigned in each session.
     pub numbers: HashMap<SessionId, u64>,
     pub ended: Option<Error>,
 }
 
 impl OperationQueue {
-    /// Numbers an operation that must not be applied twice, so that its session recognizes a
-    /// repetition. Operations must be numbered in the order in which they are sent.
+    /// Assigns a sequence number to a non-idempotent session operation, so that the ledger can
+    /// deduplicate retries. Numbers must be assigned in send order.
     pub fn number(&mut self, request: &mut Request) {
         if request.session.0 != 0 && !request.may_repeat() {
             let last = self.numbers.entry(request.session).or_default();
@@ -90,7 +108,7 @@ impl OperationQueue {
     }
 }
 
-/// State that the link's thread shares with the users of the link.
+/// State shared between the link's thread and its callers.
 pub(super) struct RequestDispatcher {
     pub timeout: Duration,
     pub listener: Arc<dyn SessionListener>,
@@ -98,28 +116,28 @@ pub(super) struct RequestDispatcher {
     pub stirred: Notify,
     pub targets: Mutex<MemberTargets>,
     pub net: OnceLock<Net>,
-    /// Number of the connection whose events are accepted; 0 for none.
+    /// ID of the connection whose events are accepted, or 0 for none.
     pub attached: AtomicU64,
-    /// Number of the connection to which all sessions are attached; 0 for none. Events of
-    /// another connection are not accepted, so this is reset before `attached` changes to
-    /// another one.
+    /// ID of the connection to which all sessions are attached, or 0 for none. Must be reset before
+    /// `attached` switches to another connection, because this connection's events are dropped from
+    /// then on.
     pub ready: AtomicU64,
-    /// Number of times that sessions were opened over another connection than `ready`.
+    /// Incremented whenever a session is opened on a connection other than `ready`.
     pub opened_elsewhere: AtomicU64,
     pub attaching: tokio::sync::Mutex<()>,
     pub is_reconnecting: AtomicBool,
     pub slots: Arc<Semaphore>,
-    /// Recent peak of the response time. Rises at once and decays slowly.
+    /// Recent peak response time. Rises immediately and decays slowly.
     pub latency: Mutex<Duration>,
-    /// The term and the members, as a member last reported them.
+    /// The Raft term and member list, as last reported by a member.
     pub members: Mutex<(u64, Vec<Member>)>,
 }
 
 /// A failure to obtain a usable connection.
 pub(super) struct ConnectError {
-    /// The address to leave; `None` if the member may be healthy.
+    /// The address to fail over from, or `None` if the member may be healthy.
     pub target: Option<TargetId>,
-    /// `None` if the address is still being connected to.
+    /// `None` if the connection attempt is still in progress.
     pub cause: Option<Error>,
 }
 
@@ -148,7 +166,7 @@ pub(super) fn name_of(connection: &Connection) -> String {
     }
 }
 
-/// Returns whether an operation may wait in the cluster after its answer.
+/// Returns whether the operation can remain queued for a lock after its response is sent.
 fn may_wait(request: &Request) -> bool {
     matches!(
         &request.op,
@@ -180,7 +198,7 @@ impl RequestDispatcher {
         batch
     }
 
-    /// Returns how long a request waits for one member before it is also sent to the next.
+    /// Returns how long a request waits for one member before it is hedged to the next.
     pub fn hedge_delay(&self) -> Duration {
         let measured = (*lock(&self.latency) * 3 / 2).min(self.timeout * 2 / 3);
         (self.timeout / 3).max(measured).max(HEDGE_DELAY_MIN)
@@ -191,7 +209,7 @@ impl RequestDispatcher {
         *latency = sample.max((*latency * 7 + sample) / 8);
     }
 
-    /// Returns the connection in use, with all sessions attached, and its address.
+    /// Returns the current target and its connection, attaching all sessions to it if necessary.
     pub async fn connection(
         self: &Arc<RequestDispatcher>,
     ) -> std::result::Result<(TargetId, Connection), ConnectError> {
@@ -204,8 +222,8 @@ impl RequestDispatcher {
         };
         let connection = connected.map_err(|error| ConnectError::at(target, error))?;
         if self.ready.load(SeqCst) != connection.number() {
-            // In a task of its own: the caller stops waiting if an earlier attempt succeeds, and a
-            // half-finished attachment would drop the events of both connections.
+            // Attach in a separate task. The caller drops this future if an earlier attempt
+            // succeeds, and a half-finished attach would lose the events of both connections.
             let (shared, connection) = (self.clone(), connection.clone());
             let attached = tokio::spawn(async move { shared.attach(target, &connection).await });
             attached.await.map_err(|_| ConnectError::transient("the client is closing"))??;
@@ -213,8 +231,8 @@ impl RequestDispatcher {
         Ok((target, connection))
     }
 
-    /// Attaches the sessions to some member in the background. A client that sends no requests must
-    /// still learn of its losses.
+    /// Reattaches the sessions to any member, in the background. Even an idle client must be
+    /// notified when it loses a lock or a session.
     pub fn reconnect(self: &Arc<RequestDispatcher>) {
         if self.is_reconnecting.swap(true, SeqCst) {
             return;
@@ -249,23 +267,25 @@ impl RequestDispatcher {
             return Ok(());
         }
         if self.targets().current_id() != target {
-            // A call that waited for this one has failed there, or has found the leader.
+            // While we waited for the mutex, another call failed over or switched to the leader.
             return Err(ConnectError::transient("another member is in use by now"));
         }
-        // Events of the previous connection are not accepted any more. If that connection is
-        // used again, the sessions must be attached to it anew.
+        // The previous connection's events are about to be dropped, so reusing that connection will
+        // require attaching the sessions again.
         self.ready.store(0, SeqCst);
-        // Before the request, so that no event that follows the answer is missed.
+        // Set before sending the request, so that no event that follows the response is missed.
         self.attached.store(connection.number(), SeqCst);
         loop {
             let elsewhere = self.opened_elsewhere.load(SeqCst);
             if let Err(error) = self.show(connection, self.listener.sessions(), limit).await {
                 self.attached.store(0, SeqCst);
-                // Before the next call tries the same.
+                // Fail over before releasing the mutex, so that the next caller skips this member.
                 self.targets().leave(target);
                 self.reconnect();
                 return Err(ConnectError::at(target, error));
             }
+            // Repeat if a session was opened on another connection meanwhile: it may have been
+            // missing from the list just sent.
             if self.opened_elsewhere.load(SeqCst) == elsewhere {
                 break;
             }
@@ -276,7 +296,7 @@ impl RequestDispatcher {
         Ok(())
     }
 
-    /// Attaches sessions to a connection.
+    /// Sends `Attach` requests for `sessions`, in chunks.
     async fn show(
         &self,
         connection: &Connection,
@@ -293,7 +313,7 @@ impl RequestDispatcher {
         }
     }
 
-    /// Asks for the term and the members, in the background.
+    /// Refreshes the cached term and member list in the background.
     fn learn(self: &Arc<RequestDispatcher>, connection: Connection) {
         let shared = self.clone();
         drop(tokio::spawn(async move {
@@ -315,8 +335,8 @@ impl RequestDispatcher {
         }));
     }
 
-    /// Sends a request and returns the answer. An answer that is too long for one message is asked
-    /// for once more, in parts.
+    /// Sends a request and returns the response. If a query's response exceeds the message size
+    /// limit, the query is retried once as a `LongQuery`, whose response is chunked.
     pub async fn ask(
         &self,
         connection: &Connection,
@@ -336,8 +356,8 @@ impl RequestDispatcher {
         wire::decode_response(&answer?)
     }
 
-    /// Changes to the leader once there is a connection to it. `leader` is the address that the
-    /// member at `from` has reported.
+    /// Switches to the leader if it is already connected, and otherwise starts connecting to it.
+    /// `leader` is the leader address reported by the member on `from`.
     fn prefer(self: &Arc<RequestDispatcher>, leader: Option<String>, from: &Connection) {
         let Some(net) = self.net.get() else { return };
         let name = name_of(from);
@@ -354,9 +374,10 @@ impl RequestDispatcher {
         }
     }
 
-    /// Sends operations until all are answered or their deadlines have passed.
+    /// Sends and retries a batch until every operation has completed or reached its deadline.
     pub async fn deliver(self: Arc<RequestDispatcher>, batch: Vec<PendingOperation>) {
-        // An attempt is tagged with the positions of its operations. Answered ones become `None`.
+        // Each attempt is tagged with its operations' positions. Completed operations become
+        // `None`.
         let mut batch: Vec<Option<PendingOperation>> = batch.into_iter().map(Some).collect();
         let mut call = HedgedCall::<Vec<usize>>::new(self.clone());
         let mut was_sent = false;
@@ -369,7 +390,8 @@ impl RequestDispatcher {
                 }
                 Progress::Connected(connection) => {
                     self.refuse_unreadable(&mut batch, &connection);
-                    // An operation that is not idempotent keeps waiting for its first attempt.
+                    // Never resend an operation that is unsafe to retry. It waits for its first
+                    // attempt.
                     let selected = batch.iter().enumerate().filter_map(|(position, pending)| {
                         let pending =
                             pending.as_ref().filter(|p| !was_sent || p.request.may_repeat())?;
@@ -401,7 +423,7 @@ impl RequestDispatcher {
                     let retry = match response {
                         Ok(response) => self.settle(&mut batch, &positions, response, &connection),
                         Err(error) => {
-                            // The member may have executed the operations all the same.
+                            // The member may still have executed the operations.
                             let text =
                                 format!("{}; whether it was done is not known", error.message());
                             for &position in &positions {
@@ -418,7 +440,7 @@ impl RequestDispatcher {
         }
     }
 
-    /// Delivers the results of one attempt. Returns the error of operations that must be retried.
+    /// Completes the operations resolved by one attempt. Returns an error if any must be retried.
     fn settle(
         self: &Arc<RequestDispatcher>,
         batch: &mut [Option<PendingOperation>],
@@ -428,10 +450,11 @@ impl RequestDispatcher {
     ) -> Option<Error> {
         let (mut retry, mut answered) = (None, Vec::with_capacity(positions.len()));
         for (&position, result) in positions.iter().zip(response.results) {
-            // Another attempt may have been faster.
+            // A concurrent attempt may already have completed this operation.
             let Some(PendingOperation { request, .. }) = &batch[position] else { continue };
             let result = match result.map_err(Error::from) {
-                // The session knows how to end a wait, and how to release a lock again.
+                // For a queued acquire or a release, pass `Forgotten` through: the session recovers
+                // by cancelling the wait or repeating the release.
                 Ok(Outcome::Refused(Refusal::Forgotten))
                     if !may_wait(request) && !matches!(request.op, Op::Release { .. }) =>
                 {
@@ -452,7 +475,8 @@ impl RequestDispatcher {
         let opened = answered.iter().any(|(_, result)| result.as_ref().is_ok_and(opens));
         answered.into_iter().for_each(|(pending, result)| pending.tell(result));
         if opened && self.ready.load(SeqCst) != from.number() {
-            // Another connection is in use by now, and the new session is not attached to it.
+            // The link has switched connections, and the new session is not attached to the current
+            // one.
             self.opened_elsewhere.fetch_add(1, SeqCst);
             self.ready.store(0, SeqCst);
             self.reconnect();
@@ -463,8 +487,8 @@ impl RequestDispatcher {
         retry
     }
 
-    /// Fails the operations that the member's release cannot decode. One of them would make it
-    /// reject the whole message.
+    /// Fails operations that are too new for the member's feature level. A single undecodable
+    /// operation would make the member reject the whole batch.
     fn refuse_unreadable(&self, batch: &mut [Option<PendingOperation>], to: &Connection) {
         let level = to.remote().hello.level();
         let newest = batch.iter().flatten().map(|p| p.request.op.since()).max();
@@ -487,7 +511,7 @@ impl RequestDispatcher {
         }
     }
 
-    /// Sends an idempotent request until a member answers it or the request timeout expires.
+    /// Retries an idempotent request until a member responds or the request timeout expires.
     pub async fn ask_any(
         self: Arc<RequestDispatcher>,
         request: ClientRequest,
@@ -531,7 +555,8 @@ impl RequestDispatcher {
         }
     }
 
-    /// Waits until the next batch may be sent. Returns its slot, if one became free in time.
+    /// Waits until the next batch may be sent. Returns `None` if the batch is to be sent without a
+    /// slot, because none became free in time.
     async fn next_slot(&self) -> Option<OwnedSemaphorePermit> {
         loop {
             let interval = BATCH_INTERVAL.max(*lock(&self.latency) / 16);

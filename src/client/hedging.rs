@@ -1,9 +1,9 @@
 //! Hedged requests (Dean and Barroso, "The Tail at Scale", 2013).
 //!
-//! A member that does not respond may be partitioned, or may just have a slow disk. So the client
-//! sends the request to the next member as well, but keeps waiting for the first. The first
-//! conclusive response is used. Attempts have no timeout of their own; they share the request's
-//! deadline.
+//! An unresponsive member may be partitioned, or may just have a slow disk. After a delay, the
+//! client therefore sends the request to the next member as well, but keeps waiting for the first.
+//! The first conclusive response wins. Attempts share the request's deadline and have no timeout of
+//! their own. The caller must hedge only requests that are safe to retry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,9 +21,9 @@ use crate::net::Connection;
 
 /// An event that the caller of [`HedgedCall::next`] must handle.
 pub(super) enum Progress<T> {
-    /// A connection is ready for another attempt; see [`HedgedCall::send`].
+    /// A connection is ready for another attempt. See [`HedgedCall::send`].
     Connected(Connection),
-    /// The attempt with this tag has ended.
+    /// The attempt with this tag has finished.
     Finished(T, Connection, Result<ClientResponse>),
     /// The deadline has passed.
     Deadline,
@@ -44,11 +44,11 @@ enum Step<T> {
 pub(super) struct HedgedCall<T> {
     dispatcher: Arc<RequestDispatcher>,
     steps: FuturesUnordered<BoxFuture<'static, Step<T>>>,
-    /// Numbers of the connections that have an attempt in flight.
+    /// IDs of the connections that have an attempt in flight.
     busy: Vec<u64>,
-    /// Address of the latest attempt.
+    /// Target of the latest attempt.
     target: Option<TargetId>,
-    /// Start time of the next attempt; `None` while a connection is being chosen.
+    /// When to start the next attempt. `None` while waiting for a connection.
     next_attempt: Option<Instant>,
     last_error: Option<Error>,
 }
@@ -95,12 +95,12 @@ impl<T: Send + 'static> HedgedCall<T> {
         self.steps.push(attempt.boxed());
     }
 
-    /// Records why the attempt that has just finished was not enough.
+    /// Records the error of an inconclusive attempt, for use in the timeout message.
     pub fn failed(&mut self, error: Error) {
         self.last_error = Some(error);
     }
 
-    /// Returns the error for a request whose deadline has passed. `outcome` is appended.
+    /// Builds the timeout error, with `outcome` appended to its message.
     pub fn timed_out(&self, outcome: &str) -> Error {
         let cause = match &self.last_error {
             Some(error) => error.message(),
@@ -114,8 +114,8 @@ impl<T: Send + 'static> HedgedCall<T> {
         ))
     }
 
-    /// Drives the attempts until the caller has to act. After [`Progress::Finished`] another
-    /// attempt follows shortly, unless the caller drops this value.
+    /// Drives the attempts until the caller must act. After [`Progress::Finished`], calling this
+    /// again continues with another attempt.
     pub async fn next(&mut self, deadline: Instant) -> Progress<T> {
         loop {
             let wake = self.next_attempt.map_or(deadline, |at| at.min(deadline));
@@ -138,6 +138,7 @@ impl<T: Send + 'static> HedgedCall<T> {
                 Step::Connected(Ok((target, connection))) => {
                     self.target = Some(target);
                     self.next_attempt = Some(now() + self.dispatcher.hedge_delay());
+                    // Do not duplicate an attempt that is still in flight on this connection.
                     if !self.busy.contains(&connection.number()) {
                         return Progress::Connected(connection);
                     }

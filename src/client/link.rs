@@ -1,5 +1,5 @@
-//! [`ClusterLink`]: connects a process to its cluster. It uses one connection: to the leader,
-//! if it is known, and to another member when that one does not answer.
+//! [`ClusterLink`]: a client's connection to its cluster. It uses one member at a time, prefers the
+//! leader, and fails over if that member stops responding.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, OnceLock, Weak, mpsc};
@@ -27,49 +27,49 @@ use crate::net::{
     Method, Net, NetStatus, Party, PartyRole, ResponseFuture, Secret, Transport, TransportSecurity,
 };
 
-/// Maximum number of operations that wait to be sent.
+/// Send queue limit, in operations. Session renewals are exempt.
 const WAITING_MAX: usize = 65_536;
 
-/// Options of a link.
+/// Options for [`ClusterLink::open`].
 pub struct ClusterLinkOptions {
-    /// The cluster's name.
+    /// Cluster name.
     pub cluster: String,
-    /// This process's name.
+    /// Client name of this process.
     pub name: String,
-    /// Random number of this link.
+    /// Random instance ID of this link.
     pub boot: u128,
-    /// Addresses of members.
+    /// Initial member addresses. Must not be empty.
     pub addresses: Vec<String>,
     /// Transport for the connections.
     pub transport: Arc<dyn Transport>,
-    /// Protection of the connections.
+    /// Transport security mode.
     pub security: TransportSecurity,
-    /// Secret shared with the members, for connections in plain text.
+    /// Secret shared with the members, for plaintext connections.
     pub secret: Option<Arc<Secret>>,
-    /// Treatment of members that do not answer.
+    /// Circuit breaker settings for unresponsive members.
     pub breaker: net::BreakerSettings,
-    /// Random numbers for the jitter of pauses.
+    /// Source of backoff jitter and authentication nonces.
     pub rng: Box<dyn Rng>,
-    /// Maximum time until an operation is answered, with a result or an error.
+    /// Request timeout: the maximum time for an operation to complete, including retries.
     pub timeout: Duration,
 }
 
 /// Status of a link.
 #[derive(Clone, Debug)]
 pub struct ClusterLinkStatus {
-    /// Name and address of the member in use; `None` without a connection.
+    /// Name and address of the current member, or `None` if disconnected.
     pub member: Option<(String, String)>,
-    /// Known addresses of members.
+    /// Known member addresses.
     pub addresses: Vec<String>,
-    /// Number of operations that wait to be sent.
+    /// Number of operations in the send queue.
     pub waiting: usize,
-    /// Number of operations that were sent and are not answered yet.
+    /// Number of in-flight operations.
     pub under_way: usize,
-    /// Status of the network.
+    /// Network status.
     pub net: NetStatus,
 }
 
-/// Handles the events that a member sends. The reference is weak, because the dispatcher owns
+/// Handles events pushed by a member. The reference is weak to avoid a cycle: the dispatcher owns
 /// the network, which owns this handler.
 struct EventHandler(Weak<RequestDispatcher>);
 
@@ -146,8 +146,8 @@ fn open_net(options: ClusterLinkOptions, shared: &Arc<RequestDispatcher>) -> Res
     })
 }
 
-/// Link of a process to its cluster. Its methods may be called from any thread, but those that
-/// block not from the link's own thread.
+/// A client's link to its cluster. Thread-safe, but blocking methods must not be called from the
+/// link's own thread.
 pub struct ClusterLink {
     shared: Arc<RequestDispatcher>,
     runtime: Handle,
@@ -165,11 +165,10 @@ impl std::fmt::Debug for ClusterLink {
 }
 
 impl ClusterLink {
-    /// Opens a link, on its own thread. Does not wait for a connection: the link looks for
-    /// members in the background.
+    /// Opens a link and starts its background thread. Does not wait for a connection to a member.
     ///
     /// # Errors
-    /// [`Status::Io`] when the system gives no thread or runtime.
+    /// [`Status::Io`] if the thread or its runtime cannot be created.
     pub fn open(
         options: ClusterLinkOptions,
         listener: Arc<dyn SessionListener>,
@@ -210,7 +209,7 @@ impl ClusterLink {
                         drop(tokio::spawn(inside.clone().pump()));
                         drop(tell.send(Ok(Handle::current())));
                         let _timekeeping = Timekeeping::enter();
-                        // Waits for `ClusterLink::close`, or until the sender is dropped.
+                        // Wait until `ClusterLink::close` is called or the sender is dropped.
                         drop(stopped.await);
                         inside.end(&Status::Closed.into());
                         net.close().await;
@@ -231,9 +230,11 @@ impl ClusterLink {
         })
     }
 
-    /// Submits an operation. `done` is called once with the result, at the latest after the
-    /// link's timeout. An operation that has to wait for a lock is answered when it is in the
-    /// lock's queue. The end of the wait is an event.
+    /// Submits an operation. `done` is called once with the result, within the request timeout. If
+    /// the link is closed while the operation is in flight, `done` may be dropped without a call.
+    ///
+    /// An operation that must wait for a lock completes as soon as it joins the lock's wait queue.
+    /// The outcome of the wait arrives later as an event.
     pub fn submit(&self, mut request: Request, done: RequestCallback) {
         if let Err(error) = request.admit() {
             return done(request, Err(error));
@@ -253,7 +254,7 @@ impl ClusterLink {
                 let deadline = now() + self.shared.timeout;
                 let pending = PendingOperation { request, deadline, done };
                 if is_renewal {
-                    // A backlog of other work must not make leases expire.
+                    // Renewals jump the queue, so that a backlog cannot make leases expire.
                     queue.waiting.push_front(pending);
                 } else {
                     queue.waiting.push_back(pending);
@@ -266,24 +267,25 @@ impl ClusterLink {
         done(request, Err(refused));
     }
 
-    /// Forgets the numbers of a session that has ended.
+    /// Discards the sequence counter of a session that has closed or expired.
     pub fn forget(&self, session: SessionId) {
         self.shared.queue().numbers.remove(&session);
     }
 
-    /// Reads a part of the cluster's state, as of now or later. Blocks.
+    /// Runs a query and blocks for the result. A [`ClientQuery::Ledger`] result is at least as
+    /// recent as the start of this call.
     ///
     /// # Errors
     /// [`Status::Unavailable`], [`Status::Closed`].
     pub fn query(&self, query: ClientQuery) -> Result<ClientQueryResult> {
         let (tell, told) = mpsc::sync_channel(1);
         self.query_later(query, move |view| drop(tell.send(view)));
-        // The end of the runtime drops the task, and with it the sender.
+        // Runtime shutdown drops the task and its sender, so this cannot block forever.
         receive(&told)?
     }
 
-    /// As [`ClusterLink::query`], without blocking: `done` is called on the link's thread, unless
-    /// the link ends before.
+    /// Non-blocking version of [`ClusterLink::query`]. Calls `done` on the link's thread, unless
+    /// the link closes first.
     pub fn query_later(
         &self,
         query: ClientQuery,
@@ -293,8 +295,8 @@ impl ClusterLink {
         drop(self.runtime.spawn(async move { done(shared.query(query).await) }));
     }
 
-    /// Asks every member separately, for at most `limit` each, and returns the reports by
-    /// address. Members that are learnt from the answers are asked, too. Each also receives
+    /// Queries every member individually, with a timeout of `limit` each, and returns the reports
+    /// by address. Members discovered in the responses are queried too. Each member also receives
     /// `payload` as a [`ClientQuery::Call`]. Blocks.
     ///
     /// # Errors
@@ -312,36 +314,37 @@ impl ClusterLink {
         receive(&told)
     }
 
-    /// As [`ClusterLink::query`]. Also returns how long the query took: the result may be that
-    /// old.
+    /// Like [`ClusterLink::query`], but also returns the query's duration, which bounds the
+    /// staleness of an up-to-date read.
     ///
     /// # Errors
-    /// As [`ClusterLink::query`].
+    /// Same as [`ClusterLink::query`].
     pub fn query_timed(&self, query: ClientQuery) -> Result<(ClientQueryResult, Duration)> {
         let from = now();
         let view = self.query(query)?;
         Ok((view, now().saturating_duration_since(from)))
     }
 
-    /// Sends a request whose answer holds no data, and waits until it is carried out. Blocks.
+    /// Sends a request that returns no data, and blocks until it has been executed. The request may
+    /// be retried or hedged, so it can execute more than once.
     ///
     /// # Errors
-    /// [`Status::Unavailable`], [`Status::Closed`]; the error with which the cluster refuses
-    /// the request.
+    /// [`Status::Unavailable`], [`Status::Closed`], or the error with which the cluster rejects the
+    /// request.
     pub fn ask(&self, ask: ClientRequest) -> Result<()> {
         let (tell, told) = mpsc::sync_channel(1);
         self.ask_later(ask, move |answer| drop(tell.send(answer)));
         receive(&told)?
     }
 
-    /// As [`ClusterLink::ask`], without blocking: `done` is called on the link's thread, unless the
-    /// link ends before.
+    /// Non-blocking version of [`ClusterLink::ask`]. Calls `done` on the link's thread, unless the
+    /// link closes first.
     pub fn ask_later(&self, ask: ClientRequest, done: impl FnOnce(Result<()>) + Send + 'static) {
         let shared = self.shared.clone();
         drop(self.runtime.spawn(async move { done(shared.ask_any(ask).await.map(drop)) }));
     }
 
-    /// Calls `body` on the link's thread after this time, unless the link ends before.
+    /// Runs `body` on the link's thread after the delay `time`, unless the link closes first.
     pub fn after(&self, time: Duration, body: impl FnOnce() + Send + 'static) {
         drop(self.runtime.spawn(async move {
             tokio::time::sleep(time).await;
@@ -349,29 +352,29 @@ impl ClusterLink {
         }));
     }
 
-    /// Returns the term and the members, as a member last reported them. Sends nothing.
+    /// Returns the cached Raft term and member list, as last reported by a member.
     pub fn members(&self) -> (u64, Vec<Member>) {
         lock(&self.shared.members).clone()
     }
 
-    /// Returns the addresses at which no member can be reached, each with the reason.
+    /// Returns each unreachable address with its last connection error.
     pub fn failures(&self) -> Vec<(String, Error)> {
         self.shared.targets().failures()
     }
 
-    /// Returns the connection in use.
+    /// Returns the connection to which the sessions are attached.
     fn attached(&self) -> Option<Connection> {
         let attached = self.shared.attached.load(SeqCst);
         self.shared.net.get()?.connections().into_iter().find(|c| c.number() == attached)
     }
 
-    /// Returns the name of the member in use; `None` without a connection.
+    /// Returns the name of the current member, or `None` if disconnected.
     pub fn member(&self) -> Option<String> {
         self.attached().map(|connection| name_of(&connection))
     }
 
-    /// Goes on to another member if the one in use has this name, because it may not answer any more.
-    /// Requests that are under way are repeated there, as after a lost connection.
+    /// Fails over if the current member is `name`, which the caller suspects is unreachable.
+    /// In-flight requests are retried as they would be after a broken connection.
     pub fn leave_member(&self, name: &str) {
         if let Some(net) = self.shared.net.get()
             && let Some(connection) = self.attached().filter(|c| name_of(c) == name)
@@ -397,19 +400,21 @@ impl ClusterLink {
         })
     }
 
-    /// Returns the link's runtime, which ends with the link. Its one thread must not be blocked.
+    /// Returns the link's runtime, which shuts down when the link closes. It has a single thread,
+    /// which tasks must not block.
     pub fn runtime(&self) -> &Handle {
         &self.runtime
     }
 
-    /// Closes the link. Operations that wait are answered with [`Status::Closed`].
+    /// Closes the link and joins its thread. Operations still in the send queue fail with
+    /// [`Status::Closed`].
     pub fn close(&self) {
         if self.closed.swap(true, SeqCst) {
             return;
         }
         self.shared.end(&Status::Closed.into());
         if let Some(stop) = lock(&self.stop).take() {
-            // Sending fails only when the thread has already ended.
+            // This fails only if the thread has already exited.
             let _ = stop.send(());
         }
         let thread = lock(&self.thread).take();

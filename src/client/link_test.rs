@@ -1,4 +1,4 @@
-//! Tests of [`ClusterLink`] with members that answer as a test says.
+//! Tests of [`ClusterLink`] against scripted members.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
@@ -23,20 +23,20 @@ use crate::waiting::{LIMIT, wait_until};
 
 const SESSION: SessionId = SessionId(7);
 
-/// A member without a ledger.
+/// A fake member with no ledger.
 #[derive(Default)]
 struct ScriptedMember {
-    /// Address that the member reports as the leader's.
+    /// The leader address that the member reports.
     leader: Mutex<Option<String>>,
-    /// Set while the member closes each connection that attaches sessions.
+    /// While set, the member closes any connection that sends `Attach`.
     breaks: AtomicBool,
-    /// Set while the member answers requests to open a session.
+    /// `OpenSession` requests block until this is set.
     opens: watch::Sender<bool>,
-    /// Number of requests to open a session.
+    /// Number of `OpenSession` requests received.
     openings: AtomicU32,
-    /// Number of requests to attach sessions.
+    /// Number of `Attach` requests received.
     attached: AtomicU32,
-    /// Sessions of each connection.
+    /// Sessions attached to each connection.
     owned: Mutex<HashMap<u64, HashSet<SessionId>>>,
     last: Mutex<Option<Connection>>,
 }
@@ -116,7 +116,7 @@ impl Admission for OpenAdmission {
     }
 }
 
-/// Starts a member, and returns the address at which it listens.
+/// Starts a scripted member. The last element of the result is its listen address.
 async fn member(name: &str) -> (Net, Arc<ScriptedMember>, String) {
     member_of(name, FeatureLevel::OWN).await
 }
@@ -168,8 +168,8 @@ impl SessionListener for ScriptedListener {
     fn reconnected(&self) {}
 }
 
-/// Opens a link to the member at `address`. The link is leaked, so that a failed test ends even
-/// if the link hangs.
+/// Opens a link to the member at `address`. The link is leaked, so that a failing test terminates
+/// even if the link hangs.
 fn link(address: &str) -> (&'static ClusterLink, Arc<ClientProcess>) {
     let process = Arc::new(ClientProcess::default());
     let options = ClusterLinkOptions {

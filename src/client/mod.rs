@@ -1,8 +1,8 @@
-//! Client of a cluster, for processes that are not members of it.
+//! Cluster client for processes that are not members.
 //!
-//! A [`ClusterLink`] keeps a connection to one member: to the leader, if it is known, and to
-//! another member when that one does not answer. It sends the operations of the process's
-//! sessions, and receives the events of these sessions.
+//! A [`ClusterLink`] talks to one member at a time. It prefers the leader and fails over to another
+//! member if the current one stops responding. It sends operations for the process's sessions and
+//! receives their events. The `dispatch` module describes the retry protocol.
 
 mod dispatch;
 mod hedging;

@@ -1,4 +1,4 @@
-//! Survey of the cluster: asks every member separately what it knows.
+//! Cluster survey: queries every member individually for its view of the cluster.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -12,24 +12,24 @@ use crate::base::{Error, Result, Status};
 use crate::ledger::{LedgerCounts, Query, QueryResult};
 use crate::net::{Connection, ConnectionClass, Peer};
 
-/// The answer of one member.
+/// One member's view of the cluster.
 #[derive(Clone, Debug)]
 pub struct MemberReport {
     /// The member's name.
     pub name: String,
-    /// Current term, as far as this member knows.
+    /// The current Raft term, according to this member.
     pub term: u64,
-    /// Members of the cluster, as far as this member knows.
+    /// The cluster's members, according to this member.
     pub members: Vec<Member>,
-    /// Counts of the ledger. They need a majority; the error says why there is none.
+    /// Ledger counts, or the error from reading them. The read requires a quorum.
     pub counts: Result<LedgerCounts>,
-    /// Time until the first answer came.
+    /// Round-trip time of the first query.
     pub round_trip: Duration,
     /// The response to the survey's call; `None` if the call failed.
     pub report: Option<Vec<u8>>,
 }
 
-/// Asks a member for the term and the members of the cluster.
+/// Queries a member for the Raft term and the member list.
 async fn members(
     shared: &RequestDispatcher,
     connection: &Connection,
@@ -56,8 +56,8 @@ async fn call(
     }
 }
 
-/// Asks one member. Each question has the time that is left, so that a member without a majority
-/// is still known to answer.
+/// Surveys one member. Each query has its own timeout, taken from the remaining time, so a member
+/// without a quorum is still reported as reachable.
 async fn see(
     shared: Arc<RequestDispatcher>,
     peer: Peer,
@@ -70,7 +70,7 @@ async fn see(
     let start = now();
     let mut seen = members(&shared, &connection, left()).await?;
     let round_trip = start.elapsed();
-    // The counts take all the time that is left if there is no majority.
+    // Make the call first: without a quorum, the counts query uses up all the remaining time.
     let report = call(&shared, &connection, payload, left() / 2).await;
     let counts = match shared
         .ask(&connection, &ClientRequest::Query(ClientQuery::Ledger(Query::Counts)), left())
@@ -83,7 +83,7 @@ async fn see(
         Ok(_) => Err(Error::new(Status::Internal, "a member did not say what it counts")),
         Err(error) => Err(error),
     };
-    // A leader may have been elected since the first answer.
+    // A leader may have been elected since the first response.
     if counts.is_ok()
         && !seen.1.iter().any(|member| member.leader)
         && let Ok(latest) = members(&shared, &connection, left()).await
@@ -95,8 +95,8 @@ async fn see(
 }
 
 impl RequestDispatcher {
-    /// Asks the members at all known addresses, and at those that are learnt from the answers.
-    /// Takes at most `limit` for each. Returns the reports by address.
+    /// Surveys every known address, and any address discovered in the responses, with a timeout of
+    /// `limit` each. Returns the reports by address.
     pub async fn survey(
         self: Arc<RequestDispatcher>,
         payload: Vec<u8>,

@@ -1,19 +1,19 @@
-//! [`MemberTargets`]: the addresses of members, and the choice of the one in use.
+//! [`MemberTargets`]: the known member addresses and round-robin failover between them.
 
 use crate::base::Error;
 use crate::net::{Connection, ConnectionClass, LinkState, Net, Peer};
 
-/// Maximum number of addresses. A cluster has few members.
+/// Maximum number of tracked addresses. Clusters have far fewer members.
 const TARGETS_MAX: usize = 64;
 
-/// Identifies an address. IDs are not reused, so a stale one affects nothing.
+/// Identifies an address. IDs are never reused, so a stale ID is harmless.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TargetId(u64);
 
 struct MemberTarget {
     id: TargetId,
     address: String,
-    /// The address is from the `connect` setting, and is never forgotten.
+    /// The address comes from the `connect` setting and is never removed.
     is_configured: bool,
     peer: Option<Peer>,
 }
@@ -24,9 +24,9 @@ impl MemberTarget {
     }
 }
 
-/// Known addresses of members, one of which is in use.
+/// The known member addresses, one of which is the current target.
 pub(super) struct MemberTargets {
-    /// The configured addresses first. Never empty.
+    /// Configured addresses come first. Never empty.
     all: Vec<MemberTarget>,
     current: usize,
     last_id: u64,
@@ -49,7 +49,7 @@ impl MemberTargets {
         })
     }
 
-    /// Returns the address in use, and the peer there.
+    /// Returns the current target's ID and peer.
     pub fn current(&mut self, net: &Net) -> (TargetId, Peer) {
         let target = &mut self.all[self.current];
         (target.id, target.peer(net))
@@ -59,20 +59,21 @@ impl MemberTargets {
         self.all[self.current].id
     }
 
-    /// Returns the peer at this address, and remembers the address.
+    /// Returns the peer for `address`, adding the address if it is new.
     pub fn peer(&mut self, net: &Net, address: &str) -> Peer {
         let at = self.add(address.to_owned());
         self.all[at].peer(net)
     }
 
-    /// Moves to the next address, unless the client has already left `target`.
+    /// Fails over to the next address if `target` is still current. Concurrent failures of one
+    /// target therefore advance only once.
     pub fn leave(&mut self, target: TargetId) {
         if self.current_id() == target {
             self.current = (self.current + 1) % self.all.len();
         }
     }
 
-    /// Moves to the next address if this connection is the one in use.
+    /// Fails over to the next address if `connection` belongs to the current target.
     pub fn leave_connection(&mut self, net: &Net, connection: &Connection) {
         let (target, peer) = self.current(net);
         if let LinkState::Up(current) = peer.state(ConnectionClass::Client)
@@ -100,7 +101,7 @@ impl MemberTargets {
         self.learn(addresses.into_iter());
     }
 
-    /// Switches to this address if it is connected. Otherwise starts to connect.
+    /// Switches to `address` if it is connected. Otherwise starts connecting to it.
     pub fn prefer(&mut self, net: &Net, address: String) {
         if address.is_empty()
             || self.all[self.current].address == address
@@ -116,7 +117,7 @@ impl MemberTargets {
         }
     }
 
-    /// Returns the addresses at which no member can be reached, each with the reason.
+    /// Returns each unreachable address with its last connection error.
     pub fn failures(&self) -> Vec<(String, Error)> {
         let failure =
             |t: &MemberTarget| t.peer.as_ref()?.failure().map(|error| (t.address.clone(), error));

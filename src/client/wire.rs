@@ -1,4 +1,4 @@
-//! Messages between clients and members.
+//! Wire messages between clients and members.
 
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
 use crate::base::{Error, Key, Result, SessionId, Status, Token};
@@ -8,78 +8,79 @@ use crate::ledger::{
 };
 use crate::net::{AdminCommand, Method};
 
-/// Method of a [`ClientRequest`], which is answered by a [`ClientResponse`].
+/// RPC method that takes a [`ClientRequest`] and returns a [`ClientResponse`].
 pub const CALL: Method = Method(16);
-/// Method of the events that a member sends without a request: a list of [`SessionEvent`]s.
+/// Method for events that a member pushes to a client. The payload is a list of [`SessionEvent`]s.
 pub const NEWS: Method = Method(17);
 
 /// Maximum number of operations in a [`ClientRequest::Run`].
 pub const OPERATIONS_MAX: usize = 1024;
 
-/// Maximum length of a message in either direction, bytes. Only the answer to a
-/// [`ClientRequest::LongQuery`] may be longer.
+/// Maximum message size in either direction, in bytes. Only the response to a
+/// [`ClientRequest::LongQuery`] may be larger.
 const CAP: usize = 1 << 20;
-/// Maximum length of the answer to a [`ClientRequest::LongQuery`], bytes.
+/// Maximum size of the response to a [`ClientRequest::LongQuery`], in bytes.
 pub const LONG_ANSWER_MAX: usize = 16 << 20;
-/// Length from which events are sent in another message, bytes.
+/// Approximate size at which a batch of events is split into another message, in bytes.
 const EVENTS_BYTES: usize = 256 << 10;
 
-/// Request of a client to a member.
+/// A request from a client to a member.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ClientRequest {
-    /// Carries out operations in this order, and answers them together. Their sessions must be
-    /// attached to the connection.
+    /// Executes operations in order and returns all results in one response. The operations'
+    /// sessions must be attached to the connection.
     Run {
         /// The operations, at most [`OPERATIONS_MAX`].
         ops: Vec<Request>,
-        /// Time for which the client waits for the answer, ms.
+        /// How long the client waits for the response, in milliseconds.
         timeout_ms: u64,
     },
-    /// Attaches sessions to the connection, which may then use them and gets their events. The
-    /// number with which a session was opened proves that it is the client's.
+    /// Attaches sessions to the connection, which can then use them and receives their events. The
+    /// secret that a session was opened with proves that the client owns it.
     Attach {
         /// The sessions, each with its secret.
         sessions: Vec<(SessionId, u128)>,
     },
-    /// Reads a part of the cluster's state.
+    /// Reads cluster state.
     Query(ClientQuery),
-    /// Watches these keys: the connection gets their state, and then their changes.
+    /// Starts a watch. The connection receives the current state of the matching keys, followed by
+    /// their changes.
     Watch(KeyPattern),
-    /// Ends the watch of these keys.
+    /// Cancels the watch on this pattern.
     Unwatch(KeyPattern),
-    /// Changes the cluster itself. Only the leader can do it.
+    /// Runs an administrative command. Only the leader can execute it.
     Admin(AdminCommand),
-    /// As [`ClientRequest::Query`], for an answer of more than 1 MiB. It comes in parts.
+    /// Like [`ClientRequest::Query`], but allows a chunked response larger than 1 MiB.
     LongQuery(ClientQuery),
 }
 
-/// Part of the cluster's state that a client asks for.
+/// A read of cluster state.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ClientQuery {
-    /// A part of the ledger, at least as new as the query.
+    /// Reads the ledger. The result is at least as recent as the query.
     Ledger(Query),
-    /// The members, as the answering member knows them. Needs no majority.
+    /// Reads the responding member's view of the membership. Needs no quorum.
     Members,
-    /// A lock as the answering member knows it, which may be old.
+    /// Reads a lock from the responding member's local state, which may be stale.
     Local(Key),
     /// An idempotent call to the member's node, with an opaque payload. Needs no quorum.
     Call(Vec<u8>),
-    /// A part of the ledger as the answering member knows it, which may be old. Needs no majority.
+    /// Reads the responding member's local copy of the ledger, which may be stale. Needs no quorum.
     LocalLedger(Query),
 }
 
-/// Member of a cluster, as one node sees it. Members send it to clients.
+/// One node's view of a cluster member, as reported to clients.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, serde::Serialize)]
 pub struct Member {
-    /// The member's node id.
+    /// The member's node ID.
     pub name: String,
-    /// Address at which the member can be reached.
+    /// The member's network address.
     pub address: String,
-    /// Set for a voter. A member without a vote is still catching up.
+    /// Whether the member is a voter. A non-voter is a learner that is still catching up.
     pub voter: bool,
-    /// Set for the leader.
+    /// Whether the member is the leader.
     pub leader: bool,
-    /// Index after the last log entry that this member has on disk. Only known to the leader.
+    /// One past the index of the member's last persisted log entry. Known only to the leader.
     pub log_end: Option<u64>,
 }
 
@@ -88,22 +89,22 @@ pub struct Member {
 pub enum ClientQueryResult {
     /// Result of [`ClientQuery::Ledger`].
     Ledger(QueryResult),
-    /// Result of [`ClientQuery::Members`]: the term and the members.
+    /// Result of [`ClientQuery::Members`]: the Raft term and the member list.
     Members(u64, Vec<Member>),
-    /// Result of [`ClientQuery::Local`]: the lock, the last entry that the member has applied, and
-    /// the time since then, ms.
+    /// Result of [`ClientQuery::Local`]: the lock, the member's last applied index, and the
+    /// milliseconds since that entry was applied.
     Local(Option<LockView>, u64, u64),
     /// Result of [`ClientQuery::Call`].
     Call(Vec<u8>),
-    /// Result of [`ClientQuery::LocalLedger`]: the part, the last entry that the member has applied,
-    /// and the time since then, ms.
+    /// Result of [`ClientQuery::LocalLedger`]: the query result, the member's last applied index,
+    /// and the milliseconds since that entry was applied.
     LocalLedger(QueryResult, u64, u64),
 }
 
-/// A member's answer.
+/// A member's response to a [`ClientRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ClientResponse {
-    /// Address of the leader, if it is known and another member.
+    /// The leader's address, if the leader is known and is not the responding member.
     pub leader: Option<String>,
     /// Results of [`ClientRequest::Run`], one for each operation.
     pub results: Vec<OpResult>,
@@ -111,30 +112,30 @@ pub struct ClientResponse {
     pub query_result: Option<ClientQueryResult>,
 }
 
-/// Event of a session or of a watch.
+/// A session or watch event.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum SessionEvent {
-    /// As [`Event::Granted`].
+    /// See [`Event::Granted`].
     Granted(SessionId, u64, Token, u64),
-    /// As [`Event::WaitEnded`].
+    /// See [`Event::WaitEnded`].
     WaitEnded(SessionId, u64, WaitEnd),
-    /// As [`Event::Lost`].
+    /// See [`Event::Lost`].
     Lost(SessionId, Key, Token, TerminationReason),
-    /// As [`Event::SessionEnded`].
+    /// See [`Event::SessionEnded`].
     SessionEnded(SessionId, TerminationReason),
-    /// As [`Event::RevokeRequested`]: session, key, token, who asks, the reason, and the time
-    /// after which the lock is taken away, ms.
+    /// See [`Event::RevokeRequested`]. The fields are the session, key, token, requester, reason,
+    /// and the milliseconds until the lock is forcibly revoked.
     RevokeRequested(SessionId, Key, Token, String, String, Option<u64>),
-    /// State of the watched keys at the beginning of a watch, in parts. The flag is true in the
-    /// last part. The revisions have no meaning.
+    /// One chunk of a watch's initial state. The flag is `true` for the last chunk. The revisions
+    /// in these entries are not meaningful.
     WatchBegins(KeyPattern, Vec<HolderChange>, bool),
-    /// Changes of the watched keys after the initial state.
+    /// Changes to the watched keys after the initial state.
     WatchTells(KeyPattern, Vec<HolderChange>),
 }
 
 impl SessionEvent {
-    /// Converts an event of the ledger, and returns the session that it is for. `None` if it is
-    /// not for a session.
+    /// Converts a ledger event, and returns it with its target session. Returns `None` for events
+    /// that are not forwarded to client sessions.
     pub fn of(event: &Event) -> Option<(SessionId, SessionEvent)> {
         Some(match event {
             Event::Granted { session, req, token, remaining_ms } => {
@@ -160,12 +161,12 @@ impl SessionEvent {
                     *force_after_ms,
                 ),
             ),
-            // A client learns of orders by a watch.
+            // Clients learn about switchover commands through a watch.
             Event::Changed(_) | Event::Wake { .. } | Event::OfficeOrdered { .. } => return None,
         })
     }
 
-    /// Converts the event back into one of the ledger. `None` for an event of a watch.
+    /// Converts back to a ledger event. Returns `None` for watch events.
     pub fn into_event(self) -> Option<Event> {
         Some(match self {
             SessionEvent::Granted(session, req, token, remaining_ms) => {
@@ -187,7 +188,7 @@ impl SessionEvent {
 /// Encodes a request.
 ///
 /// # Errors
-/// [`Status::Limit`] when it is too long.
+/// [`Status::Limit`] if the request is too large.
 pub(super) fn encode_request(ask: &ClientRequest) -> Result<Vec<u8>> {
     codec::encode(EnvelopeKind::Client, ask)
 }
@@ -195,23 +196,23 @@ pub(super) fn encode_request(ask: &ClientRequest) -> Result<Vec<u8>> {
 /// Decodes a request.
 ///
 /// # Errors
-/// [`Status::DataCorrupt`] for bytes that are no request.
+/// [`Status::DataCorrupt`] if `bytes` is not a valid request.
 pub fn decode_request(bytes: &[u8]) -> Result<ClientRequest> {
     codec::decode(EnvelopeKind::Client, bytes, CAP)
 }
 
-/// Encodes an answer.
+/// Encodes a response.
 ///
 /// # Errors
-/// [`Status::Limit`] when it is too long.
+/// [`Status::Limit`] if the response is too large.
 pub fn encode_response(answer: &ClientResponse) -> Result<Vec<u8>> {
     encode_within(answer, CAP)
 }
 
-/// Encodes the answer to a [`ClientRequest::LongQuery`].
+/// Encodes the response to a [`ClientRequest::LongQuery`].
 ///
 /// # Errors
-/// [`Status::Limit`] when it is too long.
+/// [`Status::Limit`] if the response is too large.
 pub fn encode_long_response(answer: &ClientResponse) -> Result<Vec<u8>> {
     encode_within(answer, LONG_ANSWER_MAX)
 }
@@ -234,7 +235,7 @@ fn encode_within(answer: &ClientResponse, max: usize) -> Result<Vec<u8>> {
     Err(Error::new(Status::Limit, text))
 }
 
-/// Returns the lock that a result consists of; `None` if there is more in it.
+/// Returns the lock in `result`, if the result consists of exactly one lock.
 fn only_lock(result: &ClientQueryResult) -> Option<&LockView> {
     match result {
         ClientQueryResult::Local(lock, ..)
@@ -248,10 +249,10 @@ fn only_lock(result: &ClientQueryResult) -> Option<&LockView> {
     }
 }
 
-/// Decodes an answer.
+/// Decodes a response.
 ///
 /// # Errors
-/// [`Status::DataCorrupt`] for bytes that are no answer.
+/// [`Status::DataCorrupt`] if `bytes` is not a valid response.
 pub(super) fn decode_response(bytes: &[u8]) -> Result<ClientResponse> {
     if bytes.len() <= CAP {
         return codec::decode(EnvelopeKind::Client, bytes, CAP);
@@ -259,7 +260,7 @@ pub(super) fn decode_response(bytes: &[u8]) -> Result<ClientResponse> {
     codec::decode_large(EnvelopeKind::Client, bytes, LONG_ANSWER_MAX)
 }
 
-/// Divides events among messages that are short enough for one frame.
+/// Splits events into batches that each fit in one frame.
 pub fn event_messages(news: &[SessionEvent]) -> impl Iterator<Item = &[SessionEvent]> {
     let mut bytes = 0;
     news.chunk_by(move |_, next| {
@@ -272,23 +273,23 @@ pub fn event_messages(news: &[SessionEvent]) -> impl Iterator<Item = &[SessionEv
     })
 }
 
-/// Encodes events.
+/// Encodes a batch of events.
 ///
 /// # Errors
-/// [`Status::Limit`] when they are too long.
+/// [`Status::Limit`] if the batch is too large.
 pub fn encode_events(news: &[SessionEvent]) -> Result<Vec<u8>> {
     codec::encode(EnvelopeKind::Client, &news.to_vec())
 }
 
-/// Decodes events.
+/// Decodes a batch of events.
 ///
 /// # Errors
-/// [`Status::DataCorrupt`] for bytes that are no events.
+/// [`Status::DataCorrupt`] if `bytes` is not a valid batch.
 pub fn decode_events(bytes: &[u8]) -> Result<Vec<SessionEvent>> {
     codec::decode(EnvelopeKind::Client, bytes, CAP)
 }
 
-/// Encodes a request to carry out one operation.
+/// Encodes a request to execute one operation.
 #[cfg(any(test, tenure_fuzz))]
 #[allow(clippy::unwrap_used)]
 pub(crate) fn run(request: Request) -> Vec<u8> {
@@ -314,7 +315,7 @@ pub(crate) fn token(node: String) -> Vec<u8> {
     .unwrap()
 }
 
-/// Returns the error of the first operation in an answer, if it has failed.
+/// Returns the error of the first operation in a response, if that operation failed.
 #[cfg(any(test, tenure_fuzz))]
 #[allow(clippy::unwrap_used)]
 pub(crate) fn failure(answer: &[u8]) -> Option<Error> {
@@ -324,13 +325,13 @@ pub(crate) fn failure(answer: &[u8]) -> Option<Error> {
     }
 }
 
-/// Decodes any bytes as a message of each kind.
+/// Fuzzing entry point: feeds `bytes` to every decoder, none of which may panic.
 #[cfg(any(test, tenure_fuzz))]
 pub(crate) fn survive(bytes: &[u8]) {
     let _ = (decode_request(bytes), decode_response(bytes), decode_events(bytes));
 }
 
-/// Returns whether the bytes are a message, which would be written again as it is.
+/// Returns whether `bytes` decodes as a message and re-encodes to the same bytes.
 #[cfg(test)]
 pub(crate) fn is_message(bytes: &[u8]) -> bool {
     let again = [
@@ -341,7 +342,7 @@ pub(crate) fn is_message(bytes: &[u8]) -> bool {
     again.iter().any(|again| again.as_deref().is_ok_and(|again| again == bytes))
 }
 
-/// Valid messages.
+/// Returns sample encodings of valid messages.
 #[cfg(any(test, tenure_fuzz))]
 #[allow(clippy::unwrap_used)]
 pub(crate) fn samples() -> Vec<Vec<u8>> {

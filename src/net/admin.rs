@@ -1,21 +1,21 @@
-//! Commands of an operator to the leader of a cluster.
+//! Administrative commands that an operator sends to the cluster leader.
 
 use crate::base::codec::{Decode, Encode};
 
-/// A change to the cluster itself. Only the leader carries it out.
+/// A change to the cluster's leadership or membership. Only the leader executes it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum AdminCommand {
-    /// Transfers the leadership to this member, or to the member with the longest log.
+    /// Transfers leadership to the named member or, if `None`, to the member with the longest log.
     TransferLeader(Option<String>),
-    /// Removes a member for good. Its data directory is refused from then on.
+    /// Removes a member permanently. Its data directory is rejected from then on.
     RemoveMember(String),
-    /// Creates a token with which a node may join once.
+    /// Creates a single-use join token for a node.
     CreateJoinToken {
         /// SHA-256 of the token.
         hash: [u8; 32],
-        /// The node's name.
+        /// Name of the node that may use the token.
         node: String,
-        /// Validity of the token, ms.
+        /// Token TTL, in milliseconds.
         ttl_ms: u64,
     },
 }

@@ -1,8 +1,10 @@
-//! [`CircuitBreaker`]: ends calls to a process that is connected and does not answer at once, and
-//! lets one through now and then.
+//! [`CircuitBreaker`]: fails calls immediately while a peer is connected but unresponsive.
 //!
-//! A process that is slow is not silent: it answers pings, and a call that waits for long sends
-//! one. Any data that arrives closes the breaker.
+//! The breaker opens after several consecutive failures. While it is open, it admits one trial
+//! call per cooldown, with exponential backoff. Any data received from the peer closes it.
+//!
+//! A peer that is merely slow does not open the breaker: a call sends a ping halfway through its
+//! timeout, and a timeout counts as a failure only if no data arrived after the call was sent.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -14,23 +16,22 @@ use crate::base::{Config, Result};
 
 use super::now;
 
-/// Value of `shut_until` while calls pass.
+/// Value of `shut_until` while the breaker is closed, that is, while calls are admitted.
 const CLOSED: u64 = 0;
-/// Longest pause between two attempts, in cooldowns.
+/// Maximum backoff between trial calls, as a multiple of the cooldown.
 const PAUSE_MAX: u64 = 10;
 
-/// Settings of all breakers, and of the pings to the processes whose breaker is open.
+/// Settings for all circuit breakers, and for pinging peers whose breaker is open.
 #[derive(Clone, Copy, Debug)]
 pub struct BreakerSettings {
-    /// Number of calls without an answer, or of broken connections, in a row after which the
-    /// breaker opens.
+    /// Number of consecutive failures (timeouts or broken connections) that opens the breaker.
     pub failures: u32,
-    /// Pause until one call passes, give or take a quarter. It doubles with each such call, up
-    /// to ten times its length.
+    /// Delay before an open breaker admits a trial call, with 25% jitter in either direction. The
+    /// delay doubles after each trial call, up to ten times this value.
     pub cooldown: Duration,
-    /// Interval of the pings.
+    /// Interval between rounds of pings.
     pub reach_interval: Duration,
-    /// Maximum number of processes that are pinged in one interval.
+    /// Maximum number of peers pinged per round.
     pub reach_peers: usize,
 }
 
@@ -42,10 +43,10 @@ impl Default for BreakerSettings {
 }
 
 impl BreakerSettings {
-    /// Reads the settings `breaker_*` and `reach_*`.
+    /// Reads the `breaker_*` and `reach_*` settings.
     ///
     /// # Errors
-    /// As [`Config::number`].
+    /// Same as [`Config::number`].
     pub fn read(config: &Config) -> Result<BreakerSettings> {
         let time = |name| config.number(name).map(Duration::from_millis);
         Ok(BreakerSettings {
@@ -57,19 +58,19 @@ impl BreakerSettings {
     }
 }
 
-/// Breaker of one link. Times are in nanoseconds since its creation.
+/// Circuit breaker for one link. Timestamps are nanoseconds since the breaker was created.
 #[derive(Debug)]
 pub(super) struct CircuitBreaker {
     settings: BreakerSettings,
     began: Instant,
     failures: AtomicU32,
-    /// Time of the last data from the process.
+    /// When data was last received from the peer.
     heard: AtomicU64,
-    /// Time until which no call passes, or [`CLOSED`].
+    /// Calls are rejected until this time. [`CLOSED`] if the breaker is closed.
     shut_until: AtomicU64,
-    /// Number of pauses since the breaker has opened.
+    /// Number of cooldowns since the breaker opened. Used as the backoff exponent.
     pauses: AtomicU32,
-    /// Round of pings in which the process was last pinged.
+    /// The last round in which the peer was pinged.
     pub pinged: AtomicU64,
 }
 
@@ -90,15 +91,15 @@ impl CircuitBreaker {
         at.saturating_duration_since(self.began).as_nanos() as u64
     }
 
-    /// Returns the end of the next pause.
+    /// Returns the end time of a cooldown that starts now.
     fn pause_end(&self) -> u64 {
         let (now, doubled) = (self.time(now()), 1 << self.pauses.load(Relaxed).min(4));
         let pause = self.settings.cooldown.as_nanos() as u64 * PAUSE_MAX.min(doubled);
-        // The last digits of the time differ between processes, which keeps their attempts apart.
+        // The low digits of the clock serve as jitter, so that processes do not retry in lockstep.
         now + pause / 4 * 3 + now % (pause / 2).max(1)
     }
 
-    /// Returns whether a call may be sent. After each pause that is so for exactly one call.
+    /// Returns whether a call may be sent. An open breaker admits exactly one call per cooldown.
     pub fn admit(&self) -> bool {
         let until = self.shut_until.load(Relaxed);
         if until == CLOSED {
@@ -111,6 +112,7 @@ impl CircuitBreaker {
             return true;
         }
         let next = self.pause_end();
+        // Among concurrent callers, only the winner of the compare-and-swap makes the trial call.
         let first = self.shut_until.compare_exchange(until, next, Relaxed, Relaxed).is_ok();
         self.pauses.fetch_add(u32::from(first), Relaxed);
         first
@@ -120,7 +122,7 @@ impl CircuitBreaker {
         self.shut_until.load(Relaxed) != CLOSED
     }
 
-    /// Records that data has arrived from the process.
+    /// Records that data was received from the peer, which closes the breaker.
     pub fn heard(&self, at: Instant) {
         self.heard.store(self.time(at), Relaxed);
         if self.failures.load(Relaxed) != 0 || self.is_open() {
@@ -130,15 +132,14 @@ impl CircuitBreaker {
         }
     }
 
-    /// Records that a call has got no answer in time. It counts only if nothing at all has
-    /// arrived since it was sent.
+    /// Records a call timeout. It counts as a failure only if no data has arrived since `sent`.
     pub fn timed_out(&self, sent: Instant) {
         if self.heard.load(Relaxed) <= self.time(sent) {
             self.failed();
         }
     }
 
-    /// Records a timeout, or that the connection has broken before the answer to a call.
+    /// Records a failure: a timeout, or a connection that broke with a call outstanding.
     pub fn failed(&self) {
         let failures = self.failures.fetch_add(1, Relaxed) + 1;
         if failures >= self.settings.failures && !self.is_open() {

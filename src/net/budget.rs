@@ -1,5 +1,5 @@
-//! Limit on the memory that all connections of clients hold together: requests, answers and
-//! events in their buffers.
+//! Memory budget shared by all client connections. It covers buffered requests, responses and
+//! events.
 
 use std::sync::Weak;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 
 use super::{Connection, ConnectionRefusal, NetCore, RefusalReason, lock};
 
-/// Number of bytes held for clients, over all of their connections.
+/// Total bytes buffered for all client connections.
 #[derive(Debug)]
 pub(super) struct MemoryBudget {
     used: AtomicUsize,
@@ -21,7 +21,7 @@ impl MemoryBudget {
         MemoryBudget { used: AtomicUsize::new(0), max, exceeded: Notify::new() }
     }
 
-    /// Records that a connection holds `now` bytes instead of `before`.
+    /// Records that a connection's usage changed from `before` to `now` bytes.
     pub fn change(&self, before: usize, now: usize) {
         if now > before {
             let used = self.used.fetch_add(now - before, Relaxed) + (now - before);
@@ -34,8 +34,8 @@ impl MemoryBudget {
     }
 }
 
-/// Closes the connections that hold the most bytes whenever all connections together exceed the
-/// limit. A client that reads its answers holds next to nothing.
+/// Whenever the budget is exceeded, closes the connections that use the most memory until the rest
+/// fit. A client that reads its responses promptly uses almost none.
 pub(super) async fn enforce_budget(shared: Weak<NetCore>) {
     loop {
         let Some((budget, mut closing)) =

@@ -1,4 +1,4 @@
-//! Identity and expiry time in a certificate. The chain of the certificate is checked by rustls.
+//! Extracts the identity and expiry time from an X.509 certificate. rustls verifies the chain.
 
 use std::fmt;
 
@@ -10,26 +10,27 @@ use super::hello::{Party, shown};
 
 const SCHEME: &str = "tenure://";
 
-/// Identity in a certificate: its one SAN URI `tenure://<cluster>/<node>` or
-/// `tenure://<cluster>/client/<name>`.
+/// The identity in a certificate, taken from its single `tenure://` SAN URI:
+/// `tenure://<cluster>/<node>` or `tenure://<cluster>/client/<name>`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
     /// Name of the cluster for which the certificate is valid.
     pub cluster: String,
-    /// Party that the certificate names.
+    /// The node or client that the certificate identifies.
     pub party: Party,
-    /// Expiry time, seconds since 1970. The certificate is not valid from that second on.
+    /// Expiry time, in seconds since the Unix epoch. The certificate is invalid from that second
+    /// on.
     pub not_after_s: u64,
-    /// SHA-256 of the whole certificate, as `openssl x509 -fingerprint -sha256` shows it.
+    /// SHA-256 of the whole certificate, as printed by `openssl x509 -fingerprint -sha256`.
     pub fingerprint: [u8; 32],
 }
 
 impl Certificate {
-    /// Reads a certificate.
+    /// Parses a DER-encoded certificate.
     ///
     /// # Errors
-    /// [`Status::Refused`] when `der` is not a certificate, or does not name exactly one party
-    /// of a cluster.
+    /// [`Status::Refused`] if `der` is not a certificate, or does not identify exactly one node or
+    /// client of a cluster.
     pub fn of(der: &CertificateDer<'_>) -> Result<Certificate> {
         let refused = |what: String| Error::new(Status::Refused, format!("certificate: {what}"));
         let parsed = webpki::EndEntityCert::try_from(der).map_err(|e| refused(e.to_string()))?;
@@ -84,16 +85,17 @@ fn element(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     Some((tag, content, rest))
 }
 
-/// Returns the expiry time of a certificate, seconds since 1970. Its place is Certificate,
-/// TBSCertificate, validity, notAfter (RFC 5280, 4.1).
+/// Returns a certificate's expiry time, in seconds since the Unix epoch. The field is
+/// `Certificate.tbsCertificate.validity.notAfter` (RFC 5280, section 4.1).
 fn not_after(der: &[u8]) -> Option<u64> {
     let (_, certificate, _) = element(der)?;
     let (_, mut rest, _) = element(certificate)?;
     let (tag, _, after) = element(rest)?;
+    // Skip the optional version field, which has the explicit tag 0.
     if tag == 0xa0 {
         rest = after;
     }
-    // Skips serial number, signature algorithm and issuer.
+    // Skip the serial number, signature algorithm and issuer.
     for _ in 0..3 {
         rest = element(rest)?.2;
     }
@@ -103,8 +105,8 @@ fn not_after(der: &[u8]) -> Option<u64> {
     seconds(tag, time)
 }
 
-/// Converts a UTCTime `YYMMDDHHMMSSZ` or a GeneralizedTime `YYYYMMDDHHMMSSZ` to seconds
-/// since 1970. RFC 5280 demands that both are in UTC.
+/// Converts a UTCTime (`YYMMDDHHMMSSZ`) or GeneralizedTime (`YYYYMMDDHHMMSSZ`) to seconds since
+/// the Unix epoch. RFC 5280 requires both to be in UTC.
 fn seconds(tag: u8, time: &[u8]) -> Option<u64> {
     let digits = time.strip_suffix(b"Z")?;
     if !digits.iter().all(u8::is_ascii_digit) {
@@ -129,9 +131,10 @@ fn seconds(tag: u8, time: &[u8]) -> Option<u64> {
     {
         return None;
     }
-    // The year begins in March here, so that the leap day is the last day of the year.
+    // Count years from March, so that the leap day is the last day of the year.
     let (y, m) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
     let days = 365 * y + y / 4 - y / 100 + y / 400 + (153 * m + 2) / 5 + day - 1;
+    // 719,468 is the number of days from 0000-03-01 to 1970-01-01.
     Some((days - 719_468) * 86_400 + hour * 3600 + minute * 60 + second)
 }
 
@@ -140,7 +143,7 @@ fn seconds(tag: u8, time: &[u8]) -> Option<u64> {
 mod tests {
     use super::*;
 
-    /// The URI that a certificate of `party` carries.
+    /// Returns the SAN URI that identifies `party`.
     fn uri(cluster: &str, party: &Party) -> String {
         match party {
             Party::Node(id) => format!("{SCHEME}{cluster}/{id}"),

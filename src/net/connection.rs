@@ -1,9 +1,9 @@
-//! An established connection, which carries many requests at a time and events. Its task is in
-//! [`super::driver`].
+//! An established connection, which multiplexes concurrent requests and one-way events. Its I/O
+//! task is in [`super::driver`].
 //!
-//! The dialler sends requests and the acceptor answers them; both send events. Everything that
-//! a peer can make this side hold is bounded: requests in progress, unread bytes, and bytes
-//! that wait to be sent.
+//! The dialler sends requests and the acceptor responds. Both sides can send events. Every resource
+//! that a peer can consume is bounded: in-flight requests, unprocessed request bytes, and the send
+//! buffer.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -29,23 +29,23 @@ use super::hello::{ConnectionClass, ConnectionRefusal, Hello};
 use super::now;
 use super::tls::Certificate;
 
-/// Unsent bytes up to which [`Connection::responses_sent`] does not wait.
+/// [`Connection::responses_sent`] waits while more than this many bytes are unsent.
 const BACKLOG: usize = 64 << 10;
 
-/// Limits of one connection.
+/// Per-connection limits.
 #[derive(Clone, Debug)]
 pub struct ConnectionLimits {
-    /// Maximum number of bytes that wait to be sent. Above it, new calls and events fail and
-    /// answers wait.
+    /// Send buffer limit, in bytes. When the buffer is full, new calls and events fail and
+    /// responses wait.
     pub out_bytes: usize,
-    /// Maximum number of bytes in received requests that handlers still hold. Above it, nothing
-    /// more is read.
+    /// Maximum total size of the requests that handlers still hold, in bytes. Reading pauses above
+    /// this limit.
     pub in_bytes: usize,
-    /// Maximum number of requests in progress.
+    /// Maximum number of in-flight requests.
     pub in_flight: usize,
-    /// Time without any received data after which the dialler sends a ping.
+    /// The dialler sends a ping after receiving no data for this long.
     pub ping_after: Duration,
-    /// Time without any received data after which the connection is closed.
+    /// The connection is closed after receiving no data for this long.
     pub dead_after: Duration,
 }
 
@@ -61,44 +61,45 @@ impl Default for ConnectionLimits {
     }
 }
 
-/// The future of an answer. One that is longer than the payload cap of the connection's class is
-/// sent in parts. Only a caller that has raised [`CallOptions::answer_cap`] takes it.
+/// A future that resolves to a response. A response larger than the connection class's payload cap
+/// is sent in chunks, and the caller accepts it only if it raised [`CallOptions::answer_cap`].
 pub type ResponseFuture = Pin<Box<dyn Future<Output = Result<Bytes>> + Send>>;
 
-/// Handler of incoming requests and events. Its methods are called on the connection's task and
-/// must not block.
+/// Handles incoming requests and events. Its methods run on the connection's task and must not
+/// block.
 pub trait ConnectionHandler: Send + Sync + 'static {
-    /// The largest payload, in bytes, of a request or event of `method`; 0 refuses the method.
+    /// Returns the maximum payload size, in bytes, of a request or event for `method`. A limit of 0
+    /// rejects every non-empty payload.
     fn cap(&self, class: ConnectionClass, method: Method) -> usize {
         let _ = method;
         class.payload_cap()
     }
 
-    /// Answers a request. The future is dropped when the caller gives up or the connection
-    /// ends. Work that must not stop half way needs a task of its own.
+    /// Handles a request. The future is dropped if the caller cancels or the connection closes, so
+    /// work that is not cancellation-safe must run in its own task.
     fn handle(&self, from: Connection, request: IncomingRequest) -> ResponseFuture;
 
-    /// Handles an event. The events of one connection come in order.
+    /// Handles an event. Events on one connection are delivered in order.
     fn event(&self, from: &Connection, method: Method, body: Bytes) {
         let _ = (from, method, body);
     }
 
-    /// Checks that a client with a certificate may have one more connection. Called in the
-    /// handshake.
+    /// Decides whether a client that presented a certificate may open another connection. Called
+    /// during the handshake.
     ///
     /// # Errors
-    /// The refusal.
+    /// The rejection to send to the client.
     fn admit_client(&self, client: &str) -> std::result::Result<(), ConnectionRefusal> {
         let _ = client;
         Ok(())
     }
 
-    /// Called when a connection has passed the handshake.
+    /// Called after a connection completes the handshake.
     fn opened(&self, connection: &Connection) {
         let _ = connection;
     }
 
-    /// Called when a connection has ended; `why` is the reason.
+    /// Called after a connection closes, with the reason in `why`.
     fn closed(&self, connection: &Connection, why: &Error) {
         let _ = (connection, why);
     }
@@ -107,10 +108,10 @@ pub trait ConnectionHandler: Send + Sync + 'static {
 /// A received request.
 #[derive(Debug)]
 pub struct IncomingRequest {
-    /// Method that is called.
+    /// The method being called.
     pub method: Method,
-    /// Payload of the request. It counts against the connection's unread bytes until the
-    /// request is dropped.
+    /// Request payload. It counts against [`ConnectionLimits::in_bytes`] until the request is
+    /// dropped.
     pub body: Bytes,
     _charge: UnreadBytesGuard,
 }
@@ -135,30 +136,30 @@ impl Drop for UnreadBytesGuard {
     }
 }
 
-/// Identity of the other end of a connection.
+/// Identity of a connection's peer.
 #[derive(Clone, Debug)]
 pub struct RemoteIdentity {
-    /// Hello of the other end, checked in the handshake.
+    /// The peer's hello, validated during the handshake.
     pub hello: Hello,
-    /// Address of the other end, as the transport shows it.
+    /// The peer's address, as reported by the transport.
     pub address: String,
-    /// Certificate of the other end; `None` without TLS.
+    /// The peer's certificate, or `None` without TLS.
     pub certificate: Option<Certificate>,
 }
 
-/// End of a connection.
+/// Which side of a connection this process is on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectionSide {
-    /// The end that connected. It sends requests.
+    /// The side that initiated the connection. It sends requests.
     Dialler,
-    /// The end that accepted. It answers requests.
+    /// The side that accepted the connection. It serves requests.
     Acceptor,
 }
 
 pub(super) struct OutstandingCall {
-    /// Most bytes of the answer that may still come.
+    /// Remaining size allowance for the response, in bytes.
     pub cap: usize,
-    /// Parts of the answer that have arrived.
+    /// Response chunks received so far.
     pub parts: BytesMut,
     pub answer: oneshot::Sender<Result<Bytes>>,
 }
@@ -183,10 +184,9 @@ pub(super) struct ConnectionCore {
     pub remote: RemoteIdentity,
     pub limits: ConnectionLimits,
     pub service: Arc<dyn ConnectionHandler>,
-    /// Budget against which the bytes of a client's connection count; `None` for other connections.
+    /// The client memory budget, or `None` if this connection is exempt from it.
     budget: Option<Arc<MemoryBudget>>,
-    /// Breaker that learns whether the other end answers; `None` for connections whose calls
-    /// always pass.
+    /// The circuit breaker to notify of received data and failures, if the link has one.
     pub breaker: Option<Arc<CircuitBreaker>>,
     buffered: AtomicUsize,
     answers: AtomicUsize,
@@ -232,24 +232,24 @@ impl ConnectionCore {
         })
     }
 
-    /// Returns whether the connection's bytes count against the budget of clients.
+    /// Returns whether this connection is subject to the client memory budget.
     pub fn is_budgeted(&self) -> bool {
         self.budget.is_some()
     }
 
-    /// Number of bytes that this connection holds of the budget of clients.
+    /// Returns the bytes that this connection has charged to the client memory budget.
     pub fn held(&self) -> usize {
         self.buffered.load(Relaxed) + self.answers.load(Relaxed)
     }
 
-    /// Counts the bytes in the connection's buffers: `own` of its task, and those of `state`.
+    /// Updates the budget charge to the buffers in `state` plus the driver's `own` buffered bytes.
     pub fn count(&self, state: &ConnectionState, own: usize) {
         let Some(budget) = &self.budget else { return };
         let now = if state.ended.is_some() { 0 } else { own + state.out.len() + state.unread };
         budget.change(self.buffered.swap(now, Relaxed), now);
     }
 
-    /// Counts an answer that waits for room, until the guard is dropped.
+    /// Charges a response that is waiting for send buffer space, until the guard is dropped.
     pub fn hold(self: &Arc<ConnectionCore>, bytes: usize) -> HeldAnswer {
         if let Some(budget) = &self.budget {
             self.answers.fetch_add(bytes, Relaxed);
@@ -259,13 +259,13 @@ impl ConnectionCore {
     }
 
     pub fn state(&self) -> MutexGuard<'_, ConnectionState> {
-        // Only code of this module and its siblings runs under the lock, never a handler, so a
-        // panic cannot leave the state half changed.
+        // Handlers never run under this lock, only code in this module and its siblings, so a
+        // handler panic cannot leave the state inconsistent.
         lock(&self.state)
     }
 
-    /// Records that a handler has dropped a request of `bytes` bytes. Reading resumes if it had
-    /// stopped.
+    /// Records that a handler dropped a request of `bytes` bytes. Resumes paused reading once usage
+    /// is back within the limit.
     pub fn taken(&self, bytes: usize) {
         let mut state = self.state();
         state.unread = state.unread.saturating_sub(bytes);
@@ -275,7 +275,7 @@ impl ConnectionCore {
         }
     }
 
-    /// Queues a frame, or fails if too many bytes wait to be sent.
+    /// Queues a frame. Fails if the send buffer is full.
     pub fn send(
         &self,
         state: &mut ConnectionState,
@@ -304,11 +304,12 @@ impl ConnectionCore {
     }
 
     pub fn has_room(&self, state: &ConnectionState, bytes: usize) -> bool {
+        // An empty buffer accepts any frame. Otherwise a frame above the limit could never be sent.
         state.out.is_empty() || state.out.len() + bytes <= self.limits.out_bytes
     }
 
-    /// Queues a small frame that the protocol requires, without the limit of
-    /// [`ConnectionCore::send`]. A peer that reads nothing loses the connection.
+    /// Queues a small control frame, bypassing the limit of [`ConnectionCore::send`]. If the
+    /// backlog exceeds twice that limit, the peer is not reading and the connection is closed.
     pub fn send_control(
         &self,
         state: &mut ConnectionState,
@@ -337,7 +338,8 @@ impl ConnectionCore {
         wake(state.driver.as_ref());
     }
 
-    /// Ends the connection when its task has ended. Waiting calls fail, and the handler is told.
+    /// Cleans up after the connection's task exits: fails outstanding calls, aborts running
+    /// requests and notifies the handler.
     pub fn finish(self: &Arc<ConnectionCore>) {
         let mut state = self.state();
         let why = state
@@ -355,19 +357,19 @@ impl ConnectionCore {
         {
             breaker.failed();
         }
-        // Their callers learn the reason from the state.
+        // Dropping the senders wakes the callers, which read the error from `state.ended`.
         drop(asked);
         serving.into_values().for_each(|task| task.abort());
         self.over.send_replace(true);
         self.service.closed(&Connection(self.clone()), &why);
     }
 
-    /// Waits until `bytes` more may be queued.
+    /// Waits until the send buffer has space for `bytes` more bytes.
     pub async fn wait_for_room(&self, bytes: usize) -> Result<()> {
         self.wait_until(|state| self.has_room(state, bytes)).await
     }
 
-    /// Waits for a condition that becomes true as output is written.
+    /// Waits until `condition` holds. It is rechecked as the send buffer drains.
     async fn wait_until(&self, condition: impl Fn(&ConnectionState) -> bool) -> Result<()> {
         std::future::poll_fn(|cx| {
             let mut state = self.state();
@@ -386,8 +388,7 @@ impl ConnectionCore {
     }
 }
 
-/// An answer that waits for room. Its bytes count against the budget of clients until this is
-/// dropped.
+/// Charges a response to the client memory budget while it waits for send buffer space.
 pub(super) struct HeldAnswer {
     core: Arc<ConnectionCore>,
     bytes: usize,
@@ -398,6 +399,7 @@ impl Drop for HeldAnswer {
         if let Some(budget) = &self.core.budget {
             self.core.answers.fetch_sub(self.bytes, Relaxed);
             budget.change(self.bytes, 0);
+            // `responses_sent` also counts these bytes, so its waiters must recheck.
             let waiting = std::mem::take(&mut self.core.state().room);
             waiting.into_iter().for_each(Waker::wake);
         }
@@ -410,37 +412,36 @@ pub(super) fn wake(waker: Option<&Waker>) {
     }
 }
 
-/// Options of a request.
+/// Per-request options.
 #[derive(Clone, Copy, Debug)]
 pub struct CallOptions {
     /// Method to call.
     pub method: Method,
-    /// Maximum time to wait for the answer.
+    /// Maximum time to wait for the response.
     pub timeout: Duration,
-    /// Largest answer that is accepted, bytes; `None` for the class's payload cap.
+    /// Maximum response size, in bytes. `None` uses the connection class's payload cap.
     pub answer_cap: Option<usize>,
 }
 
 impl CallOptions {
-    /// Options with the payload cap of the connection's class.
+    /// Creates options that use the connection class's payload cap.
     pub fn new(method: Method, timeout: Duration) -> CallOptions {
         CallOptions { method, timeout, answer_cap: None }
     }
 }
 
-/// An established connection. Clones are the same connection; dropping all of them does not close
-/// it.
+/// A handle to an established connection. Clones share the connection, and dropping every handle
+/// does not close it.
 #[derive(Clone, Debug)]
 pub struct Connection(pub(super) Arc<ConnectionCore>);
 
 impl Connection {
-    /// Returns the identity of the other end.
+    /// Returns the peer's identity.
     pub fn remote(&self) -> &RemoteIdentity {
         &self.0.remote
     }
 
-    /// Returns the number of the connection, which no other connection of the same
-    /// [`super::Net`] has.
+    /// Returns the connection ID, which is unique within its [`super::Net`].
     pub fn number(&self) -> u64 {
         self.0.number
     }
@@ -450,38 +451,38 @@ impl Connection {
         self.0.state().ended.is_none()
     }
 
-    /// Closes the connection at once. Calls that wait for an answer fail with `why`.
+    /// Closes the connection immediately. Outstanding calls fail with `why`.
     pub fn close(&self, why: Error) {
         self.0.end(why);
     }
 
-    /// Waits until the connection has ended, and returns the reason.
+    /// Waits until the connection is closed, and returns the reason.
     pub async fn closed(&self) -> Error {
         // The sender lives in the core that `self` keeps alive, so waiting cannot fail.
         let _ = self.0.over.subscribe().wait_for(|over| *over).await;
         self.0.state().ended.clone().unwrap_or_else(|| Status::Closed.into())
     }
 
-    /// Number of requests in progress, in both directions.
+    /// Returns the number of in-flight requests, incoming and outgoing.
     pub fn in_flight(&self) -> usize {
         let state = self.0.state();
         state.asked.len() + state.serving.len()
     }
 
-    /// Waits until the earlier responses of this connection have nearly all been written. A handler
-    /// calls it before it builds a large response, so that unread responses do not accumulate.
+    /// Waits until nearly all earlier responses on this connection have been written. Handlers call
+    /// this before building a large response, so that unread responses do not accumulate.
     ///
     /// # Errors
-    /// The reason why the connection has ended.
+    /// The close reason, if the connection is closed.
     pub async fn responses_sent(&self) -> Result<()> {
         self.0.wait_until(|state| state.out.len() + self.0.answers.load(Relaxed) <= BACKLOG).await
     }
 
-    /// Queues an event. Its delivery is not confirmed.
+    /// Queues a one-way event. Delivery is not acknowledged.
     ///
     /// # Errors
-    /// [`Status::Unavailable`] when too many bytes wait to be sent, [`Status::Limit`] when
-    /// `body` is too large, or the reason why the connection has ended.
+    /// [`Status::Unavailable`] if the send buffer is full, [`Status::Limit`] if `body` is too
+    /// large, or the close reason if the connection is closed.
     pub fn send_event(&self, method: Method, body: &[u8]) -> Result<()> {
         self.0.send(&mut self.0.state(), EnvelopeKind::NetEvent, 0, method, body)
     }
@@ -502,14 +503,15 @@ impl Connection {
         Ok(state.last_id + 1)
     }
 
-    /// Sends a request and waits for the answer. Dropping the future cancels the request on
-    /// both sides.
+    /// Sends a request and waits for the response. Dropping the future cancels the request on both
+    /// sides.
     ///
     /// # Errors
-    /// The error that the other side returned; [`Status::Unavailable`] when no answer came in
-    /// time or a limit of this side is reached; [`Status::Limit`] when `body` is too large;
-    /// [`Status::Misuse`] on the side that accepted the connection; or the reason why the
-    /// connection has ended.
+    /// - The error returned by the peer.
+    /// - [`Status::Unavailable`] on timeout, or if a local limit is reached.
+    /// - [`Status::Limit`] if `body` is too large.
+    /// - [`Status::Misuse`] if called on the accepting side.
+    /// - The close reason, if the connection is closed.
     pub async fn call(&self, ask: CallOptions, body: &[u8]) -> Result<Bytes> {
         let (id, mut answer) = {
             let mut state = self.0.state();
@@ -526,7 +528,7 @@ impl Connection {
         let first = if breaker.is_some() { ask.timeout / 2 } else { ask.timeout };
         let mut answered = tokio::time::timeout(first, &mut answer).await;
         if answered.is_err() && breaker.is_some() {
-            // A process that is only slow answers this.
+            // A peer that is merely slow still replies to the ping, which keeps the breaker closed.
             self.ping();
             answered = tokio::time::timeout(ask.timeout - first, &mut answer).await;
         }
@@ -549,7 +551,7 @@ impl Connection {
         }
     }
 
-    /// Queues a ping. Its answer shows that the process at the other end runs.
+    /// Queues a ping. The reply proves that the peer process is running.
     pub(super) fn ping(&self) {
         self.0.send_control(&mut self.0.state(), EnvelopeKind::NetPing, 0, &[]);
     }

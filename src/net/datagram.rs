@@ -1,4 +1,4 @@
-//! Datagrams between processes. [`Datagrams`] is a trait, so that a simulation can replace UDP.
+//! Datagram transport. [`Datagrams`] is a trait so that simulations can replace UDP.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -16,33 +16,33 @@ use crate::base::{Error, Result};
 use super::transport::TransportFuture;
 use super::{LOG_EVERY, now, socket};
 
-/// Length of the longest datagram, bytes. It passes every usual network in one piece.
+/// Maximum datagram size, in bytes. Small enough to avoid fragmentation on common networks.
 pub const DATAGRAM_MAX: usize = 1_200;
-/// Interval at which the address of a host name is looked up again.
+/// Interval between DNS lookups of the same host name.
 const LOOK_UP_EVERY: Duration = Duration::from_secs(30);
-/// Most host names whose addresses are remembered.
+/// Maximum number of entries in the DNS cache.
 const LOOKUPS_MAX: usize = 16_384;
 
-/// Sends and receives datagrams. They may be lost, doubled and overtaken.
+/// Sends and receives datagrams, which may be lost, duplicated or reordered.
 pub trait Datagrams: Send + Sync + 'static {
-    /// Returns the address at which datagrams are received, with the port that is in use.
+    /// Returns the local address, including the port actually bound.
     fn address(&self) -> String;
-    /// Sends a datagram to `host:port`, or loses it. Does not wait.
+    /// Sends a datagram to `host:port` on a best-effort basis. Does not block.
     fn send(&self, address: &str, datagram: &[u8]);
-    /// Takes a datagram that has arrived, and returns its length. What `buffer` has no room for is
-    /// cut off.
+    /// Receives a pending datagram, if any, and returns its length. A datagram larger than `buffer`
+    /// is truncated.
     fn try_receive(&self, buffer: &mut [u8]) -> Option<usize>;
-    /// Waits until a datagram may have arrived.
+    /// Waits until a datagram may be available. Spurious wakeups are possible.
     fn readable(&self) -> TransportFuture<'_, ()>;
 }
 
-/// Address of a host name.
+/// DNS cache entry.
 struct HostLookup {
     address: Option<SocketAddr>,
     next: Instant,
 }
 
-/// UDP on one socket. The descriptor is 3 or higher, and closed on exec and in forked children.
+/// A UDP socket. Its descriptor is 3 or higher, and is closed on exec and in forked children.
 pub struct UdpDatagrams {
     /// Must be the first field, so that it is dropped before the descriptor is closed.
     _kept: CloseOnFork,
@@ -52,7 +52,7 @@ pub struct UdpDatagrams {
     lookups: Arc<Mutex<HashMap<String, HostLookup>>>,
 }
 
-/// Returns the form of an address that a socket bound to `bound` can send to.
+/// Converts `address` to the address family of a socket bound to `bound`, if possible.
 fn reachable(bound: SocketAddr, address: SocketAddr) -> Option<SocketAddr> {
     match (bound.ip(), address.ip()) {
         (IpAddr::V6(_), IpAddr::V4(ip)) => Some((ip.to_ipv6_mapped(), address.port()).into()),
@@ -62,11 +62,11 @@ fn reachable(bound: SocketAddr, address: SocketAddr) -> Option<SocketAddr> {
 }
 
 impl UdpDatagrams {
-    /// Binds a socket to `host:port`. May block while it looks up the host.
+    /// Binds a socket to `host:port`. May block on a DNS lookup.
     ///
     /// # Errors
-    /// [`crate::base::Status::InvalidArgument`] for a host without an address,
-    /// [`crate::base::Status::Io`] when the system cannot listen there.
+    /// [`crate::base::Status::InvalidArgument`] if the host resolves to no address, or
+    /// [`crate::base::Status::Io`] if the lookup or the bind fails.
     pub fn bind(address: &str, runtime: &Handle) -> Result<UdpDatagrams> {
         let failed = |e: std::io::Error| Error::io(format!("listening at {address}"), &e);
         let at = address.to_socket_addrs().map_err(failed)?.next().ok_or_else(|| {
@@ -83,7 +83,8 @@ impl UdpDatagrams {
         })
     }
 
-    /// Returns the address of `host:port` if it is known, and has it looked up when that is due.
+    /// Returns the cached address of `host:port`, if any. Starts a background lookup if the cache
+    /// entry is missing or stale.
     fn resolve(&self, address: &str) -> Option<SocketAddr> {
         if let Ok(address) = address.parse() {
             return reachable(self.bound, address);
@@ -121,7 +122,7 @@ impl Datagrams for UdpDatagrams {
 
     fn send(&self, address: &str, datagram: &[u8]) {
         if let Some(address) = self.resolve(address) {
-            // An error is a loss. The receiver's silence shows it.
+            // Treat a send error as packet loss. The caller notices the missing reply.
             let _ = self.socket.try_send_to(datagram, address);
         }
     }
@@ -132,35 +133,35 @@ impl Datagrams for UdpDatagrams {
 
     fn readable(&self) -> TransportFuture<'_, ()> {
         Box::pin(async {
-            // An error is reported again by the next call that receives.
+            // The next receive call reports the error again.
             let _ = self.socket.readable().await;
         })
     }
 }
 
-/// Reason for which a datagram was dropped.
+/// Why a datagram was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DropReason {
-    /// It is longer than [`DATAGRAM_MAX`].
+    /// The datagram is larger than [`DATAGRAM_MAX`].
     Oversize,
-    /// It has a version that this library does not know.
+    /// The format version is unknown.
     Version,
-    /// It was sealed with an unknown key.
+    /// The encryption key is unknown.
     Key,
-    /// It was changed, or sealed for another receiver or by somebody without the key.
+    /// Authentication failed: the datagram was modified, forged, or meant for another receiver.
     Mac,
-    /// It was received before, or is much older than others of its sender.
+    /// The datagram is a duplicate, or is older than the sender's replay window.
     Replay,
-    /// Its sender has ended since.
+    /// The sending process has since exited.
     Former,
-    /// The ledger does not list its sender.
+    /// The sender is not listed in the ledger.
     Unlisted,
-    /// It does not have the right format.
+    /// The datagram is malformed.
     Malformed,
 }
 
 impl DropReason {
-    /// Returns the name of the reason in the status.
+    /// Returns the name used in status output.
     pub fn as_str(self) -> &'static str {
         match self {
             DropReason::Oversize => "oversize",
@@ -187,18 +188,18 @@ impl DropReason {
         }
     }
 
-    /// Returns whether such datagrams are usual when processes come and go.
+    /// Returns whether such drops are expected as processes join and leave.
     fn is_usual(self) -> bool {
         matches!(self, DropReason::Former | DropReason::Unlisted)
     }
 }
 
-/// Numbers of dropped datagrams.
+/// Counters of dropped datagrams, by reason.
 #[derive(Debug, Default)]
 pub struct DropCounts(BTreeMap<DropReason, (u64, Option<Instant>)>);
 
 impl DropCounts {
-    /// Counts a dropped datagram. Each reason is logged at most every ten seconds.
+    /// Counts a dropped datagram. Each reason is logged at most once every ten seconds.
     pub fn note(&mut self, reason: DropReason) {
         let (count, logged) = self.0.entry(reason).or_default();
         *count += 1;
@@ -213,7 +214,7 @@ impl DropCounts {
         }
     }
 
-    /// Returns the number of datagrams that were dropped for each reason so far.
+    /// Returns the cumulative drop count for each reason.
     pub fn counts(&self) -> BTreeMap<&'static str, u64> {
         self.0.iter().map(|(reason, (count, _))| (reason.as_str(), *count)).collect()
     }
@@ -224,7 +225,7 @@ impl DropCounts {
 mod tests {
     use super::*;
 
-    /// Sends until something arrives: datagrams may be lost, at first for want of an address.
+    /// Resends until a datagram arrives. The first ones are lost while the DNS lookup is pending.
     async fn arrives(from: &UdpDatagrams, to: &UdpDatagrams, address: &str) {
         let mut buffer = [0; 4];
         let arrival = async {
@@ -244,7 +245,7 @@ mod tests {
         let (a, b) = (bind("127.0.0.1:0").unwrap(), bind("127.0.0.1:0").unwrap());
         runtime.block_on(arrives(&a, &b, &b.address()));
         runtime.block_on(arrives(&a, &b, &format!("localhost:{}", b.bound.port())));
-        // A machine may have no IPv6.
+        // IPv6 may be unavailable on this machine.
         if let Ok(both) = bind("[::]:0") {
             runtime.block_on(arrives(&both, &b, &b.address()));
         }

@@ -1,4 +1,4 @@
-//! Task of a connection. Only this task reads and writes the byte stream.
+//! A connection's I/O task. No other task reads or writes the byte stream.
 
 use std::future::Future;
 use std::pin::{Pin, pin};
@@ -20,17 +20,16 @@ use super::frame::{self, Frame, Method};
 use super::now;
 use super::transport::Duplex;
 
-/// Smallest and largest space that is reserved for one read, bytes.
+/// Minimum and maximum buffer space reserved for one read, in bytes.
 const READ_MIN: usize = 16 << 10;
 const READ: usize = 256 << 10;
-/// Maximum number of reads in one poll of the task, so that a busy connection does not hold up
-/// others.
+/// Maximum number of reads per poll, so that a busy connection does not starve the others.
 const READS_A_TURN: usize = 16;
-/// Capacity above which an empty buffer is freed, bytes.
+/// An empty buffer releases its memory if its capacity exceeds this many bytes.
 const KEEP: usize = 1 << 20;
-/// The same capacity for a client's connection, bytes. There may be thousands of clients.
+/// Like [`KEEP`], but smaller because there may be thousands of client connections.
 const KEEP_CLIENT: usize = 32 << 10;
-/// Length of the parts of an answer that is too long for one frame, bytes.
+/// Chunk size for responses that do not fit in one frame, in bytes.
 const PART: usize = 128 << 10;
 
 pub(super) struct ConnectionDriver {
@@ -38,7 +37,7 @@ pub(super) struct ConnectionDriver {
     wire: Box<dyn Duplex>,
     input: BytesMut,
     writing: Vec<u8>,
-    /// Capacity that an empty buffer may keep, bytes.
+    /// Maximum capacity that an empty buffer retains, in bytes.
     keep: usize,
     written: usize,
     flushed: bool,
@@ -54,7 +53,7 @@ impl Drop for ConnectionDriver {
 }
 
 impl ConnectionDriver {
-    /// `input` holds the bytes that were read beyond the handshake.
+    /// `input` holds any bytes already read past the end of the handshake.
     pub fn new(
         core: Arc<ConnectionCore>,
         wire: Box<dyn Duplex>,
@@ -134,10 +133,10 @@ impl ConnectionDriver {
         }
     }
 
-    /// Reads and dispatches frames until no input is left or [`READS_A_TURN`] is reached. Stops
-    /// early when too many bytes of requests are unread.
+    /// Reads and dispatches frames until no input is available or [`READS_A_TURN`] is reached.
+    /// Pauses if handlers hold too many request bytes.
     fn read(&mut self, cx: &mut Context<'_>) -> Result<()> {
-        // A client gets short turns, so that it cannot delay the messages of members.
+        // Clients get fewer reads per poll, so that they cannot delay traffic between members.
         for _ in 0..if self.core.is_budgeted() { 2 } else { READS_A_TURN } {
             {
                 let mut state = self.core.state();
@@ -146,7 +145,7 @@ impl ConnectionDriver {
                     return Ok(());
                 }
             }
-            // The buffer grows with the data received and not with the length that a frame claims.
+            // Grow the buffer with the data actually received, not with a frame's declared length.
             self.input.reserve(self.input.len().clamp(READ_MIN, READ));
             let Poll::Ready(read) = pin!(self.wire.read_buf(&mut self.input)).poll(cx) else {
                 return Ok(());
@@ -172,6 +171,7 @@ impl ConnectionDriver {
                 }
             }
         }
+        // More input may be available. Yield to other tasks, but ask to be polled again.
         cx.waker().wake_by_ref();
         Ok(())
     }
@@ -181,6 +181,7 @@ impl ConnectionDriver {
             let silent = self.heard.elapsed();
             let limits = &self.core.limits;
             if self.core.state().stalled {
+                // This side has paused reading, so the lack of input is not the peer's fault.
                 self.heard = now();
             } else if silent >= limits.dead_after {
                 return Err(Error::new(
@@ -200,12 +201,12 @@ impl ConnectionDriver {
     }
 
     fn turn(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        // Frames that this poll queues need no wake-up.
+        // Frames queued during this poll are written below, so they need no wakeup.
         self.core.state().driver = None;
         loop {
             self.poll_timer(cx)?;
             self.read(cx)?;
-            // Writes follow reads, because a request is often answered at once.
+            // Write after reading, because reading often queues an immediate reply.
             let blocked = self.poll_write(cx)?.is_pending();
             if self.input.is_empty() && self.input.capacity() > self.keep {
                 self.input = BytesMut::new();
@@ -222,7 +223,7 @@ impl ConnectionDriver {
         }
     }
 
-    /// Runs until the connection has ended.
+    /// Runs until the connection closes.
     pub async fn run(mut self) {
         let first = self.frames();
         let ended = match first {
@@ -235,7 +236,7 @@ impl ConnectionDriver {
     }
 }
 
-/// Returns the largest payload that is accepted for a frame, bytes.
+/// Returns the maximum payload size accepted for a frame, in bytes.
 fn cap(core: &ConnectionCore, kind: EnvelopeKind, id: u64, method: Method) -> usize {
     match kind {
         EnvelopeKind::NetResponse | EnvelopeKind::NetResponsePart => {
@@ -278,6 +279,7 @@ fn dispatch_frame(core: &Arc<ConnectionCore>, frame: Frame) -> Result<()> {
         }
         (EnvelopeKind::NetResponsePart, ConnectionSide::Dialler) => {
             if let Some(asked) = core.state().asked.get_mut(&id) {
+                // Cannot underflow: `frame::decode` has checked the payload size against this cap.
                 asked.cap -= payload.len();
                 asked.parts.extend_from_slice(&payload);
             }
@@ -321,8 +323,8 @@ fn dispatch_frame(core: &Arc<ConnectionCore>, frame: Frame) -> Result<()> {
     Ok(())
 }
 
-/// Removes a request from those in progress when its task ends, for whatever reason. If the
-/// task panicked, the request is answered with an error.
+/// Removes a request from the in-flight set when its task exits, for any reason. Sends an error
+/// response if the task panicked.
 struct RequestGuard {
     core: Arc<ConnectionCore>,
     id: u64,
@@ -351,11 +353,11 @@ impl Drop for RequestGuard {
     }
 }
 
-/// Sends all but the last part of an answer that is too long for one frame. Each part waits until
-/// little else waits to be sent, so that short answers pass between the parts.
+/// Sends all but the last chunk of a response that does not fit in one frame. Each chunk waits
+/// until the send buffer is nearly empty, so that small responses can interleave with the chunks.
 ///
 /// # Errors
-/// The reason why the connection has ended.
+/// The close reason, if the connection is closed.
 async fn send_parts(core: &ConnectionCore, id: u64, body: &mut Bytes) -> Result<()> {
     if body.len() <= core.class.payload_cap() {
         return Ok(());
@@ -374,7 +376,7 @@ fn serve(core: &Arc<ConnectionCore>, id: u64, request: IncomingRequest) {
     let from = Connection(core.clone());
     let reply = core.service.handle(from, request);
     let serving = RequestGuard { core: core.clone(), id, answered: false };
-    // The lock is held until the task is in `serving`, so that the task cannot end before that.
+    // Hold the lock until the task is registered in `serving`, so that it cannot finish first.
     let mut state = core.state();
     let task = tokio::spawn(async move {
         let mut answer = reply.await;

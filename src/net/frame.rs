@@ -1,41 +1,41 @@
-//! Format of the messages on a connection. Each frame is an envelope of [`crate::base::codec`]
-//! with a fixed prelude before the payload.
+//! Wire format of the messages on a connection. Each frame is a [`crate::base::codec`] envelope
+//! with a fixed-size prelude before the payload.
 //!
 //! ```text
 //! envelope header (12) | id u64 | method u16 | zero u16 | payload       (integers little-endian)
 //! ```
-//! `id` is the number that the dialler gives to a request. `method` tells the layers above what
-//! the payload means.
+//! `id` is the request ID, assigned by the dialler. `method` identifies the payload type for higher
+//! layers.
 
 use bytes::{Buf, Bytes, BytesMut};
 
 use crate::base::codec::{self, EnvelopeHeader, EnvelopeKind, HEADER};
 use crate::base::{Error, Result, Status, WireError};
 
-/// Bytes between the envelope's header and the payload.
+/// Size of the prelude between the envelope header and the payload, in bytes.
 pub const PRELUDE: usize = 12;
-/// The largest payload of any frame.
+/// Maximum payload size of any frame, in bytes.
 pub const PAYLOAD_MAX: usize = 8 << 20;
-/// The largest frame of the handshake.
+/// Maximum size of a handshake frame, in bytes.
 pub const HELLO_MAX: usize = 4096;
-/// The largest payload of a failure: a status and its message.
+/// Maximum payload size of a failure frame (a status and a message), in bytes.
 pub const FAILURE_MAX: usize = 8192;
-/// Payload size below which the payload is copied out of the read buffer, bytes. Otherwise a
-/// small payload that is held for long would keep a large buffer alive.
+/// Payloads smaller than this many bytes are copied out of the read buffer. Otherwise a small,
+/// long-lived payload would pin a large buffer.
 const COPY_BELOW: usize = 4096;
 
-/// Number of the method that a request or an event is for. The layers above assign the numbers.
+/// Method ID of a request or event. Higher layers assign the IDs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Method(pub u16);
 
 /// One decoded frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// Kind of the frame: one of the `Net*` kinds after the handshake.
+    /// Frame type: one of the `Net*` kinds that are valid after the handshake.
     pub kind: EnvelopeKind,
-    /// Number of the request.
+    /// Request ID.
     pub id: u64,
-    /// Method, which gives the payload its meaning.
+    /// Method ID, which determines how the payload is interpreted.
     pub method: Method,
     /// Bytes after the prelude.
     pub payload: Bytes,
@@ -82,15 +82,15 @@ fn bad(what: impl Into<std::borrow::Cow<'static, str>>) -> Error {
     Error::new(Status::DataCorrupt, what)
 }
 
-/// Removes the next frame from `input`. Returns `None` if the frame has not arrived completely.
+/// Removes the next frame from `input`. Returns `None` if the frame is incomplete.
 ///
-/// `cap(kind, id, method)` returns the largest payload that is accepted, bytes. It is called as
-/// soon as the prelude has arrived, before room is made for the payload. After an error the
-/// connection must end, because the rest of `input` has no meaning.
+/// `cap(kind, id, method)` returns the maximum payload size, in bytes. It is called as soon as the
+/// prelude has arrived, before memory is allocated for the payload. After an error the caller must
+/// close the connection, because the rest of `input` cannot be parsed.
 ///
 /// # Errors
-/// [`Status::DataCorrupt`], [`Status::DataVersion`], or [`Status::Limit`] for a payload over its
-/// cap.
+/// [`Status::DataCorrupt`], [`Status::DataVersion`], or [`Status::Limit`] if the payload exceeds
+/// its cap.
 pub fn decode(
     input: &mut BytesMut,
     cap: impl FnOnce(EnvelopeKind, u64, Method) -> usize,
@@ -147,8 +147,8 @@ pub fn encode_error(error: &Error) -> Vec<u8> {
     codec::encode(EnvelopeKind::NetFailure, &WireError::from(error)).unwrap_or_default()
 }
 
-/// Decodes the error in the payload of a failure frame. If the payload cannot be read, returns
-/// the error of reading it.
+/// Decodes the error carried by a failure frame. If the payload is malformed, returns the decoding
+/// error instead.
 pub fn decode_error(payload: &[u8]) -> Error {
     codec::decode::<WireError>(EnvelopeKind::NetFailure, payload, FAILURE_MAX)
         .map_or_else(|unreadable| unreadable, Error::from)

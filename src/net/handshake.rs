@@ -1,5 +1,27 @@
-//! Handshake of a new connection: TLS, one hello in each direction, and the checks of the other
-//! party.
+//! Connection handshake: authenticates the peer and checks that it belongs to this cluster.
+//!
+//! An address does not identify a process. It may have been reassigned to another node, to another
+//! cluster, or to a new cluster with the same name. Both sides therefore identify themselves before
+//! any request is served:
+//!
+//! 1. If TLS is configured, the two sides complete a mutual TLS 1.3 handshake. Each side rejects a
+//!    revoked certificate.
+//! 2. The dialler sends a [`Hello`] with its protocol versions, cluster name, cluster incarnation
+//!    and identity, and the node that it expects to reach.
+//! 3. If a shared secret is configured, the acceptor sends a challenge and the dialler replies with
+//!    a proof. See [`super::secret`].
+//! 4. The acceptor validates the hello. It replies with a [`ConnectionRefusal`], or with its own
+//!    hello (the welcome) followed, if there is a secret, by its own proof.
+//! 5. The dialler validates the welcome.
+//!
+//! Neither side relies on the other's checks. Each verifies that the protocol ranges overlap, that
+//! the cluster name and incarnation are compatible, that the certificate matches the hello, and
+//! that [`super::Admission`] accepts the peer. A dialler that has a secret rejects an acceptor that
+//! sends no challenge, so authentication cannot be downgraded. Without TLS or a secret, the hello
+//! is unauthenticated and protects only against misconfiguration.
+//!
+//! Handshake frames are limited to [`HELLO_MAX`] bytes. The callers enforce the timeouts and limit
+//! the number of concurrent incoming handshakes.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -19,7 +41,6 @@ use super::tls::{Certificate, Tls};
 use super::transport::Duplex;
 use super::{AllowedParties, NetCore, TransportSecurity, lock};
 
-/// Reason why a handshake failed.
 #[derive(Clone, Debug)]
 pub(super) enum HandshakeError {
     Refused(ConnectionRefusal),
@@ -49,8 +70,8 @@ impl From<Error> for HandshakeError {
 
 type SecuredStream = (Box<dyn Duplex>, Option<Certificate>);
 
-/// Converts an error of the TLS handshake. A TLS alert or an invalid certificate is a refusal;
-/// a broken connection is not.
+/// Classifies a TLS handshake error. A TLS alert or an invalid certificate is a rejection, whereas
+/// a broken connection is an ordinary failure.
 fn tls_failure(address: &str, e: &std::io::Error) -> HandshakeError {
     match e.kind() {
         std::io::ErrorKind::InvalidData => {
@@ -107,6 +128,7 @@ async fn read_frame(
         ))
     };
     let parsed = EnvelopeHeader::parse(&head).map_err(|e| malformed(e.message()))?;
+    // Check the declared length before allocating: the peer may be unauthenticated.
     if parsed.length > HELLO_MAX - HEADER {
         return Err(malformed(&format!("{} bytes, at most {HELLO_MAX} are taken", parsed.length)));
     }
@@ -123,7 +145,7 @@ async fn send_frame(wire: &mut Box<dyn Duplex>, frame: &[u8], address: &str) -> 
     wire.flush().await.map_err(failed)
 }
 
-/// Checks that the certificate names the cluster of this side and the party of the hello.
+/// Checks that the peer's certificate is for our cluster and matches the identity in its hello.
 fn check_certificate(
     own: &Hello,
     hello: &Hello,
@@ -146,7 +168,8 @@ fn check_certificate(
     }
 }
 
-/// Dials `address` and introduces this process. `expected` is the node that must answer.
+/// Runs the dialler's side of the handshake on `wire`. If `expected` is set, the peer must be that
+/// node.
 pub(super) async fn dial(
     shared: &NetCore,
     wire: Box<dyn Duplex>,
@@ -156,6 +179,8 @@ pub(super) async fn dial(
 ) -> std::result::Result<(Box<dyn Duplex>, RemoteIdentity), HandshakeError> {
     let (mut wire, certificate): SecuredStream = match &shared.security {
         TransportSecurity::Tls(tls) => {
+            // rustls requires a server name, but our verifier ignores it. `check_certificate`
+            // checks the peer's identity instead.
             let name = ServerName::IpAddress(std::net::IpAddr::from([127, 0, 0, 1]).into());
             let secured = TlsConnector::from(tls.client())
                 .connect(name, wire)
@@ -204,7 +229,8 @@ pub(super) async fn dial(
     }
     let hello = Hello::decode(EnvelopeKind::NetWelcome, &frame)?;
     let is_client = matches!(own.party, Party::Client(_));
-    // A client follows its cluster through a recovery, which changes the incarnation.
+    // Recovery changes the cluster incarnation, and a client must follow its cluster across that
+    // change. Clients therefore skip the incarnation check here and use `pin_cluster` below.
     Hello { lineage: if is_client { 0 } else { own.lineage }, ..own.clone() }
         .check_against(&hello)?;
     check_certificate(&own, &hello, certificate.as_ref())?;
@@ -253,8 +279,8 @@ async fn read_proof(
     })
 }
 
-/// Asks the dialler to prove that it knows the secret. Returns the number that the dialler drew
-/// for this side's proof.
+/// Challenges the dialler to prove that it knows the secret. On success, returns the dialler's
+/// nonce for this side's proof.
 async fn challenge(
     shared: &NetCore,
     secret: &Secret,
@@ -274,8 +300,9 @@ async fn challenge(
     })
 }
 
-/// Reads the hello of a dialler, and answers with a welcome or a refusal. `short` tells that
-/// file descriptors are running out, so that only members are accepted.
+/// Runs the acceptor's side of the handshake: reads the hello and replies with a welcome or a
+/// rejection. If `short` is set, file descriptors are nearly exhausted and only members are
+/// accepted.
 pub(super) async fn accept(
     shared: &NetCore,
     wire: Box<dyn Duplex>,
@@ -320,15 +347,15 @@ pub(super) async fn accept(
         }
         Err(refusal) => {
             send_frame(&mut wire, &refusal.encode(), address).await?;
-            // Everything that the dialler sent has been read, so closing does not overtake the
-            // refusal.
+            // All input has been read, so closing does not trigger a TCP reset that could discard
+            // the rejection.
             drop(wire.shutdown().await);
             Err(refusal.into())
         }
     }
 }
 
-/// Checks the hello of a dialler. Returns it with the one that answers it.
+/// Validates the dialler's hello. Returns that hello and the hello to send in reply.
 fn judge(
     shared: &NetCore,
     frame: &[u8],
@@ -339,8 +366,8 @@ fn judge(
     let mut own = shared.own_towards(&hello);
     own.check_against(&hello)?;
     if matches!(hello.party, Party::Client(_)) {
-        // The client adopts the current incarnation, and rejects members of the old one from then
-        // on.
+        // Reply with the current incarnation. The client adopts it and from then on rejects members
+        // of the old incarnation.
         own = shared.own();
     }
     if let (Some(to), Party::Node(me)) = (&hello.to, &own.party)
@@ -364,6 +391,7 @@ fn judge(
             "only clients come in here; nodes at the address in peers",
         ));
     }
+    // Members are exempt from the resource limits, so that clients cannot lock them out.
     let is_known = shared.admission.is_known(&hello);
     if !is_known && short {
         return Err(ConnectionRefusal::new(

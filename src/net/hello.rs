@@ -1,8 +1,7 @@
-//! Introduction of the two sides of a connection: the first frame in each direction, and the
-//! typed reasons for a refusal.
+//! Handshake messages: the hello with which each side identifies itself, and the typed rejection.
 //!
-//! Both may have further fields at their end, which a process that does not know them ignores. A
-//! release may append fields if no process of release 0.1.0 or later refuses them.
+//! Decoders of both messages ignore unknown trailing fields. A release may append fields, provided
+//! that no process running release 0.1.0 or later rejects them.
 
 use std::fmt;
 
@@ -12,24 +11,24 @@ use crate::base::{Error, FeatureLevel, NodeId, Result, Status};
 
 use super::frame::HELLO_MAX;
 
-/// The newest wire protocol that this library speaks: its [`FeatureLevel`].
+/// The newest wire protocol version that this library supports. Equal to its [`FeatureLevel`].
 pub const PROTOCOL: u16 = FeatureLevel::OWN.0;
-/// The oldest wire protocol that this library speaks.
+/// The oldest wire protocol version that this library supports.
 pub const PROTOCOL_MIN: u16 = 1;
-/// The longest cluster id or client name, in bytes.
+/// Maximum length of a cluster ID or client name, in bytes.
 pub const NAME_MAX: usize = 255;
 
-/// One end of a connection.
+/// The identity of a connection endpoint.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub enum Party {
-    /// A node, by its id.
+    /// A node, identified by its node ID.
     Node(String),
-    /// A process that is not a node, by its name.
+    /// A process that is not a node, identified by its client name.
     Client(String),
 }
 
 impl Party {
-    /// Returns the party of a node.
+    /// Returns the identity of the node `id`.
     pub fn node(id: &NodeId) -> Party {
         Party::Node(id.as_str().to_owned())
     }
@@ -44,25 +43,25 @@ impl fmt::Display for Party {
     }
 }
 
-/// Returns a name from another process in a form that is safe in messages: special characters
-/// escaped, and cut to 64 characters.
+/// Sanitizes a peer-supplied name for use in messages: truncates it to 64 characters and escapes
+/// special characters.
 pub(super) fn shown(name: &str) -> String {
     name.chars().take(64).flat_map(char::escape_default).collect()
 }
 
-/// Role of a party.
+/// The role in which a process connects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum PartyRole {
     /// A voter or learner of the cluster.
     Member,
-    /// A node that asks to join the cluster.
+    /// A node that is requesting to join the cluster.
     Joiner,
     /// A process that is not a node.
     Client,
 }
 
-/// Purpose of a connection. Each class has a connection of its own, so that a small message
-/// does not wait behind a large one.
+/// Traffic class. Each class uses a separate connection, which avoids head-of-line blocking of
+/// small messages by large ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub enum ConnectionClass {
     /// Heartbeats, votes, renewals, membership.
@@ -71,12 +70,12 @@ pub enum ConnectionClass {
     Bulk,
     /// Snapshots.
     Snapshot,
-    /// Operations of clients, and operations that a member forwards.
+    /// Client operations, including those forwarded by a member.
     Client,
 }
 
 impl ConnectionClass {
-    /// Every class.
+    /// All classes.
     pub const ALL: [ConnectionClass; 4] = [
         ConnectionClass::Control,
         ConnectionClass::Bulk,
@@ -84,8 +83,8 @@ impl ConnectionClass {
         ConnectionClass::Client,
     ];
 
-    /// Largest payload of a request, answer or event, bytes. The handler or the caller may set
-    /// a smaller cap.
+    /// Returns the maximum payload size of a request, response or event, in bytes. The handler or
+    /// the caller may set a lower limit.
     pub const fn payload_cap(self) -> usize {
         match self {
             ConnectionClass::Control => 256 << 10,
@@ -96,31 +95,31 @@ impl ConnectionClass {
     }
 }
 
-/// The first frame in each direction.
+/// The handshake message with which each side of a connection identifies itself.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Hello {
-    /// The newest protocol spoken, see [`Hello::level`].
+    /// The newest protocol version that the sender supports. See [`Hello::level`].
     pub protocol: u16,
-    /// The oldest protocol spoken.
+    /// The oldest protocol version that the sender supports.
     pub protocol_min: u16,
-    /// The cluster's name.
+    /// Cluster name.
     pub cluster: String,
-    /// Random number drawn when the cluster was founded; 0 while the sender does not know it.
-    /// It differs between two clusters of the same name.
+    /// Cluster incarnation: a random ID, generated at bootstrap, that distinguishes clusters with
+    /// the same name. 0 if the sender does not know it yet.
     pub lineage: u128,
-    /// Party that sends the hello.
+    /// The sender's identity.
     pub party: Party,
-    /// Role of the sender.
+    /// The sender's role.
     pub role: PartyRole,
-    /// Identity of the sender's data directory; 0 for a client and for a node in memory.
+    /// ID of the sender's data directory. 0 for clients and in-memory nodes.
     pub disk_id: u128,
-    /// Random number drawn when the sender's process instance started.
+    /// Random ID generated when the sender's process instance started.
     pub instance: u128,
-    /// Class of the connection.
+    /// Traffic class of the connection.
     pub class: ConnectionClass,
-    /// Node that the dialler wants to reach; `None` for any node.
+    /// The node that the dialler expects to reach, or `None` for any node.
     pub to: Option<String>,
-    /// Address at which the sender serves only clients; empty if it has no such address.
+    /// The sender's client-only listen address, or empty if it has none.
     pub address: String,
 }
 
@@ -140,7 +139,7 @@ impl Hello {
         Ok(bytes)
     }
 
-    /// Reads the frame and checks the form of its names.
+    /// Decodes the frame and validates the names in it.
     ///
     /// # Errors
     /// A [`ConnectionRefusal`] with [`RefusalReason::Malformed`].
@@ -177,10 +176,11 @@ impl Hello {
         FeatureLevel(self.protocol)
     }
 
-    /// Checks that the protocol version, cluster and lineage of another party's hello fit this one.
+    /// Checks that the protocol versions, cluster name and cluster incarnation in `other` are
+    /// compatible with this hello. An unknown incarnation (0) matches any incarnation.
     ///
     /// # Errors
-    /// A [`ConnectionRefusal`] that names both values.
+    /// A [`ConnectionRefusal`] that reports both conflicting values.
     pub fn check_against(&self, other: &Hello) -> std::result::Result<(), ConnectionRefusal> {
         if other.protocol < self.protocol_min || other.protocol_min > self.protocol {
             return Err(ConnectionRefusal::new(
@@ -224,49 +224,49 @@ impl Hello {
     }
 }
 
-/// Reason why a connection is refused.
+/// Why a connection was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum RefusalReason {
     /// The frame is not a valid hello.
     Malformed,
     /// No common protocol version.
     Version,
-    /// Clusters of different names.
+    /// The cluster names differ.
     Cluster,
-    /// Clusters of one name that were founded separately.
+    /// The cluster names match, but the cluster incarnations differ.
     Lineage,
-    /// The certificate names another cluster or another party than the hello, or there is none.
+    /// The certificate is missing, invalid or revoked, or does not match the cluster or the hello.
     Certificate,
-    /// Another node was expected at the address.
+    /// The address belongs to a different node than the dialler expected.
     WrongNode,
-    /// The node is not in the membership.
+    /// The node is not a cluster member.
     UnknownNode,
     /// The node was removed from the cluster.
     Removed,
-    /// The node's data directory is not the one it had.
+    /// The node's data directory has been replaced.
     DiskChanged,
-    /// Two processes use one node id.
+    /// Two processes are using the same node ID.
     Twin,
-    /// The party may not use this address or this class. An example is a client that asks for a
-    /// class of nodes.
+    /// The peer may not use this address or traffic class. For example, a client requested a class
+    /// that is reserved for nodes.
     NotAllowed,
-    /// Connections, file descriptors or memory are short. A later attempt may succeed.
+    /// The acceptor is low on connections, file descriptors or memory. A retry may succeed.
     Busy,
-    /// One side does not know the secret that the other one asks for.
+    /// Shared-secret authentication failed, or only one side has a secret.
     Secret,
 }
 
-/// A typed refusal. Its message names the values that do not fit.
+/// A handshake rejection. Its message reports the conflicting values.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ConnectionRefusal {
-    /// Reason of the refusal.
+    /// Machine-readable reason.
     pub reason: RefusalReason,
-    /// Explanation for people, in one sentence.
+    /// Human-readable explanation, in one sentence.
     pub message: String,
 }
 
 impl ConnectionRefusal {
-    /// Creates a refusal. The message is cut to what fits into a frame.
+    /// Creates a rejection. The message is truncated to 1024 bytes so that it fits in a frame.
     pub fn new(reason: RefusalReason, message: impl Into<String>) -> ConnectionRefusal {
         let mut message = message.into();
         message.truncate(truncated(&message, 1024).len());
@@ -278,8 +278,7 @@ impl ConnectionRefusal {
         codec::encode(EnvelopeKind::NetRefusal, self).unwrap_or_default()
     }
 
-    /// Decodes the frame. A frame that cannot be read gives a refusal as
-    /// [`RefusalReason::Malformed`].
+    /// Decodes the frame. An undecodable frame yields a [`RefusalReason::Malformed`] rejection.
     pub fn decode(bytes: &[u8]) -> ConnectionRefusal {
         let read: Result<ConnectionRefusal> =
             codec::decode_extensible(EnvelopeKind::NetRefusal, bytes, HELLO_MAX);
@@ -294,7 +293,7 @@ impl ConnectionRefusal {
         }
     }
 
-    /// Returns the refusal as an error for the call that needed the connection:
+    /// Converts the rejection to an error for the call that needed the connection:
     /// [`Status::Unavailable`] for [`RefusalReason::Busy`], otherwise [`Status::Refused`].
     pub fn error(&self) -> Error {
         let status =
@@ -309,17 +308,17 @@ impl fmt::Display for ConnectionRefusal {
     }
 }
 
-/// Decides whether a party may connect, after its version, cluster and certificate were
-/// checked. Called for accepted and for dialled connections.
+/// Admission policy for both incoming and outgoing connections. It runs after the peer's protocol
+/// version, cluster and certificate have been validated.
 pub trait Admission: Send + Sync + 'static {
-    /// Accepts or refuses the sender of `hello`.
+    /// Admits or rejects the sender of `hello`.
     ///
     /// # Errors
-    /// The refusal.
+    /// The reason for rejecting the peer.
     fn admit(&self, hello: &Hello) -> std::result::Result<(), ConnectionRefusal>;
 
-    /// Returns whether the sender of `hello` is a member. The limits for clients apply to all
-    /// others.
+    /// Returns whether the sender of `hello` is a member. All other peers are subject to the client
+    /// limits.
     fn is_known(&self, hello: &Hello) -> bool {
         hello.role != PartyRole::Client
     }

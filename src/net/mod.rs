@@ -1,24 +1,23 @@
-//! Network between the processes of a cluster: frames, identities, TLS, and connections that
-//! are re-established when they break.
+//! Cluster networking: framing, peer identity, TLS, and automatically reconnecting connections.
 //!
-//! | file | purpose |
+//! | module | purpose |
 //! |---|---|
-//! | `frame` | format of a message; its size is checked before the payload is buffered |
-//! | `hello`, `handshake` | introduction of both sides, and typed reasons for a refusal |
-//! | `cert`, `tls` | identity in certificates, and certificate files that may be replaced |
-//! | `secret` | proof of a shared secret, for plain text |
-//! | `admin` | commands of an operator to the leader |
-//! | `breaker` | no calls to a process that is connected and does not answer |
-//! | `budget` | limit on the memory of all clients' connections together |
-//! | `connection`, `driver` | one connection: requests, answers and events |
-//! | `peer` | connections to another process, one for each class |
-//! | `datagram`, `seal` | datagrams between processes, and their encryption |
-//! | `transport`, `socket` | byte streams: TCP or a simulated network |
-//! | `simulated_network` | a network in memory that loses, delays and cuts as a test demands |
+//! | `frame` | wire format; sizes are checked before the payload is buffered |
+//! | `hello`, `handshake` | mutual identification and typed rejections |
+//! | `cert`, `tls` | certificate identities and certificate reloading |
+//! | `secret` | shared-secret authentication for plaintext connections |
+//! | `admin` | administrative commands sent to the leader |
+//! | `breaker` | circuit breaker for peers that are connected but unresponsive |
+//! | `budget` | memory budget shared by all client connections |
+//! | `connection`, `driver` | a single connection: requests, responses and events |
+//! | `peer` | outgoing connections to one process, one per traffic class |
+//! | `datagram`, `seal` | datagram transport and encryption |
+//! | `transport`, `socket` | byte streams over TCP or a simulated network |
+//! | `simulated_network` | in-memory network with injected loss, delay and partitions |
 //!
-//! A [`Net`] belongs to one process instance. Its tasks run on the tokio runtime on which it
-//! was created. With `simulated_network`, a paused clock and a seeded generator, each run of a
-//! test sends the same bytes.
+//! Each process instance has one [`Net`], whose tasks run on the tokio runtime that created it.
+//! With `simulated_network`, a paused clock and a seeded RNG, tests are deterministic: every run
+//! sends the same bytes.
 
 mod admin;
 mod breaker;
@@ -75,19 +74,19 @@ pub use socket::TcpOptions;
 pub use tls::{Tls, TlsFiles};
 pub use transport::{Duplex, Tcp, Transport, TransportListener};
 
-/// Protection of the bytes on a connection.
+/// Transport security mode.
 #[derive(Debug)]
 pub enum TransportSecurity {
-    /// TLS 1.3 with certificates on both sides.
+    /// Mutual TLS 1.3.
     Tls(Arc<Tls>),
-    /// Plain text between processes of one machine; other addresses are refused.
+    /// Plaintext, restricted to loopback addresses.
     Loopback,
-    /// Plain text to any address. This weaker mode must be chosen by name.
+    /// Plaintext to any address. This unsafe option must be selected explicitly.
     Insecure,
 }
 
 impl TransportSecurity {
-    /// Returns the name of the mode in status and metrics.
+    /// Returns the mode's name in status output and metrics.
     pub fn name(&self) -> &'static str {
         match self {
             TransportSecurity::Tls(_) => "tls",
@@ -97,36 +96,37 @@ impl TransportSecurity {
     }
 }
 
-/// Time limits and other limits of a network.
+/// Network timeouts and resource limits.
 #[derive(Clone, Debug)]
 pub struct NetSettings {
-    /// Time limit for dialling and for the handshake that follows.
+    /// Timeout for establishing the transport connection. Calls also stop waiting for a DNS lookup
+    /// or a handshake after this long, although that step continues in the background.
     pub connect_timeout: Duration,
-    /// Time limit for the handshake of an accepted connection.
+    /// Handshake timeout, for both incoming and outgoing connections.
     pub accept_timeout: Duration,
-    /// Maximum number of accepted connections in the handshake, for each listening address. A
-    /// further connection replaces the oldest one if that is at least [`HANDSHAKE_MIN`] old;
-    /// otherwise the new connection is closed at once.
+    /// Maximum number of concurrent incoming handshakes per listen address. At the limit, a new
+    /// connection evicts the oldest handshake if that has run for at least [`HANDSHAKE_MIN`].
+    /// Otherwise the new connection is closed immediately.
     pub max_handshakes: usize,
-    /// Number of open connections at which everyone but members is refused.
+    /// Once this many connections are open, only members are accepted.
     pub max_connections: usize,
-    /// Pause after the first failed attempt to connect. It doubles with each further failure.
+    /// Backoff after the first failed connection attempt. It doubles with each further failure.
     pub backoff_min: Duration,
-    /// Longest pause between two attempts to connect.
+    /// Maximum backoff between connection attempts.
     pub backoff_max: Duration,
-    /// TLS only: a connection older than this is replaced, so that revoked and expired certificates
-    /// take effect.
+    /// TLS only: maximum connection age. Older connections are replaced, so that certificate
+    /// revocation and expiry take effect.
     pub max_age: Duration,
     /// TLS only: interval at which the certificate files are checked for changes.
     pub reload_every: Duration,
-    /// Maximum number of bytes that the connections of everyone but members hold together:
-    /// requests, answers and events.
+    /// Total memory budget for the requests, responses and events buffered on incoming connections
+    /// from non-members, in bytes.
     pub client_bytes: usize,
-    /// Secret that both sides of a plain-text connection must know; `None` asks for no secret.
+    /// Shared secret for plaintext connections. `None` disables shared-secret authentication.
     pub secret: Option<Arc<Secret>>,
-    /// Limits of each connection.
+    /// Per-connection limits.
     pub limits: ConnectionLimits,
-    /// Treatment of processes that do not answer clients' requests.
+    /// Circuit breaker settings for client requests.
     pub breaker: BreakerSettings,
 }
 
@@ -149,7 +149,7 @@ impl Default for NetSettings {
     }
 }
 
-/// Kinds of parties that may connect to an address.
+/// Which peers may connect to a listen address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AllowedParties {
     /// Nodes and clients.
@@ -160,42 +160,42 @@ pub enum AllowedParties {
     Clients,
 }
 
-/// Parts from which a [`Net`] is created.
+/// Dependencies and settings for [`Net::new`].
 pub struct NetSetup {
-    /// Carries the bytes.
+    /// The underlying byte-stream transport.
     pub transport: Arc<dyn Transport>,
-    /// Protection of the bytes.
+    /// Transport security mode.
     pub security: TransportSecurity,
-    /// This process's introduction; `class` and `to` are filled in for each connection.
+    /// Template for this process's hello. `class` and `to` are set per connection.
     pub hello: Hello,
-    /// Time limits and other limits.
+    /// Timeouts and resource limits.
     pub settings: NetSettings,
     /// Handles incoming requests and events.
     pub service: Arc<dyn ConnectionHandler>,
-    /// Decides which parties may connect.
+    /// Decides which peers may connect.
     pub admission: Arc<dyn Admission>,
-    /// Generator for the jitter of pauses and for the proof of the secret.
+    /// Source of backoff jitter and authentication nonces.
     pub rng: Box<dyn Rng>,
 }
 
-/// State of a network, for operators.
+/// Network status, as reported to operators.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct NetStatus {
-    /// `tls`, `loopback`, or the weaker mode `insecure`.
+    /// `tls`, `loopback`, or the unsafe option `insecure`.
     pub security: &'static str,
-    /// Seconds until this process's certificate expires; negative afterwards.
+    /// Seconds until this process's certificate expires. Negative once it has expired.
     pub certificate_expires_s: Option<i64>,
-    /// Reason why changed certificate files are not in use; `None` if there is none.
+    /// The error from the last certificate reload, or `None` if it succeeded.
     pub reload_error: Option<String>,
-    /// Open connections.
+    /// Number of open connections.
     pub connections: usize,
-    /// Connections accepted or dialled so far.
+    /// Total number of connections established, incoming and outgoing.
     pub established: u64,
-    /// Processes that are connected and do not answer. Requests of clients are not sent to them
-    /// until they do.
+    /// Peers whose circuit breaker is open because they are unresponsive. Client requests to them
+    /// fail fast until they respond again.
     pub silent: Vec<String>,
-    /// Number of connections that this process has refused, or closed for the memory they held,
-    /// by reason.
+    /// Number of connections that this process rejected, or closed to enforce the memory budget, by
+    /// reason.
     pub refused: BTreeMap<String, u64>,
 }
 
@@ -203,7 +203,8 @@ pub(crate) struct NetCore {
     transport: Arc<dyn Transport>,
     security: TransportSecurity,
     hello: Mutex<Hello>,
-    /// Lineages from which the cluster was recovered, among other numbers.
+    /// Includes every earlier incarnation from which the cluster was recovered. May also contain
+    /// other values.
     former: Mutex<BTreeSet<u128>>,
     settings: NetSettings,
     service: Arc<dyn ConnectionHandler>,
@@ -211,10 +212,10 @@ pub(crate) struct NetCore {
     rng: Mutex<Box<dyn Rng>>,
     runtime: Handle,
     numbers: AtomicU64,
-    /// Number of connections accepted so far, including those that failed the handshake.
+    /// Total number of accepted connections, including those that failed the handshake.
     accepted: AtomicU64,
     budget: Arc<MemoryBudget>,
-    /// Address at which each node serves clients, taken from the node's hello.
+    /// Each node's client-only address, taken from its hello.
     client_addresses: Mutex<BTreeMap<String, String>>,
     connections: Mutex<BTreeMap<u64, Connection>>,
     left: Notify,
@@ -224,15 +225,15 @@ pub(crate) struct NetCore {
     closing: watch::Sender<bool>,
 }
 
-/// Returns the time of the tokio runtime, which is the system's or that of a simulation.
+/// Reads tokio's clock, which is virtual in simulations.
 #[expect(clippy::disallowed_methods, reason = "the layer's only clock")]
 fn now() -> Instant {
     Instant::now()
 }
 
-/// Maximum number of nodes whose client addresses are remembered. A cluster has fewer members.
+/// Maximum number of cached client addresses. Larger than any cluster's member count.
 const ADDRESSES_MAX: usize = 1024;
-/// Minimum interval between two log messages about refusals with the same reason.
+/// Minimum interval between log messages for the same rejection reason.
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
 impl NetCore {
@@ -240,9 +241,9 @@ impl NetCore {
         lock(&self.hello).clone()
     }
 
-    /// Returns the hello with which the sender of `other` is answered. A cluster that was recovered
-    /// answers in the lineage from before: members that it no longer has are then told so by their
-    /// former fellow, and clients go on.
+    /// Returns the hello to send in reply to `other`. If the peer is still on an incarnation from
+    /// before a recovery, the reply uses that incarnation. This lets former members learn that they
+    /// were removed, and lets clients keep working.
     fn own_towards(&self, other: &Hello) -> Hello {
         let own = self.own();
         match lock(&self.former).contains(&other.lineage) {
@@ -251,11 +252,11 @@ impl NetCore {
         }
     }
 
-    /// On a client: ties the client to the cluster of the first member that it reaches.
+    /// Pins a client to the cluster incarnation of the first member that it reaches.
     ///
-    /// `offered` is the incarnation in the client's hello. A member accepts only its own
-    /// incarnation and those from which its cluster was recovered, so a different one in its
-    /// response identifies a legitimate successor.
+    /// `offered` is the incarnation that the client sent in its hello. A member accepts only its
+    /// own incarnation and those from which its cluster was recovered. A different incarnation in
+    /// the member's reply is therefore a legitimate successor, and the client adopts it.
     fn pin_cluster(
         &self,
         offered: u128,
@@ -265,6 +266,8 @@ impl NetCore {
         if member.lineage == own.lineage {
             return Ok(());
         }
+        // If `offered` is stale, a concurrent handshake has pinned another incarnation, which this
+        // member has not validated.
         if member.lineage == 0 || offered != own.lineage {
             let text = format!(
                 "{} does not belong to cluster {:032x}, which this client is tied to",
@@ -310,16 +313,16 @@ impl NetCore {
         Duration::from_nanos(half + lock(&self.rng).below(half.max(1)))
     }
 
-    /// Returns the maximum age of a connection, or `None` without TLS. Under TLS it is the
-    /// configured age, or the remaining validity of the peer's certificate if that is shorter.
+    /// Returns a connection's maximum age: the configured limit or the remaining validity of the
+    /// peer's certificate, whichever is shorter. Returns `None` without TLS.
     fn age(&self, connection: &Connection) -> Option<Duration> {
         let TransportSecurity::Tls(tls) = &self.security else { return None };
         let certificate = connection.remote().certificate.as_ref();
         Some(certificate.map_or(Duration::ZERO, |c| tls.good_for(c)).min(self.settings.max_age))
     }
 
-    /// Returns the age at which the dialler replaces a connection, a little before the acceptor
-    /// closes it.
+    /// Returns the age at which the dialler replaces a connection: 80% or 90% of the maximum age,
+    /// so that the replacement happens before the acceptor closes the connection.
     fn dialler_age(&self, connection: &Connection) -> Duration {
         const FOREVER: Duration = Duration::from_secs(365 * 86_400);
         self.age(connection).map_or(FOREVER, |age| age / 10 * (8 + lock(&self.rng).below(2) as u32))
@@ -366,6 +369,7 @@ impl NetCore {
         );
         let connection = Connection(core.clone());
         lock(&self.connections).insert(number, connection.clone());
+        // Check after registering, so that a concurrent `Net::close` cannot miss this connection.
         if self.is_closing() {
             connection.close(Status::Closed.into());
         }
@@ -401,7 +405,7 @@ impl Drop for ConnectionRegistration {
     }
 }
 
-/// The network of one process instance. Clones are the same network.
+/// The network endpoint of a process instance. Clones share the same state.
 #[derive(Clone)]
 pub struct Net(Arc<NetCore>);
 
@@ -412,11 +416,11 @@ impl fmt::Debug for Net {
 }
 
 impl Net {
-    /// Creates a network on the tokio runtime of the caller. It does not listen or dial yet.
+    /// Creates a network endpoint on the current tokio runtime. It does not listen or dial yet.
     ///
     /// # Errors
-    /// [`Status::Misuse`] outside a tokio runtime; as [`Hello::encode`] for a hello that does
-    /// not fit into a frame.
+    /// [`Status::Misuse`] if called outside a tokio runtime, or the error from [`Hello::encode`] if
+    /// the hello does not fit in a frame.
     pub fn new(parts: NetSetup) -> Result<Net> {
         let runtime = Handle::try_current()
             .map_err(|_| Error::new(Status::Misuse, "a network needs a tokio runtime"))?;
@@ -454,29 +458,29 @@ impl Net {
         Ok(Net(shared))
     }
 
-    /// Sets the cluster's lineage for later hellos, once it is known. Those who are still of a
-    /// lineage in `former` are let in too.
+    /// Sets the cluster incarnation to send in future hellos. Peers that are still on an
+    /// incarnation in `former` are also admitted.
     pub fn set_lineage(&self, lineage: u128, former: BTreeSet<u128>) {
         *lock(&self.0.former) = former;
         if std::mem::replace(&mut lock(&self.0.hello).lineage, lineage) == 0 {
-            // Clients learn the incarnation in the handshake, so they have to connect again.
+            // Clients learn the incarnation only during the handshake, so force them to reconnect.
             let is_client = |hello: &Hello| matches!(hello.party, Party::Client(_));
             self.0.close_where(is_client, "the member has joined its cluster");
         }
     }
 
-    /// Sets the address at which this process serves only clients, for its hellos. The address
-    /// for nodes is known from the membership.
+    /// Sets the client-only address that this process advertises in its hellos. Peers learn the
+    /// node-to-node address from the cluster membership instead.
     pub fn set_address(&self, address: &str) {
         address.clone_into(&mut lock(&self.0.hello).address);
     }
 
-    /// Accepts connections at `address` until [`Net::close`]. Returns the address with the port
-    /// that is in use.
+    /// Accepts connections on `address` until [`Net::close`]. Returns the listen address, including
+    /// the port actually bound.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for an address that other machines can reach, with
-    /// [`TransportSecurity::Loopback`]; [`Status::Io`] when the system cannot listen there.
+    /// [`Status::InvalidArgument`] for a non-loopback address under
+    /// [`TransportSecurity::Loopback`], or [`Status::Io`] if the address cannot be bound.
     pub async fn listen(&self, address: &str, door: AllowedParties) -> Result<String> {
         let shared = &self.0;
         if matches!(shared.security, TransportSecurity::Loopback)
@@ -495,7 +499,7 @@ impl Net {
         Ok(bound)
     }
 
-    /// Returns the address at which a node serves only clients, if the node has such an address.
+    /// Returns a node's client-only address, if it has advertised one.
     pub fn client_address(&self, node: &str) -> Option<String> {
         let own = lock(&self.0.hello);
         if matches!(&own.party, Party::Node(me) if me == node) {
@@ -505,8 +509,8 @@ impl Net {
         lock(&self.0.client_addresses).get(node).cloned()
     }
 
-    /// Returns the feature level of each node to which a connection is open. If there are several,
-    /// the latest counts: the node may have been restarted with another release.
+    /// Returns the feature level of each connected node. If a node has several connections, the
+    /// newest wins, because the node may have restarted with a different release.
     pub fn levels(&self) -> BTreeMap<String, FeatureLevel> {
         let connections = lock(&self.0.connections);
         let hellos = connections.values().filter(|c| c.is_open()).map(|c| &c.remote().hello);
@@ -517,8 +521,8 @@ impl Net {
         hellos.filter_map(level).collect()
     }
 
-    /// Creates a [`Peer`] for another process. `node` is the node that must answer; `None`
-    /// accepts any node of the cluster.
+    /// Creates a [`Peer`] for another process. If `node` is set, the process must be that node.
+    /// Otherwise any node of the cluster is accepted.
     pub fn peer(&self, node: Option<NodeId>, addresses: Vec<String>) -> Peer {
         let peer = Peer::new(self.0.clone(), node, addresses);
         let mut peers = lock(&self.0.peers);
@@ -527,12 +531,12 @@ impl Net {
         peer
     }
 
-    /// Returns the open connections, accepted and dialled, oldest first.
+    /// Returns the open connections, incoming and outgoing, oldest first.
     pub fn connections(&self) -> Vec<Connection> {
         lock(&self.0.connections).values().cloned().collect()
     }
 
-    /// Returns whether a connection to the node of this name is open, in either direction.
+    /// Returns whether there is an open connection to `node`, in either direction.
     pub fn is_connected(&self, node: &str) -> bool {
         lock(&self.0.connections).values().any(|connection| {
             matches!(&connection.remote().hello.party, Party::Node(name) if name == node)
@@ -540,12 +544,12 @@ impl Net {
         })
     }
 
-    /// Returns whether the machine at `address` refuses connections, see [`Transport::is_refused`].
+    /// Returns whether the port at `address` is closed. See [`Transport::is_refused`].
     pub async fn is_refused(&self, address: &str) -> bool {
         self.0.transport.is_refused(address).await
     }
 
-    /// Returns the state of the network, for operators.
+    /// Returns the current network status.
     pub fn status(&self) -> NetStatus {
         let shared = &self.0;
         NetStatus {
@@ -566,12 +570,13 @@ impl Net {
         }
     }
 
-    /// Stops listening, closes every connection, and waits until their tasks have ended.
+    /// Stops listening, closes every connection, and waits for the connection tasks to exit.
     pub async fn close(&self) {
         self.0.closing.send_replace(true);
         loop {
             let left = self.0.left.notified();
             let mut left = std::pin::pin!(left);
+            // Register for the notification before reading the list, to avoid a lost wakeup.
             left.as_mut().enable();
             let open = self.connections();
             if open.is_empty() {
@@ -610,20 +615,19 @@ async fn reload(shared: Weak<NetCore>, tls: Arc<Tls>, every: Duration) {
     }
 }
 
-/// Minimum time for a handshake before a newer connection may replace it.
+/// A handshake runs for at least this long before a newer connection may evict it.
 const HANDSHAKE_MIN: Duration = Duration::from_millis(250);
 
-/// An accepted connection in the handshake.
 struct PendingHandshake {
     number: u64,
     since: Instant,
     task: AbortHandle,
 }
 
-/// Connections in the handshake that were accepted at one address, oldest first.
+/// In-progress handshakes for one listen address, oldest first.
 type PendingHandshakes = Arc<Mutex<VecDeque<PendingHandshake>>>;
 
-/// Removes a handshake from the list when its task ends, for whatever reason.
+/// Removes a handshake from the pending list when its task exits, for any reason.
 struct HandshakeGuard {
     handshakes: PendingHandshakes,
     number: u64,
@@ -652,8 +656,8 @@ async fn accept(
                 start_handshake(&shared, &handshakes, wire, address, (door, listener.is_short()))
             }
             Err(error) => {
-                // Usually descriptors or memory are lacking. Without the pause, the loop would
-                // use a whole processor.
+                // The usual cause is a lack of file descriptors or memory. Sleep to avoid a busy
+                // loop.
                 tracing::warn!("{}", error.message());
                 sleep(Duration::from_millis(50)).await;
             }
@@ -661,8 +665,8 @@ async fn accept(
     }
 }
 
-/// Starts the handshake of an accepted connection, or closes the connection if there are too
-/// many handshakes.
+/// Starts the handshake for an accepted connection, or closes the connection if too many handshakes
+/// are in progress.
 fn start_handshake(
     shared: &Arc<NetCore>,
     handshakes: &PendingHandshakes,
@@ -673,7 +677,8 @@ fn start_handshake(
     let mut waiting = lock(handshakes);
     if waiting.len() >= shared.settings.max_handshakes {
         match waiting.front() {
-            // The task takes the same lock when it ends. `abort` does not wait for that end.
+            // The task takes this lock when it exits, but `abort` does not wait, so this cannot
+            // deadlock.
             Some(oldest) if oldest.since.elapsed() >= HANDSHAKE_MIN => oldest.task.abort(),
             _ => return,
         }

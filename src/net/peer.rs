@@ -1,4 +1,4 @@
-//! Connections to another process: one for each class, re-established when it breaks.
+//! Outgoing connections to one process: one per traffic class, each reconnected automatically.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -19,29 +19,29 @@ use super::hello::ConnectionClass;
 use super::now;
 use super::{NetCore, TransportSecurity};
 
-/// Time for the requests in progress on a connection that was replaced because of its age.
+/// Grace period for in-flight requests on a connection that was replaced because of its age.
 const RETIRE: Duration = Duration::from_secs(30);
 
-/// Time limit of a DNS lookup. Resolvers retry an unresponsive server after 5 s.
+/// DNS lookup timeout. It allows for resolvers, which retry an unresponsive server after 5 s.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time without a call after which a process that cannot be reached is dialled less often.
+/// A link is idle after this long without a call. Idle links are redialled less often.
 const UNUSED: Duration = Duration::from_secs(60);
-/// Pause between the attempts to connect to such a process. The next call ends it.
+/// Reconnect interval of an idle link. The next call triggers an immediate attempt.
 const REST: Duration = Duration::from_secs(30);
 
-/// State of the connection of one class.
+/// Connection state for one traffic class.
 #[derive(Clone, Debug)]
 pub enum LinkState {
-    /// The first attempt to connect is under way, or the first one after a connection was lost.
+    /// The initial connection attempt, or the first attempt after a disconnect, is in progress.
     /// Calls wait for its result.
     Connecting,
     /// Connected.
     Up(Connection),
-    /// The last attempt to connect failed. Calls fail at once with its error, and further
-    /// attempts follow by themselves.
+    /// The last connection attempt failed. Calls fail immediately with its error while the link
+    /// keeps retrying in the background.
     Down {
-        /// Error of the last attempt.
+        /// The error from the last attempt.
         error: Error,
     },
 }
@@ -55,11 +55,11 @@ struct ReconnectingLink {
     class: ConnectionClass,
     state: watch::Sender<LinkState>,
     nudged: Notify,
-    /// Time at which somebody last asked for the connection.
+    /// When the connection was last requested.
     used: Mutex<Instant>,
-    /// True during the long pause of a link that nobody uses.
+    /// Set while an idle link waits out its long reconnect interval.
     rests: AtomicBool,
-    /// Breaker for the requests of clients. The messages of the other classes always pass.
+    /// Only the client traffic class has a circuit breaker.
     breaker: Option<Arc<CircuitBreaker>>,
 }
 
@@ -81,7 +81,7 @@ impl Drop for PeerCore {
 }
 
 impl PeerCore {
-    /// Ends the pause before the next attempt if this peer is `node`, which is known to be alive.
+    /// Skips the reconnect backoff if this peer is `node`, which is known to be alive.
     pub fn retry_now(&self, node: &str) {
         if self.target.node.as_ref().is_some_and(|id| id.as_str() == node) {
             self.links
@@ -91,22 +91,22 @@ impl PeerCore {
         }
     }
 
-    /// Returns the link whose breaker is open, with the breaker.
+    /// Returns the link whose breaker is open, if any, and that breaker.
     fn silent(&self) -> Option<(&ReconnectingLink, &CircuitBreaker)> {
         let links = self.links.iter().filter_map(OnceLock::get);
         let mut breakers = links.filter_map(|(link, _)| Some((&**link, link.breaker.as_deref()?)));
         breakers.find(|(_, breaker)| breaker.is_open())
     }
 
-    /// Returns the name or the addresses of the process if its breaker is open.
+    /// Returns the peer's name, or else its addresses, if its breaker is open.
     pub fn silent_name(&self) -> Option<String> {
         let name = || self.target.node.as_ref().map(|node| node.as_str().to_owned());
         self.silent().map(|_| name().unwrap_or_else(|| self.target.addresses.join(",")))
     }
 }
 
-/// Pings the processes whose breaker is open, in turn, because they may answer again without any
-/// call to them. The answer closes the breaker. Processes without a connection are dialled.
+/// Pings peers with an open breaker in round-robin order, to detect recovery even when no calls are
+/// made. A reply closes the breaker. Disconnected peers are redialled instead.
 pub(super) async fn reach(shared: Weak<NetCore>) {
     for round in 1.. {
         let Some((settings, mut closing)) =
@@ -132,8 +132,8 @@ pub(super) async fn reach(shared: Weak<NetCore>) {
     }
 }
 
-/// Another process, reached at one of its addresses. Clones are the same peer. Its connections
-/// close when the last clone is dropped.
+/// A handle to a remote process, reachable at one or more addresses. Clones share the same
+/// connections, which close when the last clone is dropped.
 #[derive(Clone)]
 pub struct Peer(pub(super) Arc<PeerCore>);
 
@@ -149,7 +149,7 @@ impl Peer {
         Peer(Arc::new(PeerCore { shared, target, links: Default::default() }))
     }
 
-    /// Addresses at which the process is dialled, one after the other.
+    /// Returns the peer's addresses, which are dialled in rotation.
     pub fn addresses(&self) -> &[String] {
         &self.0.target.addresses
     }
@@ -170,20 +170,20 @@ impl Peer {
         });
         *lock(&link.used) = now();
         if link.rests.swap(false, Relaxed) {
-            // The last error is old, so calls wait for a new attempt.
+            // The last error is stale, so make calls wait for a new attempt.
             link.state.send_replace(LinkState::Connecting);
             link.nudged.notify_one();
         }
         link
     }
 
-    /// Returns the state of the connection of a class. The first use of a class starts to connect.
+    /// Returns the connection state for `class`. The first use of a class starts connecting.
     pub fn state(&self, class: ConnectionClass) -> LinkState {
         self.link(class).state.borrow().clone()
     }
 
-    /// Returns the error of the last attempt to connect. `None` while a connection is open, and
-    /// before the first attempt has ended.
+    /// Returns the error from the last connection attempt. Returns `None` if any connection is
+    /// open, or if the first attempt has not finished.
     pub fn failure(&self) -> Option<Error> {
         let mut failure = None;
         for (link, _) in self.0.links.iter().filter_map(OnceLock::get) {
@@ -196,13 +196,13 @@ impl Peer {
         failure
     }
 
-    /// Returns the connection of a class, for one call. Waits while the first attempt is under
-    /// way, but fails at once if the last attempt failed.
+    /// Returns the connection for `class`, to be used for one call. Waits up to `limit` while the
+    /// first attempt is in progress, but fails immediately if the last attempt failed.
     ///
     /// # Errors
-    /// [`Status::Refused`] when one side refuses the other, [`Status::Unavailable`] when the
-    /// process cannot be reached or does not answer the requests of clients, [`Status::Closed`]
-    /// after [`super::Net::close`].
+    /// [`Status::Refused`] if either side rejects the handshake, [`Status::Unavailable`] if the
+    /// peer is unreachable or its circuit breaker is open, or [`Status::Closed`] after
+    /// [`super::Net::close`].
     pub async fn connection(&self, class: ConnectionClass, limit: Duration) -> Result<Connection> {
         let deadline = now() + limit;
         let link = self.link(class);
@@ -265,7 +265,7 @@ async fn attempt(
             }
         }
     }
-    // A short timeout, because the kernel retransmits a lost SYN at ever longer intervals.
+    // Keep this timeout short: the kernel retransmits a lost SYN with exponential backoff.
     let limit = settings.connect_timeout;
     let wire = timeout(limit, shared.transport.dial(&resolved)).await.map_err(|_| {
         Error::new(Status::Unavailable, format!("no connection to {address} within {limit:?}"))
@@ -277,8 +277,8 @@ async fn attempt(
     Ok(shared.establish(wire, remote, super::ConnectionSide::Dialler, link.breaker.clone()))
 }
 
-/// Runs a step of connecting that may be slow, for at most `limit`. After the connect timeout,
-/// calls stop waiting for it and fail with an error that names the step, but the step continues.
+/// Runs a potentially slow connection step for at most `limit`. After the connect timeout, calls
+/// stop waiting and fail with an error that names the step, but the step keeps running.
 async fn slow_step<T>(
     shared: &NetCore,
     link: &ReconnectingLink,
@@ -298,7 +298,7 @@ async fn slow_step<T>(
     timeout(limit - first, step).await.map_err(|_| late(limit))
 }
 
-/// Waits for the requests in progress, at most [`RETIRE`], then closes the connection.
+/// Waits up to [`RETIRE`] for in-flight requests to finish, then closes the connection.
 async fn retire(connection: Connection) {
     let deadline = now() + RETIRE;
     while connection.is_open() && connection.in_flight() > 0 && now() < deadline {
@@ -331,8 +331,8 @@ async fn maintain(shared: Arc<NetCore>, target: Arc<PeerTarget>, link: Arc<Recon
                         continue;
                     }
                 };
-                // A connection that breaks soon after its start counts as a failed attempt. One
-                // that lasted is replaced without a pause.
+                // Count a short-lived connection as a failed attempt, to avoid a reconnect loop. A
+                // long-lived connection is redialled without backoff.
                 failures =
                     if since.elapsed() < shared.settings.backoff_max { failures + 1 } else { 0 };
             }
@@ -346,9 +346,10 @@ async fn maintain(shared: Arc<NetCore>, target: Arc<PeerTarget>, link: Arc<Recon
         }
         if failures > 0 {
             let tries = u32::try_from(target.addresses.len().max(1)).unwrap_or(1);
+            // The backoff doubles once per pass over all addresses, not once per address.
             let mut pause = shared.backoff(failures.div_ceil(tries));
             if lock(&link.used).elapsed() > UNUSED {
-                // Such as the address of a member that was removed.
+                // The link is idle, for example because the member was removed.
                 link.rests.store(true, Relaxed);
                 pause = pause.max(REST);
             }

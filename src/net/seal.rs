@@ -1,13 +1,14 @@
-//! Encryption of datagrams. Only processes with the cluster's keys can write or read one, and each
-//! counts once.
+//! Authenticated encryption and replay protection for datagrams. Only processes that hold a cluster
+//! key can create or read a datagram, and a receiver accepts each datagram at most once.
 //!
 //! ```text
 //! version u8 = 1 | key id u32 | boot u64 | counter u64 | sealed message | tag (16 bytes)
 //! ```
-//! Integers are little-endian. The cipher is AES-256-GCM. Its key is derived from the cluster's key
-//! and from `boot`, a random number of the sending process (HKDF-SHA256). The nonce is the counter,
-//! which all receivers share. The tag also covers the clear part, the name of the cluster and the
-//! name of the receiver.
+//! Integers are little-endian. The cipher is AES-256-GCM. Each sender derives its own key with
+//! HKDF-SHA256 from the cluster key and `boot`, a random ID of the sending process. The nonce is
+//! the sender's counter, a single sequence for all receivers, so no nonce repeats under a derived
+//! key. The associated data is the cleartext header, the cluster name and the receiver's name, so a
+//! datagram cannot be redirected. Receivers detect replays with a sliding window per sender.
 
 use std::collections::HashMap;
 
@@ -19,21 +20,21 @@ use crate::base::mutant::mutant;
 use super::datagram::{DATAGRAM_MAX, DropReason};
 
 const VERSION: u8 = 1;
-/// Length of the clear part, bytes.
+/// Size of the cleartext header, in bytes.
 const CLEAR: usize = 1 + 4 + 8 + 8;
 const TAG: usize = 16;
-/// Bytes that a datagram has besides its message.
+/// Per-datagram overhead (header and tag), in bytes.
 pub const ENVELOPE: usize = CLEAR + TAG;
-/// Number of counters below a sender's highest that can still arrive.
+/// Size of the replay window, in counter values. Older datagrams are rejected.
 const WINDOW: u64 = 1_024;
-/// Most sending processes that are remembered. More than a cluster has, and a few former lives.
+/// Maximum number of tracked senders. Enough for every process in a cluster and a few restarts.
 const SENDERS_MAX: usize = 32_768;
 
-/// Counters that were received from one process.
+/// Sliding window of the counter values received from one sender.
 #[derive(Default)]
 struct ReplayWindow {
     highest: u64,
-    /// One bit for each of the [`WINDOW`] counters up to the highest.
+    /// Circular bitmap of the [`WINDOW`] counter values up to and including `highest`.
     seen: [u64; WINDOW as usize / 64],
 }
 
@@ -50,6 +51,7 @@ impl ReplayWindow {
 
     fn note(&mut self, counter: u64) {
         if counter > self.highest {
+            // Clear the bits that the window reuses as it advances.
             let passed = (counter - self.highest).min(WINDOW);
             for skipped in counter + 1 - passed..=counter {
                 let (word, bit) = ReplayWindow::bit(skipped);
@@ -62,26 +64,26 @@ impl ReplayWindow {
     }
 }
 
-/// Process whose datagrams were opened.
+/// A sender from which at least one authentic datagram has been received.
 #[derive(Default)]
 struct KnownSender {
     window: ReplayWindow,
-    /// Id of the cluster's key that the sender used last, and the key derived from it.
+    /// ID of the cluster key that the sender last used, and the key derived from it.
     key: Option<(u32, LessSafeKey)>,
-    /// Number of datagrams that had been opened when the sender's latest one was.
+    /// Value of `opened` at the sender's latest datagram, for LRU eviction.
     used: u64,
 }
 
-/// Seals and opens the datagrams of one process.
+/// Encrypts a process's outgoing datagrams and decrypts its incoming ones.
 pub struct DatagramSealer {
     cluster: String,
     own: String,
     boot: u64,
     counter: u64,
     keys: Vec<(u32, [u8; 32])>,
-    /// Id of the key in use, and the key derived from it.
+    /// ID of the active cluster key, and the encryption key derived from it.
     sealing: Option<(u32, LessSafeKey)>,
-    /// Senders by their `boot`.
+    /// Keyed by the sender's `boot` ID.
     senders: HashMap<u64, KnownSender>,
     opened: u64,
 }
@@ -100,8 +102,8 @@ fn nonce(counter: u64) -> Nonce {
 }
 
 impl DatagramSealer {
-    /// Creates the sealer of the process `own`. `boot` must be random: with a number that another
-    /// process has had, both would use the same nonces.
+    /// Creates a sealer for the process named `own`. `boot` must be random: two processes with the
+    /// same value would derive the same key and reuse nonces.
     pub fn new(cluster: &str, own: &str, boot: u64) -> DatagramSealer {
         DatagramSealer {
             cluster: cluster.to_owned(),
@@ -115,7 +117,7 @@ impl DatagramSealer {
         }
     }
 
-    /// Replaces the cluster's keys. `in_use` is the id of the one that seals.
+    /// Replaces the cluster keys. `in_use` is the ID of the key to encrypt with.
     pub fn set_keys(&mut self, keys: &[(u32, [u8; 32])], in_use: u32) {
         if self.keys == keys && self.sealing.as_ref().is_some_and(|(id, _)| *id == in_use) {
             return;
@@ -125,19 +127,19 @@ impl DatagramSealer {
         self.senders.values_mut().for_each(|sender| sender.key = None);
     }
 
-    /// Begins with a new random `boot`, after the machine was restored from an image: the counter
-    /// may have gone back.
+    /// Switches to a new random `boot` ID. Call this after the machine is restored from a snapshot,
+    /// which may have rolled back the counter and would cause nonce reuse.
     pub fn renew(&mut self, boot: u64) {
         self.boot = boot;
         self.sealing = self.sealing.as_ref().and_then(|(in_use, _)| self.derive_key(*in_use, boot));
     }
 
-    /// Returns the ids of the keys that open datagrams.
+    /// Returns the IDs of the keys available for decryption.
     pub fn key_ids(&self) -> Vec<u32> {
         self.keys.iter().map(|(id, _)| *id).collect()
     }
 
-    /// Returns the id of the key that seals, if there is one.
+    /// Returns the ID of the encryption key, if there is one.
     pub fn key_in_use(&self) -> Option<u32> {
         self.sealing.as_ref().map(|(id, _)| *id)
     }
@@ -147,14 +149,15 @@ impl DatagramSealer {
         Some((id, derive(key, boot)?))
     }
 
-    /// Returns what the tag covers besides the message.
+    /// Builds the associated data, which the tag authenticates along with the message.
     fn context(&self, clear: &[u8], receiver: &str) -> Vec<u8> {
+        // The length prefix makes the boundary between the two names unambiguous.
         let length = (self.cluster.len() as u32).to_le_bytes();
         [clear, &length, self.cluster.as_bytes(), receiver.as_bytes()].concat()
     }
 
-    /// Seals a message for the process `to`. `None` without a key, or for a message that is too
-    /// long.
+    /// Encrypts a message for the process named `to`. Returns `None` if there is no encryption key
+    /// or the message is too large.
     pub fn seal(&mut self, to: &str, message: &[u8]) -> Option<Vec<u8>> {
         let (id, key) = self.sealing.as_ref()?;
         if message.len() > DATAGRAM_MAX - ENVELOPE {
@@ -179,10 +182,10 @@ impl DatagramSealer {
         Some(datagram)
     }
 
-    /// Opens a datagram for this process, and returns its message.
+    /// Authenticates and decrypts a datagram addressed to this process, and returns its message.
     ///
     /// # Errors
-    /// The reason for which the datagram has to be dropped.
+    /// The reason for dropping the datagram.
     pub fn open<'a>(&mut self, datagram: &'a mut [u8]) -> Result<&'a [u8], DropReason> {
         if datagram.len() > DATAGRAM_MAX {
             return Err(DropReason::Oversize);
@@ -206,11 +209,12 @@ impl DatagramSealer {
         let message = key
             .open_in_place(nonce(counter), context, sealed)
             .map_err(|ring::error::Unspecified| DropReason::Mac)?;
+        // Record the counter only after authentication, so that a forgery cannot move the window.
         self.note(boot, counter, derived);
         Ok(message)
     }
 
-    /// Notes a datagram that was opened, with the sender's key if it is a new one.
+    /// Records an authenticated datagram, and caches the sender's key if it was newly derived.
     fn note(&mut self, boot: u64, counter: u64, derived: Option<(u32, LessSafeKey)>) {
         if self.senders.len() >= SENDERS_MAX && !self.senders.contains_key(&boot) {
             let oldest = self.senders.iter().min_by_key(|(_, sender)| sender.used);
@@ -278,7 +282,7 @@ mod tests {
     fn each_counter_counts_once_in_any_order_within_the_window() {
         let (mut a, mut b) = (sealer("c", "a", 1), sealer("c", "b", 2));
         let mut sent: Vec<_> = (0..3_000).map(|_| a.seal("b", b"x").unwrap()).collect();
-        // The first thousand arrive in disorder.
+        // The first thousand arrive out of order.
         for i in (0..1_000).map(|i| i * 7 % 1_000) {
             assert!(open(&mut b, &sent[i]).is_ok(), "{i}");
         }

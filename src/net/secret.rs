@@ -1,8 +1,10 @@
-//! Shared secret for connections in plain text. It keeps the other users of a machine out.
+//! Shared-secret authentication for plaintext connections. It keeps other users of the same machine
+//! from connecting.
 //!
-//! Each side proves that it knows the secret by an HMAC over a random number from the other
-//! side and over its own hello. The secret itself is never sent. Messages after the handshake
-//! are not protected.
+//! Authentication is mutual challenge-response. Each side sends an HMAC-SHA256 over its role
+//! (dialler or acceptor), a nonce chosen by the other side, and its own hello. The nonce prevents
+//! replay, and the role prevents reflection. The secret itself is never sent. Messages after the
+//! handshake are neither encrypted nor authenticated.
 
 use std::fmt;
 use std::path::Path;
@@ -12,7 +14,7 @@ use ring::hmac;
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
 use crate::base::{Result, secret_file};
 
-/// A shared secret. It appears in no log, error or status.
+/// A shared secret. It never appears in logs, errors or status output.
 pub struct Secret(hmac::Key);
 
 impl fmt::Debug for Secret {
@@ -21,14 +23,14 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Side that proves its knowledge of the secret. The proof of one side is not valid for the other.
+/// The side that produces a proof. One side's proof is not valid for the other side.
 #[derive(Clone, Copy)]
 pub(super) enum Prover {
     Dialler,
     Acceptor,
 }
 
-/// Random number that the acceptor draws for the dialler's proof.
+/// The acceptor's nonce, which the dialler's proof must cover.
 #[derive(Encode, Decode)]
 pub(super) struct Challenge {
     pub number: u128,
@@ -37,7 +39,7 @@ pub(super) struct Challenge {
 /// Proof that the sender knows the secret.
 #[derive(Encode, Decode)]
 pub(super) struct Proof {
-    /// Random number that the sender draws for the other side's proof.
+    /// The sender's nonce, which the other side's proof must cover.
     pub number: u128,
     code: [u8; 32],
 }
@@ -46,7 +48,7 @@ impl Secret {
     /// Reads the secret from a file.
     ///
     /// # Errors
-    /// As [`secret_file::read`].
+    /// Same as [`secret_file::read`].
     pub fn read(path: &Path) -> Result<Secret> {
         secret_file::read(path).map(|bytes| Secret::new(&bytes))
     }
@@ -62,11 +64,11 @@ impl Secret {
         message
     }
 
-    /// Returns the frame that proves the secret to the side that drew the number `asked`.
-    /// `hello` is this side's own hello; `number` is drawn for the other side's proof.
+    /// Builds the proof frame for the peer's nonce `asked`. `hello` is this side's encoded hello,
+    /// and `number` is this side's nonce for the peer's proof.
     ///
     /// # Errors
-    /// As [`codec::encode`].
+    /// Same as [`codec::encode`].
     pub(super) fn prove(
         &self,
         by: Prover,
@@ -80,8 +82,7 @@ impl Secret {
         codec::encode(EnvelopeKind::NetProof, &Proof { number, code })
     }
 
-    /// Returns whether `proof` is valid for the side `by`, which sent `hello`, and for the
-    /// number `asked`, which this side drew.
+    /// Verifies the `proof` of side `by` against that side's `hello` and our nonce `asked`.
     pub(super) fn holds(&self, by: Prover, asked: u128, hello: &[u8], proof: &Proof) -> bool {
         hmac::verify(&self.0, &Secret::message(by, asked, hello), &proof.code).is_ok()
     }

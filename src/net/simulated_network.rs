@@ -1,11 +1,11 @@
-//! Simulated network in memory. A test decides which links delay, lose, are cut or break.
+//! In-memory network for tests, with injectable delay, loss, partitions and connection resets.
 //!
-//! Connections behave as with TCP. Bytes arrive in order or not at all. A lost segment arrives
-//! after the retransmission delay, and so does everything behind it. Nothing passes while a
-//! direction is cut; bytes under way arrive after it is healed.
+//! Connections behave like TCP: bytes arrive in order or not at all. A lost segment arrives after
+//! the retransmission delay and holds up the segments behind it. A partitioned direction delivers
+//! nothing, and its in-flight bytes arrive once the partition heals.
 //!
-//! Every random choice comes from the test's generator, and all times from tokio's clock. With
-//! a paused clock, all runs with the same seed are equal.
+//! All randomness comes from the test's RNG and all time from tokio's clock. With a paused clock,
+//! runs with the same seed are identical.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -25,17 +25,17 @@ use crate::base::{Error, Result, Rng, Status};
 use super::now;
 use super::transport::{Duplex, Transport, TransportFuture, TransportListener};
 
-/// Number of bytes under way in one direction of a connection at which its writer waits.
+/// Maximum in-flight bytes per direction of a connection. Writers block at this limit.
 const WINDOW: usize = 256 << 10;
 
-/// Delays and losses in one direction between two hosts.
+/// Delay and loss for one direction of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LinkConditions {
-    /// Shortest delay of a segment.
+    /// Minimum segment delay.
     pub delay_min: Duration,
-    /// Longest delay of a segment.
+    /// Maximum segment delay.
     pub delay_max: Duration,
-    /// Number of segments in a thousand that are lost and sent again.
+    /// Number of segments per thousand that are lost and retransmitted.
     pub loss_per_mille: u16,
     /// Additional delay of a lost segment.
     pub retransmit: Duration,
@@ -60,9 +60,9 @@ struct Pipe {
     segments: VecDeque<(Instant, VecDeque<u8>)>,
     bytes: usize,
     last: Option<Instant>,
-    /// The writer has finished; readers see the end after the last byte.
+    /// The writer has shut down. The reader sees EOF after the last byte.
     finished: bool,
-    /// The connection is broken: both ends see an error.
+    /// The connection was reset. Both sides see an error.
     broken: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
@@ -87,7 +87,7 @@ struct SimulatedNetworkState {
     listeners: BTreeMap<String, AcceptQueue>,
     pipes: BTreeMap<u64, Pipe>,
     next: u64,
-    /// Dials that wait for a link to heal.
+    /// Connection attempts waiting for a partition to heal.
     held: Vec<Waker>,
     delivered: u64,
 }
@@ -114,7 +114,7 @@ impl SimulatedNetworkState {
     }
 }
 
-/// A simulated network. Clones are the same network; any thread may call any method.
+/// A simulated network. Thread-safe, and clones share the same state.
 #[derive(Clone)]
 pub struct SimulatedNetwork(Arc<Mutex<SimulatedNetworkState>>);
 
@@ -126,8 +126,7 @@ impl fmt::Debug for SimulatedNetwork {
 }
 
 impl SimulatedNetwork {
-    /// Creates a network without hosts. Its links follow [`LinkConditions::default`], and `rng`
-    /// makes all random choices.
+    /// Creates an empty network with [`LinkConditions::default`]. `rng` drives all random choices.
     pub fn new(rng: Box<dyn Rng>) -> SimulatedNetwork {
         SimulatedNetwork(Arc::new(Mutex::new(SimulatedNetworkState {
             rng,
@@ -142,12 +141,12 @@ impl SimulatedNetwork {
     }
 
     fn world(&self) -> MutexGuard<'_, SimulatedNetworkState> {
-        // A simulation whose lock is poisoned has failed already; its state is only read for the
-        // message.
+        // A poisoned lock means that the simulation has already failed. The state is then read only
+        // for the failure message.
         lock(&self.0)
     }
 
-    /// Returns the transport of a host. Its addresses are `host:anything`.
+    /// Returns the transport for a host. The host's addresses have the form `name:anything`.
     pub fn host(&self, name: &str) -> Arc<dyn Transport> {
         Arc::new(SimulatedHost { fabric: self.clone(), name: name.to_owned() })
     }
@@ -157,8 +156,7 @@ impl SimulatedNetwork {
         self.world().default = rule;
     }
 
-    /// Blocks all data from one host to another until healed. The opposite direction stays as
-    /// it is.
+    /// Blocks all traffic from `from` to `to` until healed. The opposite direction is unaffected.
     pub fn cut_one_way(&self, from: &str, to: &str) {
         self.world().cut.insert((from.to_owned(), to.to_owned()));
     }
@@ -184,14 +182,14 @@ impl SimulatedNetwork {
         world.changed();
     }
 
-    /// Breaks every connection between two hosts, as a firewall's reset does.
+    /// Resets every connection between two hosts, as a firewall might.
     pub fn reset(&self, a: &str, b: &str) {
         let between =
             |pipe: &Pipe| (pipe.from == a && pipe.to == b) || (pipe.from == b && pipe.to == a);
         self.break_where(between);
     }
 
-    /// Ends the process of a host: its connections break and nobody listens there.
+    /// Simulates a process crash on `host`: resets its connections and closes its listeners.
     pub fn crash(&self, host: &str) {
         self.break_where(|pipe| pipe.from == host || pipe.to == host);
         let mut unaccepted = Vec::new();
@@ -203,7 +201,7 @@ impl SimulatedNetwork {
             }
         }
         world.changed();
-        // Dropping a connection takes the lock.
+        // Release the lock first, because dropping a connection acquires it.
         drop(world);
         drop(unaccepted);
     }
@@ -215,7 +213,7 @@ impl SimulatedNetwork {
         }
     }
 
-    /// Number of bytes delivered so far. A test in which it stays 0 has shown nothing.
+    /// Returns the total bytes delivered. Tests check this to avoid passing vacuously.
     pub fn delivered(&self) -> u64 {
         self.world().delivered
     }
@@ -231,7 +229,8 @@ struct SimulatedHost {
 }
 
 impl SimulatedHost {
-    /// Waits as long as a TCP handshake takes: one round trip, and longer while a direction is cut.
+    /// Simulates the TCP handshake: waits one round trip, then until neither direction is
+    /// partitioned.
     async fn handshake(&self, to: &str) {
         let delay = {
             let mut world = self.fabric.world();
@@ -341,7 +340,7 @@ struct SimulatedListener {
 impl Drop for SimulatedListener {
     fn drop(&mut self) {
         let waiting = self.fabric.world().listeners.remove(&self.address);
-        // Dropped without the lock, because dropping a connection that nobody accepted takes it.
+        // Drop outside the lock, because dropping an unaccepted connection acquires it.
         drop(waiting);
     }
 }
@@ -383,7 +382,7 @@ impl Drop for SimulatedStream {
             output.finished = true;
             output.wake();
         }
-        // A writer at the other end gets an error from now on.
+        // From now on, the peer's writes fail.
         if let Some(mut input) = world.pipes.remove(&self.input) {
             input.wake();
         }

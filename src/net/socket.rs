@@ -1,5 +1,7 @@
-//! Socket options, and socket descriptors above 2. A host that has closed the descriptors 0 to
-//! 2 would otherwise write its log into a connection.
+//! Socket creation and options.
+//!
+//! Sockets are kept off descriptors 0 to 2. Otherwise a host that has closed its standard streams
+//! could write log output into a connection.
 
 #![allow(unsafe_code)]
 
@@ -11,14 +13,15 @@ use tokio::net::{TcpSocket, TcpStream};
 
 use crate::base::{Error, Result};
 
-/// Socket options. Besides these, TCP_NODELAY is always on.
+/// TCP socket options. `TCP_NODELAY` is always enabled.
 #[derive(Clone, Debug)]
 pub struct TcpOptions {
-    /// Unacknowledged data older than this ends the connection (TCP_USER_TIMEOUT).
+    /// The connection is closed if data stays unacknowledged for this long (`TCP_USER_TIMEOUT`).
     pub user_timeout: Duration,
-    /// Idle time before the kernel probes, and between its probes (SO_KEEPALIVE); whole seconds.
+    /// Idle time before the first keepalive probe, and the interval between probes
+    /// (`SO_KEEPALIVE`). Rounded down to whole seconds, with a minimum of one.
     pub keepalive: Duration,
-    /// Maximum number of connections that wait to be accepted.
+    /// Listen backlog: the maximum number of connections waiting to be accepted.
     pub backlog: u32,
 }
 
@@ -36,29 +39,29 @@ fn os_error(what: &str) -> Error {
     Error::io(what, &std::io::Error::last_os_error())
 }
 
-/// Returns the same open file under a descriptor of 3 or more.
+/// Moves `fd` to a descriptor of 3 or higher, if necessary.
 fn raised(fd: OwnedFd) -> Result<OwnedFd> {
     if fd.as_raw_fd() > libc::STDERR_FILENO {
         return Ok(fd);
     }
-    // SAFETY: duplicates a descriptor that we own; a non-negative result is a new one of ours.
+    // SAFETY: we own `fd`, so it is open. A non-negative result is a new descriptor.
     let copy = unsafe { libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, 3) };
     if copy < 0 {
         return Err(os_error("duplicating a socket"));
     }
-    // SAFETY: see above.
+    // SAFETY: `copy` is a new, open descriptor with no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(copy) })
 }
 
-/// Number of descriptors kept free for the log, for members and for handshakes. Clients get
-/// none of them.
+/// File descriptors reserved for the log, member connections and handshakes. Clients cannot use
+/// them.
 const DESCRIPTORS_KEPT: u64 = 192;
 
-/// Returns whether a socket has one of the last descriptors that this process may open. The kernel
-/// gives the lowest free number, so a high number means that almost all descriptors are in use.
+/// Returns whether the process is close to its file descriptor limit. The kernel allocates the
+/// lowest free descriptor, so a high number means that nearly all are in use.
 pub(super) fn is_short(stream: &TcpStream) -> bool {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: the pointer is that of a live structure of the right type.
+    // SAFETY: the pointer refers to a live `rlimit`.
     if unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) } != 0 {
         return false;
     }
@@ -69,19 +72,19 @@ pub(super) fn is_short(stream: &TcpStream) -> bool {
 /// Creates a TCP socket for the address family of `address`.
 pub(super) fn stream_socket(address: SocketAddr) -> Result<TcpSocket> {
     let family = if address.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };
-    // SAFETY: makes a descriptor that is ours alone.
+    // SAFETY: `socket` takes no pointers and returns a new descriptor.
     let fd = unsafe {
         libc::socket(family, libc::SOCK_STREAM | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK, 0)
     };
     if fd < 0 {
         return Err(os_error("making a socket"));
     }
-    // SAFETY: see above.
+    // SAFETY: `fd` is a new, open descriptor with no other owner.
     let fd = raised(unsafe { OwnedFd::from_raw_fd(fd) })?;
     Ok(TcpSocket::from_std_stream(std::net::TcpStream::from(fd)))
 }
 
-/// Binds a UDP socket that does not block.
+/// Binds a non-blocking UDP socket.
 pub(super) fn datagram_socket(address: SocketAddr) -> Result<UdpSocket> {
     let failed = |e: std::io::Error| Error::io(format!("listening at {address}"), &e);
     let socket = UdpSocket::bind(address).map_err(failed)?;
@@ -90,7 +93,7 @@ pub(super) fn datagram_socket(address: SocketAddr) -> Result<UdpSocket> {
 }
 
 fn set(fd: RawFd, level: i32, option: i32, value: i32, what: &str) -> Result<()> {
-    // SAFETY: the pointer and the length are those of a live i32; the descriptor is open.
+    // SAFETY: the pointer and length describe a live `i32`, and the descriptor is open.
     let failed = unsafe {
         libc::setsockopt(
             fd,
@@ -103,7 +106,7 @@ fn set(fd: RawFd, level: i32, option: i32, value: i32, what: &str) -> Result<()>
     if failed == 0 { Ok(()) } else { Err(os_error(what)) }
 }
 
-/// Sets the options of a connected socket and raises its descriptor where needed.
+/// Applies `options` to a connected socket, and moves it off descriptors 0 to 2 if necessary.
 pub(super) fn prepare(stream: TcpStream, options: &TcpOptions) -> Result<TcpStream> {
     let stream = if stream.as_raw_fd() > libc::STDERR_FILENO {
         stream
@@ -131,7 +134,7 @@ mod tests {
 
     fn get(fd: RawFd, level: i32, option: i32) -> i32 {
         let (mut value, mut size) = (0i32, size_of::<i32>() as libc::socklen_t);
-        // SAFETY: both pointers are live and of the size given.
+        // SAFETY: both pointers are valid, and `size` is the size of `value`.
         assert_eq!(
             unsafe { libc::getsockopt(fd, level, option, (&raw mut value).cast(), &mut size) },
             0
@@ -145,7 +148,7 @@ mod tests {
         runtime.block_on(async {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let at = listener.local_addr().unwrap();
-            // SAFETY: the test process has no use for its standard input.
+            // SAFETY: the test process does not use its standard input.
             unsafe { libc::close(0) };
             let socket = stream_socket(at).unwrap();
             assert!(socket.as_raw_fd() > 2);

@@ -1,8 +1,8 @@
-//! TLS 1.3 with certificates on both sides, from files that may be replaced while running.
+//! Mutual TLS 1.3, with certificate files that can be rotated at run time.
 //!
-//! The identity of a peer is in its certificate ([`Certificate`]) and not in a DNS name.
-//! [`super::handshake`] compares it with the hello. Sessions are not resumed, so every
-//! connection shows a certificate that is valid at that time.
+//! A peer is identified by the URI in its certificate ([`Certificate`]), not by a DNS name.
+//! [`super::handshake`] compares that identity with the peer's hello. Session resumption is
+//! disabled, so every connection must present a currently valid certificate.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -29,26 +29,25 @@ use crate::base::{Clock, Error, Result, Status};
 pub use super::cert::Certificate;
 use super::hello::Party;
 
-/// Maximum number of bytes that are read from a file.
+/// Maximum number of bytes read from each file.
 const FILE_MAX: u64 = 1 << 20;
 const ALPN: &[u8] = b"tenure/1";
 
 /// Paths of the certificate files, in PEM format.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// Certificates of the authorities that may sign certificates for this cluster.
+    /// CA certificates trusted for this cluster.
     pub authorities: PathBuf,
-    /// Certificate of this process, followed by the intermediate ones.
+    /// This process's certificate, followed by any intermediate certificates.
     pub certificate: PathBuf,
-    /// Private key of this process. The file is refused if users other than its owner and group
-    /// may use it.
+    /// This process's private key. The file is rejected if it grants any permission to users other
+    /// than its owner and group.
     pub key: PathBuf,
-    /// Fingerprints of revoked certificates, one a line.
+    /// SHA-256 fingerprints of revoked certificates, one per line.
     pub revoked: Option<PathBuf>,
 }
 
-/// Device, inode, size and modification time of a file, which change when the file is replaced
-/// or rewritten.
+/// Device, inode, size and mtime (seconds, nanoseconds). Detects a replaced or rewritten file.
 type FileStamp = (u64, u64, u64, i64, i64);
 
 #[derive(Clone)]
@@ -60,7 +59,7 @@ struct LoadedCertificates {
     stamps: Vec<FileStamp>,
 }
 
-/// The certificates in use. Any thread may call any method.
+/// The active TLS configuration. Thread-safe.
 pub struct Tls {
     files: TlsFiles,
     cluster: String,
@@ -84,8 +83,8 @@ impl TimeProvider for TlsClock {
     }
 }
 
-/// Verifies the chain of a server's certificate, but no host name: the handshake checks the
-/// identity in the certificate.
+/// Verifies the server's certificate chain but not its host name. The handshake checks the identity
+/// in the certificate instead.
 #[derive(Debug)]
 struct ChainVerifier {
     roots: Arc<RootCertStore>,
@@ -160,8 +159,8 @@ fn stamp_of(about: &fs::Metadata) -> FileStamp {
     (about.dev(), about.ino(), about.size(), about.mtime(), about.mtime_nsec())
 }
 
-/// Reads the fingerprints in a file: hexadecimal digits with or without colons; `#` begins a
-/// comment. The error is the number of the first line that holds something else.
+/// Parses one hexadecimal fingerprint per line. Colons are optional, and `#` starts a comment. On
+/// error, returns the number of the first invalid line.
 fn fingerprints(text: &[u8]) -> std::result::Result<HashSet<[u8; 32]>, usize> {
     let mut found = HashSet::new();
     for (number, line) in text.split(|b| *b == b'\n').enumerate() {
@@ -190,7 +189,6 @@ fn fingerprints(text: &[u8]) -> std::result::Result<HashSet<[u8; 32]>, usize> {
     Ok(found)
 }
 
-/// Loads the fingerprints of revoked certificates.
 fn load_revoked(files: &TlsFiles) -> Result<(HashSet<[u8; 32]>, Option<FileStamp>)> {
     let Some(path) = &files.revoked else { return Ok((HashSet::new(), None)) };
     let (text, stamp) = read(path, false)?;
@@ -228,7 +226,7 @@ fn load(files: &TlsFiles, clock: &Arc<dyn Clock>) -> Result<LoadedCertificates> 
         return Err(wrong(&files.certificate, &"no certificate in it"));
     };
     let own = Certificate::of(leaf).map_err(|e| wrong(&files.certificate, &e.message()))?;
-    // The cause stays out of the message: nothing of a key file may end up in a log.
+    // Omit the underlying error, so that no key material can end up in a log.
     let key = PrivateKeyDer::from_pem_slice(&key)
         .map_err(|_| wrong(&files.key, &"no private key in PEM form"))?;
 
@@ -274,11 +272,11 @@ fn load(files: &TlsFiles, clock: &Arc<dyn Clock>) -> Result<LoadedCertificates> 
 }
 
 impl Tls {
-    /// Loads the files for `party` of `cluster`.
+    /// Loads the certificate files for `party` in `cluster`.
     ///
     /// # Errors
-    /// [`Status::Io`] for a file that cannot be read; [`Status::Refused`] when the certificate
-    /// names another party or cluster, has expired, or does not fit its key. The message names the
+    /// [`Status::Io`] if a file cannot be read. [`Status::Refused`] if the certificate is for
+    /// another identity or cluster, has expired, or does not match its key. The message names the
     /// file.
     pub fn open(
         files: TlsFiles,
@@ -303,7 +301,7 @@ impl Tls {
     }
 
     fn lock(&self) -> MutexGuard<'_, Arc<LoadedCertificates>> {
-        // Only one pointer is stored under the lock, so a panic cannot leave it half changed.
+        // The lock guards a single pointer, so a panic cannot leave it inconsistent.
         lock(&self.loaded)
     }
 
@@ -330,12 +328,13 @@ impl Tls {
             .saturating_sub(i64::try_from(now).unwrap_or(i64::MAX))
     }
 
-    /// Loads the files again if they have changed since they were read. Returns whether they
-    /// had. On an error the old certificates stay in use, for instance while only one of
-    /// certificate and key has been replaced. What was revoked counts all the same.
+    /// Reloads the files if any has changed, and returns whether a reload happened.
+    ///
+    /// On error the old certificates stay in use, for example when the certificate has been
+    /// replaced but its key has not. A valid revocation list is applied even then.
     ///
     /// # Errors
-    /// As [`Tls::open`].
+    /// Same as [`Tls::open`].
     pub fn reload(&self) -> Result<bool> {
         let current = self.current();
         let paths = [&self.files.authorities, &self.files.certificate, &self.files.key]
@@ -367,7 +366,7 @@ impl Tls {
         self.current().revoked.contains(&certificate.fingerprint)
     }
 
-    /// Seconds until this process's certificate expires; negative afterwards.
+    /// Returns the seconds until this process's certificate expires. Negative once it has expired.
     pub fn expiry_s(&self) -> i64 {
         self.expires_in_s(&self.current().own)
     }

@@ -1,5 +1,4 @@
-//! Byte streams between processes. [`Transport`] is a trait, so that a simulated network can
-//! replace TCP.
+//! Byte-stream transport. [`Transport`] is a trait so that a simulated network can replace TCP.
 
 use std::future::Future;
 use std::io::{self, IoSlice};
@@ -17,55 +16,54 @@ use crate::base::{Error, Result, Status};
 
 use super::socket::{self, TcpOptions};
 
-/// Time after which the next address of a name is tried beside those that have not answered.
+/// Delay before dialling a host's next address in parallel with the attempts still pending.
 const STAGGER: Duration = Duration::from_millis(250);
 
-/// A boxed future, as the traits of this module return it.
+/// The boxed future returned by this module's traits.
 pub type TransportFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// An ordered, reliable pair of byte streams.
+/// A reliable, ordered, bidirectional byte stream.
 pub trait Duplex: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Duplex for T {}
 
-/// Dials and listens. Implementations have no threads, random numbers or clocks of their own,
-/// so that a simulation can be repeated exactly.
+/// Creates outgoing connections and listeners. To keep simulations deterministic, implementations
+/// must not use their own threads, random numbers or clocks.
 pub trait Transport: Send + Sync + 'static {
-    /// Resolves a host name to numeric addresses. The caller bounds the time.
+    /// Resolves a host name to numeric addresses. The caller enforces the timeout.
     fn resolve<'a>(&'a self, address: &'a str) -> TransportFuture<'a, Result<Vec<String>>> {
         Box::pin(std::future::ready(Ok(vec![address.to_owned()])))
     }
-    /// Connects to one of the addresses that [`Transport::resolve`] has returned. The caller bounds
-    /// the time; dropping the future gives up.
+    /// Connects to one of the addresses returned by [`Transport::resolve`]. The caller enforces the
+    /// timeout. Dropping the future cancels the attempt.
     fn dial<'a>(&'a self, addresses: &'a [String]) -> TransportFuture<'a, Result<Box<dyn Duplex>>>;
-    /// Listens at an address.
+    /// Listens on `address`.
     fn listen<'a>(
         &'a self,
         address: &'a str,
     ) -> TransportFuture<'a, Result<Box<dyn TransportListener>>>;
-    /// Returns whether the machine at `address` answers that nobody listens there. The caller
-    /// bounds the time.
+    /// Returns whether the machine at `address` actively refuses connections because the port is
+    /// closed. The caller enforces the timeout.
     fn is_refused<'a>(&'a self, address: &'a str) -> TransportFuture<'a, bool>;
-    /// Returns whether only processes of this machine can be at the other end of `address`.
-    /// Plain text is allowed only there, unless the weaker mode is chosen.
+    /// Returns whether `address` is reachable only from this machine. Plaintext is restricted to
+    /// such addresses unless the unsafe option `insecure` is set.
     fn is_local<'a>(&'a self, address: &'a str) -> TransportFuture<'a, bool>;
 }
 
 /// Accepts connections.
 pub trait TransportListener: Send + 'static {
-    /// Returns the address of the listener, with the port that is in use.
+    /// Returns the listen address, including the port actually bound.
     fn address(&self) -> String;
-    /// Returns the next connection and the address of its other end. Dropping the future loses
-    /// no connection.
+    /// Returns the next connection and its peer address. Cancellation-safe: dropping the future
+    /// does not lose a connection.
     fn accept(&mut self) -> TransportFuture<'_, Result<(Box<dyn Duplex>, String)>>;
-    /// Returns whether the last connection took one of the last file descriptors that this process
-    /// may open.
+    /// Returns whether the process was close to its file descriptor limit at the last accept.
     fn is_short(&self) -> bool {
         false
     }
 }
 
-/// TCP, with the socket options of [`TcpOptions`]; descriptors are 3 or higher, and closed on exec and
-/// in forked children.
+/// TCP transport, configured by [`TcpOptions`]. Its descriptors are 3 or higher, and are closed on
+/// exec and in forked children.
 #[derive(Clone, Debug, Default)]
 pub struct Tcp(pub TcpOptions);
 
@@ -91,9 +89,9 @@ impl Tcp {
     }
 }
 
-/// Connects to the first of these addresses that answers. Each is tried as soon as the one before it
-/// has failed, or has been silent for [`STAGGER`]: a name may have an address that nobody reaches.
-/// The error is the last one; `None` without an address.
+/// Returns the first connection that succeeds. Some of a host's addresses may be unreachable, so
+/// each attempt starts as soon as the previous one fails or has been pending for [`STAGGER`].
+/// On failure, returns the last error, or `None` if `addresses` is empty.
 async fn connect_any(addresses: Vec<SocketAddr>) -> std::result::Result<TcpStream, Option<Error>> {
     let mut addresses = addresses.into_iter();
     let (mut dials, mut last) = (JoinSet::new(), None);
@@ -174,8 +172,8 @@ impl Transport for Tcp {
     }
 }
 
-/// Connection that ends with this process, also while a forked child lives. So the other end sees at
-/// once that the process has died.
+/// A TCP stream that is closed in forked children. A surviving child therefore cannot keep the
+/// connection open, and the peer notices immediately when this process dies.
 struct TcpConnection {
     /// Must be the first field, so that it is dropped before the descriptor is closed.
     _kept: CloseOnFork,
@@ -229,9 +227,9 @@ impl AsyncWrite for TcpConnection {
 }
 
 struct TcpAcceptor {
-    /// Closes the descriptor in forked children. Without it, nobody could listen at the address
-    /// while a forked child of a dead process lives. Must be the first field, so that it is
-    /// dropped before the descriptor is closed.
+    /// Closes the descriptor in forked children. Otherwise a child that outlives this process would
+    /// keep the port bound. Must be the first field, so that it is dropped before the descriptor is
+    /// closed.
     _kept: CloseOnFork,
     listener: TcpListener,
     options: TcpOptions,
@@ -270,7 +268,7 @@ mod tests {
     fn an_address_that_is_silent_does_not_hide_the_next_one() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
-            // Once its queue is full, a listener answers no further connection.
+            // A listener with a full backlog ignores further connection attempts.
             let socket = socket::stream_socket("127.0.0.1:0".parse().unwrap()).unwrap();
             socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
             let full = socket.listen(1).unwrap();

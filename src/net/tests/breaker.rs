@@ -7,7 +7,7 @@ use super::*;
 const HALF: Duration = Duration::from_millis(500);
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// Makes 100 calls at once, and returns the time that each of them took.
+/// Issues 100 concurrent calls that must all fail, and returns the duration of each.
 async fn crowd(peer: &Peer) -> Vec<Duration> {
     let calls = (0..100).map(|_| {
         let peer = peer.clone();
@@ -31,7 +31,7 @@ fn a_process_that_is_silent_gets_one_call_after_each_pause() {
     simulate(async {
         let fabric = SimulatedNetwork::new(Box::new(SeededRng::new(5)));
         let (mut a, mut b) = (on(&fabric, "a"), on(&fabric, "b"));
-        // The connections outlive the silence.
+        // Keep the connections open throughout the partition.
         (a.settings.limits.dead_after, b.settings.limits.dead_after) = (HOUR, HOUR);
         let (a, b) = (a.done(), b.done());
         b.net.listen("b:1", AllowedParties::Everybody).await.unwrap();
@@ -51,11 +51,11 @@ fn a_process_that_is_silent_gets_one_call_after_each_pause() {
             let tried = crowd(&peer).await.into_iter().filter(|time| *time >= HALF).count();
             assert_eq!(tried, 1, "after pause {pause}");
         }
-        // The messages of Raft are sent all the same.
+        // Raft traffic bypasses the breaker.
         let start = now();
         assert!(peer.call(ConnectionClass::Control, echo, b"").await.is_err());
         assert_eq!(start.elapsed(), HALF);
-        // No call is needed to find out that the process answers again.
+        // The background ping detects recovery without any call.
         fabric.heal("a", "b");
         let start = now();
         wait_until_virtual("the breaker closes", || a.net.status().silent.is_empty()).await;
@@ -96,7 +96,7 @@ fn processes_that_answer_again_are_found_in_turn() {
         let fabric = SimulatedNetwork::new(Box::new(SeededRng::new(7)));
         let mut a = on(&fabric, "a");
         a.settings.breaker.reach_interval = 10 * SECOND;
-        // No other pings are sent.
+        // Disable keepalive pings.
         (a.settings.limits.ping_after, a.settings.limits.dead_after) = (HOUR, HOUR);
         let a = a.done();
         let (mut others, mut peers) = (Vec::new(), Vec::new());
@@ -109,7 +109,7 @@ fn processes_that_answer_again_are_found_in_turn() {
             peers.push(a.net.peer(Some(id(&name)), vec![address]));
             others.push((name, other));
         }
-        // Five connections in a row break while a call waits for its answer.
+        // Reset five consecutive connections, each with a call outstanding.
         for _ in 0..5 {
             let calls: Vec<_> = peers
                 .iter()

@@ -1,4 +1,4 @@
-//! Tests on the simulated network: cuts, losses, restarts, and runs that repeat exactly.
+//! Tests on the simulated network: partitions, packet loss, restarts and determinism.
 
 use super::super::simulated_network::{LinkConditions, SimulatedNetwork};
 use super::super::transport::{Duplex, TransportFuture};
@@ -44,7 +44,7 @@ fn a_cut_link_costs_the_deadline_and_heals() {
                 two.peer.call(ConnectionClass::Control, short(ECHO), b"2").await.unwrap_err();
             assert_eq!(error.status(), Status::Unavailable);
             assert!(start.elapsed() <= SECOND + Duration::from_millis(1));
-            // Once the silence is noticed, calls fail without waiting.
+            // Once the link is marked down, calls fail immediately.
             wait_until_virtual("the link is down", || {
                 matches!(two.peer.state(ConnectionClass::Control), LinkState::Down { .. })
             })
@@ -85,7 +85,7 @@ fn a_restarted_peer_is_found_again() {
         again.hello.instance = 99;
         let again = again.done();
         again.net.listen("b:1", AllowedParties::Everybody).await.unwrap();
-        // The hello of b tells a that b is back, so a does not wait out its pause.
+        // The incoming hello from `b` shows that it is back, so `a` skips its reconnect backoff.
         a.net.listen("a:1", AllowedParties::Everybody).await.unwrap();
         let back = again.net.peer(Some(id("a")), vec!["a:1".to_owned()]);
         back.call(ConnectionClass::Control, short(ECHO), b"").await.unwrap();

@@ -21,12 +21,12 @@ pub const PANIC: Method = Method(4);
 pub const SMALL: Method = Method(6);
 pub const TICK: Method = Method(7);
 pub const LATE: Method = Method(9);
-/// Answered by 20 000 copies of the request.
+/// Responds with 20,000 copies of the request.
 pub const LONG: Method = Method(10);
 
 pub const SECOND: Duration = Duration::from_secs(1);
 
-/// Record of what a [`ProbedHandler`] has seen.
+/// What a [`ProbedHandler`] has observed.
 #[derive(Default)]
 pub struct HandlerProbe {
     pub running: AtomicUsize,
@@ -99,18 +99,17 @@ impl Admission for Everybody {
     }
 }
 
-/// A process: its network and the record of its handler.
+/// A test process: its network endpoint and its handler's observations.
 pub struct NetProcess {
     pub net: Net,
     pub probe: Arc<HandlerProbe>,
 }
 
 impl Peer {
-    /// Sends a request over the connection of a class. The timeout also covers the wait for the
-    /// connection.
+    /// Sends a request on the connection for `class`. The timeout includes the time to connect.
     ///
     /// # Errors
-    /// As [`Peer::connection`] and [`Connection::call`].
+    /// Same as [`Peer::connection`] and [`Connection::call`].
     pub async fn call(
         &self,
         class: ConnectionClass,
@@ -143,7 +142,7 @@ pub struct NetProcessBuilder {
 }
 
 impl NetProcessBuilder {
-    /// Process that a pause in the middle of a handshake costs no connection.
+    /// Uses TCP with long timeouts, so that a stall during the handshake does not fail the test.
     pub fn tcp(name: &str) -> NetProcessBuilder {
         let (connect_timeout, accept_timeout) = (60 * SECOND, 60 * SECOND);
         NetProcessBuilder {
@@ -179,7 +178,7 @@ pub fn run<F: Future<Output = ()>>(test: F) {
     });
 }
 
-/// Runs `test` with a clock that jumps to the next timer when nothing else can happen.
+/// Runs `test` with a virtual clock that advances to the next timer whenever all tasks are idle.
 pub fn simulate<F: Future<Output = ()>>(test: F) {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -51,13 +51,13 @@ fn large_bodies_pass_and_larger_ones_do_not() {
             peer.call(ConnectionClass::Bulk, ask(ECHO), &over).await.unwrap_err().status(),
             Status::Limit
         );
-        // A request above the other side's cap for the method ends the connection. The next
-        // call gets a new one.
+        // A request that exceeds the peer's cap for the method closes the connection. The next call
+        // reconnects.
         let connection = peer.connection(ConnectionClass::Bulk, SECOND).await.unwrap();
         assert!(connection.call(ask(SMALL), &[0; 17]).await.is_err());
         connection.closed().await;
         assert_eq!(peer.call(ConnectionClass::Bulk, ask(SMALL), &[0; 16]).await.unwrap().len(), 16);
-        // An answer above the caller's cap ends the connection too.
+        // A response that exceeds the caller's cap also closes the connection.
         let capped = CallOptions { answer_cap: Some(10), ..ask(ECHO) };
         let error = peer.call(ConnectionClass::Bulk, capped, &[0; 11]).await.unwrap_err();
         assert!(error.message().contains("at most 10"), "{error}");
@@ -80,7 +80,7 @@ fn a_long_answer_comes_in_parts_and_short_ones_pass_it() {
         let long = CallOptions { answer_cap: Some(whole.len()), ..ask(LONG) };
         tokio::join!(call(long, &line, &whole), call(ask(ECHO), b"short", b"short"));
         assert_eq!(*order.lock().unwrap(), [5, whole.len()]);
-        // Who has not asked for a longer answer does not take one.
+        // A caller that has not raised `answer_cap` rejects the large response.
         assert_eq!(client.call(ask(LONG), &line).await.unwrap_err().status(), Status::Limit);
         client.closed().await;
     });
