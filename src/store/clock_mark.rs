@@ -1,39 +1,39 @@
-//! Clock readings that a process leaves for the next process on the same machine, which adds
-//! the time between the two processes to the ledger's clock.
+//! Clock marks: readings that a process saves for its successor on the same machine. The successor
+//! uses them to advance the ledger clock by the downtime between the two processes.
 //!
-//! The file is never synced, so a write costs no more than a copy. The readings are only of use
-//! while the same kernel runs, and that kernel also has the unsynced pages.
+//! The file is never synced, so a write is only a memory copy. Syncing is unnecessary because the
+//! readings are valid only until the next reboot, and until then the page cache holds them.
 //!
-//! A mark that is torn, older than the log, or from before a restart of the machine is ignored.
-//! Then no time counts as passed between the two processes. For the same reason a file that is
-//! missing or cannot be written is no error.
+//! A mark is ignored if it is torn, older than the log, or from before a reboot. The downtime then
+//! counts as zero. For the same reason, a missing or unwritable file is not an error.
 
 use std::sync::Arc;
 
 use super::disk::{Disk, DiskFile};
 
-/// Name of the file.
 pub(super) const FILE: &str = "clock";
-/// Size of a mark, bytes: six numbers and their checksum.
+/// Encoded size of a mark: six `u64` fields and a CRC32C.
 const SIZE: usize = 6 * 8 + 4;
-/// Number of marks in the file. A new process does not overwrite the mark of the process before
-/// it, which is still needed until the log holds a stamp of the new process.
+/// The file has two slots, so that a process does not overwrite its predecessor's mark. That mark
+/// is needed until the log contains a timestamp from the new process.
 const SLOTS: u64 = 2;
 
-/// A reading of the clocks, with the time that the process had counted by then.
+/// A reading of the system clocks, paired with the elapsed time that the process had counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockMark {
-    /// Number of the run of the machine's clocks, see [`crate::base::Clock::run_id`].
+    /// Identifies the current boot of the machine. See [`crate::base::Clock::run_id`].
     pub run: u64,
-    /// Random number of the process, as in its stamps.
+    /// Random ID of the process. Its log timestamps carry the same ID.
     pub instance: u64,
-    /// Time that the process had counted since its start, ns. Its stamps carry the same sum in ms.
+    /// Elapsed time counted since the process started, in nanoseconds. Its log timestamps carry the
+    /// same total in milliseconds.
     pub sum_ns: u64,
-    /// Time from before the start of the process that its stamps had not yet included, ns.
+    /// Time from before the process started that its log timestamps did not yet include, in
+    /// nanoseconds.
     pub owed_ns: u64,
-    /// CLOCK_MONOTONIC, ns.
+    /// `CLOCK_MONOTONIC`, in nanoseconds.
     pub monotonic_ns: u64,
-    /// CLOCK_MONOTONIC_RAW, ns.
+    /// `CLOCK_MONOTONIC_RAW`, in nanoseconds.
     pub raw_ns: u64,
 }
 
@@ -66,7 +66,7 @@ impl ClockMark {
     }
 }
 
-/// The file of the clock marks. One process at a time.
+/// The file that stores clock marks. Only one process may use it at a time.
 #[derive(Debug)]
 pub struct ClockMarkFile {
     file: Arc<dyn DiskFile>,
@@ -75,8 +75,7 @@ pub struct ClockMarkFile {
 }
 
 impl ClockMarkFile {
-    /// Opens the file, or creates it if it is missing, and reads its marks. Returns `None` if
-    /// the file can be neither opened nor created.
+    /// Opens or creates the file and reads its marks. Returns `None` if both fail.
     pub fn open(disk: &dyn Disk) -> Option<ClockMarkFile> {
         let file = disk.open(FILE).or_else(|_| disk.create(FILE)).ok()?;
         let read = |slot: u64| {
@@ -88,8 +87,8 @@ impl ClockMarkFile {
         Some(ClockMarkFile { file, found, slot: 0 })
     }
 
-    /// Returns the last mark of the process with the number `boot`. From then on
-    /// [`ClockMarkFile::put`] does not overwrite that mark.
+    /// Returns the last mark written by the process with the ID `boot`. Later calls to
+    /// [`ClockMarkFile::put`] use the other slot, which preserves that mark.
     pub fn of(&mut self, boot: u64) -> Option<ClockMark> {
         let (slot, mark) = (0..)
             .zip(self.found)
@@ -98,10 +97,9 @@ impl ClockMarkFile {
         Some(mark)
     }
 
-    /// Writes `mark` in place of the last mark of this process.
+    /// Replaces this process's mark.
     pub fn put(&self, mark: &ClockMark) {
-        // A failed write leaves an older mark or a torn one. The next process recognises and
-        // ignores both.
+        // A failed write leaves a stale or torn mark. The next process detects and ignores both.
         let _ = self.file.write_at(self.slot * SIZE as u64, &mark.encode());
     }
 }

@@ -1,7 +1,7 @@
-//! Simulated disk in memory that fails as disks do: it loses unsynced data, tears writes,
-//! returns EIO, fills up and flips bits.
+//! In-memory disk with fault injection: lost unsynced data, torn writes, `EIO`, a full disk and bit
+//! flips.
 //!
-//! The seed and the order of the calls decide every failure, so a failing test is repeated from
+//! Faults depend only on the seed and the call sequence, so a failing test can be reproduced from
 //! its seed.
 
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use super::disk::{Disk, DiskFile};
 use crate::base::{Rng, SeededRng};
 
-/// Size of a sector, bytes. A power cut never tears a sector.
+/// Sector size, in bytes. Sector writes are atomic under power loss.
 const SECTOR: usize = 512;
 
 #[derive(Debug, Clone)]
@@ -73,14 +73,14 @@ fn name_change(names: &mut BTreeMap<String, usize>, change: &DirectoryChange) {
     }
 }
 
-/// Fault of one operation.
+/// A fault to inject into one operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskFault {
-    /// The power is cut during the operation, which may or may not take effect. No later
-    /// operation does.
+    /// Power fails during the operation, which may or may not take effect. All later operations
+    /// fail.
     PowerCut,
-    /// The operation fails with this errno. A failed sync also drops the data that it should
-    /// have written.
+    /// The operation fails with this errno. A failed sync also discards the data that it should
+    /// have persisted.
     Errno(i32),
 }
 
@@ -100,7 +100,7 @@ struct CrashDiskState {
     stalled_syncs: Option<u64>,
 }
 
-/// A simulated disk. Clones are the same disk.
+/// A simulated disk. Clones share the same state.
 #[derive(Debug, Clone)]
 pub struct CrashDisk(Arc<Mutex<CrashDiskState>>);
 
@@ -136,57 +136,57 @@ impl CrashDisk {
         self.0.lock().unwrap()
     }
 
-    /// Number of changing operations so far: writes, syncs and changes of names.
+    /// Returns the number of mutating operations so far: writes, syncs and directory changes.
     pub fn ops(&self) -> u64 {
         self.state().ops
     }
 
-    /// Number of syncs of a file so far.
+    /// Returns how many times the file `name` has been synced.
     pub fn syncs(&self, name: &str) -> u64 {
         let s = self.state();
         s.inodes[s.names[name]].syncs
     }
 
-    /// While the disk is stalled, each file sync blocks its thread.
+    /// Starts or stops a stall. During a stall, every file sync blocks.
     pub fn set_stalled(&self, is_stalled: bool) {
         self.state().stalled_syncs = is_stalled.then_some(0);
     }
 
-    /// Number of syncs that the current stall has blocked.
+    /// Returns the number of syncs blocked by the current stall.
     pub fn stalled_syncs(&self) -> u64 {
         self.state().stalled_syncs.unwrap_or(0)
     }
 
-    /// Plans a fault for the `n`-th changing operation from now, counted from 0.
+    /// Schedules a fault for the `n`-th mutating operation from now, counting from 0.
     pub fn plan(&self, n: u64, fault: DiskFault) {
         let mut s = self.state();
         let at = s.ops + n;
         s.faults.insert(at, fault);
     }
 
-    /// Cancels the planned faults.
+    /// Cancels all scheduled faults.
     pub fn forget_plans(&self) {
         self.state().faults.clear();
     }
 
-    /// Number of planned faults that have struck.
+    /// Returns the number of scheduled faults that have fired.
     pub fn hits(&self) -> u64 {
         self.state().hits
     }
 
-    /// Sets the total size that the files may have, bytes.
+    /// Sets the disk capacity, in bytes.
     pub fn set_capacity(&self, bytes: u64) {
         self.state().capacity = bytes;
     }
 
-    /// Total size of the files, bytes.
+    /// Returns the total size of all files, in bytes.
     pub fn used(&self) -> u64 {
         let s = self.state();
         s.names.values().map(|i| s.inodes[*i].current.len() as u64).sum()
     }
 
-    /// Cuts the power and turns it on again. Returns the disk as it is then: with all synced
-    /// data, any of the unsynced sectors, and the first few of the unsynced changes of names.
+    /// Simulates a power failure. The returned disk has all synced data, a random subset of the
+    /// unsynced sectors, and a random prefix of the unsynced directory changes.
     pub fn power_cycle(&self) -> CrashDisk {
         let mut s = self.state();
         s.off = true;
@@ -196,7 +196,7 @@ impl CrashDisk {
         for change in &s.pending_names[..kept] {
             name_change(&mut names, change);
         }
-        // Files without a name cannot be opened any more, so only files with a name are copied.
+        // Unlinked files can no longer be opened, so skip copying them.
         let mut inodes = vec![Inode::default(); s.inodes.len()];
         for inode in names.values() {
             inodes[*inode] = s.inodes[*inode].clone();
@@ -237,7 +237,7 @@ impl CrashDisk {
         next
     }
 
-    /// Cuts the power and turns it on again. None of the unsynced data has reached the medium.
+    /// Simulates a power failure that loses all unsynced data.
     pub fn only_synced(&self) -> CrashDisk {
         {
             let mut s = self.state();
@@ -247,14 +247,14 @@ impl CrashDisk {
         self.power_cycle()
     }
 
-    /// Returns this disk with a new seed for its random choices.
+    /// Reseeds the disk's RNG.
     pub fn with_chances(self, seed: u64) -> CrashDisk {
         self.state().rng = SeededRng::new(seed);
         self
     }
 
-    /// Kills the process but not the machine. Returns the disk as the next process finds it:
-    /// with all written data, synced or not. Open files of the old disk fail.
+    /// Simulates a process crash. The returned disk keeps all written data, synced or not. I/O
+    /// through the old disk's open files fails.
     pub fn kill_process(&self) -> CrashDisk {
         let mut s = self.state();
         s.off = true;
@@ -270,7 +270,7 @@ impl CrashDisk {
         next
     }
 
-    /// Returns another disk with the same files, all of them durable.
+    /// Returns an independent copy of the disk in which all files are durable.
     pub fn copy(&self) -> CrashDisk {
         let next = CrashDisk::new(1);
         for name in self.list().unwrap() {
@@ -305,14 +305,14 @@ impl CrashDisk {
         s.durable_names.remove(name);
     }
 
-    /// Flips one bit of a file on the medium.
+    /// Durably flips one bit of a file.
     pub fn flip(&self, name: &str, bit: u64) {
         let mut bytes = self.content(name);
         bytes[(bit / 8) as usize] ^= 1 << (bit % 8);
         self.put(name, &bytes);
     }
 
-    /// Counts a changing operation. Returns the errno of the fault that is planned for it, if any.
+    /// Counts a mutating operation. Returns the errno scheduled for it, if any.
     fn strike(s: &mut CrashDiskState) -> io::Result<Option<i32>> {
         if s.off {
             return Err(power_is_off());
@@ -328,14 +328,14 @@ impl CrashDisk {
             Some(DiskFault::PowerCut) => {
                 s.hits += 1;
                 s.off = true;
-                // Half of the time, the operation had reached the disk and takes effect.
+                // With probability 1/2, the operation reaches the disk before the power fails.
                 if s.rng.below(2) == 0 { Err(power_is_off()) } else { Ok(None) }
             }
         }
     }
 
-    /// Result of an operation that took effect. After a power cut during the operation, its
-    /// caller gets an error all the same.
+    /// Returns the result of an operation that took effect. If power failed during the operation,
+    /// the caller still gets an error.
     fn answer(s: &CrashDiskState) -> io::Result<()> {
         if s.off { Err(power_is_off()) } else { Ok(()) }
     }
@@ -473,8 +473,8 @@ impl DiskFile for CrashFile {
         }
         let mut s = self.disk.state();
         if let Some(errno) = CrashDisk::strike(&mut s)? {
-            // As on ext4, a failed sync marks the pages clean. A second sync would succeed
-            // without writing them.
+            // As on ext4, a failed sync marks the pages clean, so a retry succeeds without writing
+            // them.
             s.inodes[self.inode].pending.clear();
             return Err(io::Error::from_raw_os_error(errno));
         }

@@ -1,13 +1,25 @@
-//! The data directory: checks whose it is, locks it, and refuses it if its data was lost or
-//! replaced.
+//! Data directory identity, locking and loss detection.
 //!
-//! The identity file is written first and completed last. This tells a directory whose creation
-//! was interrupted from one that has lost its files.
+//! A node that restarts with a wiped, rolled-back or foreign directory has lost state that it
+//! already acknowledged. It must refuse to start, but a first start must still be able to create
+//! the directory. Two records distinguish these cases:
 //!
-//! A marker beside the directory (`.NAME.tenure` in its parent) records that the directory was
-//! created and how often it has been opened. With the marker, a directory that was wiped or
-//! replaced by an older copy is refused. If the parent cannot be written, the directory is
-//! *unmarked*: see [`DataDir::is_marked`].
+//! - The *identity file* holds the cluster ID, the node ID, a random directory ID and an open
+//!   counter. Creation writes it first, then creates the other files, and finally sets its
+//!   `complete` flag. An incomplete identity therefore means that creation was interrupted and can
+//!   safely restart. Data files without an identity mean data loss. The log and the database also
+//!   store the directory ID, so files from another directory are detected.
+//! - The *marker* is a copy of the identity in the parent directory (`.NAME.tenure`), where it
+//!   survives a wipe or restore of the directory itself. If the marker exists, the directory is
+//!   rejected when it is missing or empty, has a different ID, or has a lower open counter.
+//!
+//! Each open increments the counter and atomically replaces the identity file, then the marker. A
+//! crash can leave the marker behind the identity file but never ahead of it, so a crash is never
+//! mistaken for a rollback. The counter cannot detect a restored copy that was taken after the most
+//! recent open. An exclusive file lock on the directory prevents concurrent use.
+//!
+//! If the parent directory is not writable, the directory is *unmarked* and the marker checks do
+//! not apply. See [`DataDir::is_marked`].
 
 use crate::base::mutant::mutant;
 use std::io::ErrorKind;
@@ -24,29 +36,29 @@ use crate::base::codec::{self, Decode, Encode};
 use crate::base::{Error, NodeId, Result, Rng, Status, SystemRng, process};
 
 const IDENTITY: &str = "identity";
-/// Longest identity file, bytes, including the envelope's header.
+/// Maximum size of the identity file, in bytes, including the envelope header.
 const IDENTITY_CAP: u64 = 4096;
-/// The longest cluster id, in bytes.
+/// Maximum length of a cluster ID, in bytes.
 const CLUSTER_ID_MAX: usize = 255;
 
 /// Identity of a data directory, as stored in its identity file and in its marker.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct DirectoryIdentity {
-    /// Id of the cluster that the directory belongs to.
+    /// ID of the cluster that owns the directory.
     pub cluster_id: String,
-    /// Id of the node that the directory belongs to.
+    /// ID of the node that owns the directory.
     pub node_id: String,
-    /// Random id, drawn when the directory was created. The log and the database carry it too.
+    /// Random ID generated when the directory was created. Also stored in the log and the database.
     pub disk_id: u128,
-    /// Always 0. The ledger in the directory counts its recoveries itself.
+    /// Always 0. The ledger keeps its own recovery count.
     pub generation: u64,
     /// Number of times that the directory has been opened.
     pub opens: u64,
-    /// Set when all files of the directory have been created.
+    /// Whether all of the directory's initial files have been created.
     pub complete: bool,
 }
 
-/// An open data directory. No other process or node can open it until this is dropped.
+/// An open data directory. No other process or node can open it until this value is dropped.
 #[derive(Debug)]
 pub struct DataDir {
     disk: Arc<dyn Disk>,
@@ -56,7 +68,7 @@ pub struct DataDir {
     marked: bool,
 }
 
-/// The directory, locked until dropped.
+/// An exclusive lock on the directory, released on drop.
 #[derive(Debug)]
 struct DirectoryLock {
     /// Closes the descriptor in forked children, which would otherwise keep the directory
@@ -69,8 +81,8 @@ struct DirectoryLock {
 
 impl DirectoryLock {
     fn new(path: &Path) -> Result<DirectoryLock> {
-        // The lock has a descriptor of its own. It ends when the [`DataDir`] is dropped, even
-        // if files of the directory are still open.
+        // Use a dedicated descriptor, so that dropping the `DataDir` releases the lock even if
+        // files in the directory are still open.
         let disk = OsDisk::open(path)
             .map_err(|e| Error::io(format_args!("opening {}", path.display()), &e))?;
         let locking = |e: &std::io::Error| Error::io(format_args!("locking {}", path.display()), e);
@@ -95,8 +107,8 @@ impl DirectoryLock {
 
 impl Drop for DirectoryLock {
     fn drop(&mut self) {
-        // Closing the descriptor is not enough: a child that was forked at the wrong moment has
-        // a copy of it.
+        // Unlock explicitly. Closing is not enough, because a concurrently forked child may hold a
+        // copy of the descriptor. The generation check keeps a child from unlocking for its parent.
         if process::check_generation(self.generation).is_ok()
             && let Err(error) = self.disk.dir().and_then(std::fs::File::unlock)
         {
@@ -105,31 +117,30 @@ impl Drop for DirectoryLock {
     }
 }
 
-/// Cluster and node that open a data directory.
+/// The cluster and node that are opening a data directory.
 #[derive(Clone, Copy, Debug)]
 pub struct DirectoryOwner<'a> {
-    /// Id of the cluster.
+    /// Cluster ID.
     pub cluster_id: &'a str,
-    /// Id of the node; `None` takes the id in the directory, or a random one for a new directory.
+    /// Node ID. `None` uses the stored ID, or generates a random one for a new directory.
     pub node_id: Option<&'a NodeId>,
-    /// Allows a directory to be created if it does not exist or is empty, and has no marker.
+    /// Whether to initialize the directory if it is missing or empty, and has no marker.
     pub create: bool,
 }
 
-/// Function that creates the first files of a new directory, given its disk and its random id.
+/// Creates the initial files of a new data directory, given its disk and its random ID.
 pub type DirectoryCreationHook<'a> = &'a mut dyn FnMut(&Arc<dyn Disk>, u128) -> Result<()>;
 
 impl DataDir {
-    /// Opens the data directory at `path`. Creates the directory if it has never existed and
-    /// `owner.create` allows that.
-    ///
-    /// `fill` is called for a new directory.
+    /// Opens and locks the data directory at `path`. If the directory has never existed and
+    /// `owner.create` is set, creates it and calls `fill` to populate it.
     ///
     /// # Errors
-    /// [`Status::DataLost`], [`Status::DataCorrupt`], [`Status::DataForeign`],
-    /// [`Status::DataVersion`], each naming the file; [`Status::DataLocked`] when another
-    /// process or node has the directory open, [`Status::InvalidArgument`] for a path or
-    /// permissions that cannot be used, [`Status::Io`], or the error of `fill`.
+    /// - [`Status::DataLost`], [`Status::DataCorrupt`], [`Status::DataForeign`] or
+    ///   [`Status::DataVersion`], each naming the file.
+    /// - [`Status::DataLocked`] if another process or node has the directory open.
+    /// - [`Status::InvalidArgument`] for an unusable path or unsafe permissions.
+    /// - [`Status::Io`], or an error from `fill`.
     pub fn open(
         path: &Path,
         owner: &DirectoryOwner<'_>,
@@ -158,11 +169,12 @@ impl DataDir {
         Ok(DataDir { _lock: Some(lock), ..opened })
     }
 
-    /// Opens the data directory at `path` to look at it, whoever owns it. It is locked and checked
-    /// as by [`DataDir::open`], but nothing is written: changes of its files stay in memory.
+    /// Opens the data directory at `path` for inspection, regardless of its owner. Locks it and
+    /// validates its identity like [`DataDir::open`], but never writes to disk: all changes stay in
+    /// memory.
     ///
     /// # Errors
-    /// As [`DataDir::open`].
+    /// Same as [`DataDir::open`].
     pub fn inspect(path: &Path) -> Result<DataDir> {
         let (parent, name) = locate(path)?;
         let path = parent.join(&name);
@@ -187,8 +199,8 @@ impl DataDir {
         Ok(DataDir { _lock: Some(lock), ..opened })
     }
 
-    /// Does the work of [`DataDir::open`] for a directory that exists and is locked. `beside`
-    /// is the parent directory, which holds the marker.
+    /// Implements [`DataDir::open`] for a directory that already exists and is locked. `beside` is
+    /// the parent directory, which holds the marker.
     pub(super) fn open_on(
         disk: Arc<dyn Disk>,
         beside: &dyn Disk,
@@ -241,8 +253,8 @@ impl DataDir {
                 }
                 identity
             }
-            // The directory is empty, or its creation was interrupted before anything could be
-            // stored in it. It is created anew.
+            // Without a complete identity, the directory must be empty or left over from an
+            // interrupted creation. It then holds no data and can be initialized from scratch.
             unfinished => {
                 if unfinished.is_none()
                     && let Some(stranger) = names.iter().find(|n| !is_scrap(n))
@@ -282,15 +294,15 @@ impl DataDir {
         };
         identity.opens += 1;
         if let Err(error) = write_identity(disk.as_ref(), IDENTITY, &identity) {
-            // A node whose disk is full has to start again: the reserve is for that.
+            // A node must be able to restart on a full disk, so free the ballast and retry.
             if !is_space(error.os_errno()) || disk.remove(BALLAST).is_err() {
                 return Err(error);
             }
             tracing::warn!(directory = %disk.path().display(), %error, "the reserve is used to open the data directory");
             write_identity(disk.as_ref(), IDENTITY, &identity)?;
         }
-        // The marker is written after the identity file. A crash between the two leaves an
-        // older marker, which is accepted, and never a newer one.
+        // Write the marker after the identity file. A crash in between leaves an older marker,
+        // which is accepted. A newer marker would look like a rollback.
         let marked = match write_identity(beside, &marker_name(name), &identity) {
             Ok(()) => true,
             Err(e)
@@ -314,13 +326,13 @@ impl DataDir {
         &self.identity
     }
 
-    /// Returns the disk with the files of the directory.
+    /// Returns the [`Disk`] that gives access to the directory's files.
     pub fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
     }
 
-    /// Returns whether the parent directory holds the marker. Without a marker, a wiped
-    /// directory is taken for a new one, unless `data_dir_create` is off.
+    /// Returns whether the parent directory holds the marker. Without it, a wiped directory is
+    /// mistaken for a new one, unless `data_dir_create` is off.
     pub fn is_marked(&self) -> bool {
         self.marked
     }
@@ -330,19 +342,19 @@ fn marker_name(name: &str) -> String {
     format!(".{name}.tenure")
 }
 
-/// Returns whether `name` is a file of a data directory.
+/// Returns whether `name` is one of the files that Tenure keeps in a data directory.
 fn is_ours(name: &str) -> bool {
     [IDENTITY, super::state::FILE, BALLAST, super::clock_mark::FILE].contains(&name)
         || name.starts_with("wal")
 }
 
-/// Returns whether a directory with the file `name` still counts as empty. This holds for the
-/// file system's `lost+found`, and for a first identity file that was never renamed into place.
+/// Returns whether `name` is ignored when deciding if a directory is empty: `lost+found`, or an
+/// initial identity file that was never renamed into place.
 fn is_scrap(name: &str) -> bool {
     name == "lost+found" || name == format!("{IDENTITY}.new")
 }
 
-/// Splits `path` into its parent directory, without symbolic links, and its name there.
+/// Splits `path` into its canonical parent directory and its final component.
 fn locate(path: &Path) -> Result<(PathBuf, String)> {
     let not_usable =
         |why: &str| Error::invalid("data_dir", format_args!("{}: {why}", path.display()));
@@ -369,8 +381,8 @@ fn locate(path: &Path) -> Result<(PathBuf, String)> {
     Ok((parent.to_owned(), name.to_owned()))
 }
 
-/// Refuses a directory that other users can write to, or that belongs to a user other than this
-/// one and root.
+/// Rejects a directory that is group- or world-writable, or whose owner is neither the current user
+/// nor root.
 fn check_permissions(disk: &OsDisk) -> Result<()> {
     let failed = |e: std::io::Error| {
         Error::io(format_args!("reading the permissions of {}", disk.path().display()), &e)
@@ -382,8 +394,7 @@ fn check_permissions(disk: &OsDisk) -> Result<()> {
     if found.mode() & 0o022 != 0 {
         return refuse(format!("mode {:03o} lets others write there", found.mode() & 0o777));
     }
-    // The owner of `/proc/self` is the user id that files of this process get, in any user
-    // namespace.
+    // In any user namespace, `/proc/self` has the same owner as the files this process creates.
     let us = std::fs::metadata("/proc/self")
         .map_err(|e| Error::io("reading /proc/self, which has to be mounted", &e))?
         .uid();
@@ -578,7 +589,7 @@ mod tests {
         DataDir::open(&other, &owner(), &mut SeededRng::new(2), &mut fill).unwrap();
         std::fs::copy(other.join("identity"), path.join("identity")).unwrap();
         refused(&path, &owner(), Status::DataForeign, "identity");
-        // A directory that is moved as a whole is accepted, and gets a marker at its new place.
+        // A directory that is moved intact is accepted, and gets a marker at its new location.
         let moved = temporary.path().join("moved");
         std::fs::rename(&other, &moved).unwrap();
         assert!(open(&moved, &DirectoryOwner { create: false, ..owner() }).unwrap().is_marked());
@@ -620,7 +631,7 @@ mod tests {
         beside.set_capacity(beside.used());
         assert_eq!(open().unwrap().identity().opens, first.opens + 1);
         assert!(!disk.list().unwrap().contains(&BALLAST.to_owned()));
-        // The space of the reserve is there for the next start.
+        // The space freed from the ballast also suffices for the next start.
         assert_eq!(open().unwrap().identity().opens, first.opens + 2);
     }
 
@@ -651,7 +662,7 @@ mod tests {
                         && disk.list().unwrap().contains(&"wal-1".to_owned())
                 );
                 made_again += u32::from(first.is_err() && second.identity().opens == 1);
-                // From then on the directory is never created again.
+                // Once complete, the directory is never recreated.
                 let third = open(&disk.power_cycle(), &beside.power_cycle()).unwrap();
                 assert_eq!(third.identity().disk_id, second.identity().disk_id);
                 if hits == 0 {

@@ -1,5 +1,4 @@
-//! Access to the files of one directory. [`Disk`] is a trait, so that tests can use a disk that
-//! fails.
+//! File access within one directory. [`Disk`] is a trait so that tests can inject disk faults.
 
 #![allow(unsafe_code)]
 
@@ -16,101 +15,101 @@ use std::sync::Arc;
 use crate::base::descriptor::Descriptor;
 use crate::base::timekeeping::assert_may_sync;
 
-/// An open file. Any thread may use it: each call names the position.
+/// An open file. All I/O is positional, so threads can share it.
 pub trait DiskFile: Send + Sync + Debug {
-    /// Returns the length of the file, bytes.
+    /// Returns the file size, in bytes.
     ///
     /// # Errors
-    /// The operating system's error.
+    /// Any OS error.
     fn len(&self) -> io::Result<u64>;
 
     /// Returns whether the file is empty.
     ///
     /// # Errors
-    /// As [`DiskFile::len`].
+    /// Same as [`DiskFile::len`].
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
 
-    /// Fills `into` with the bytes of the file from `offset` on.
+    /// Reads exactly `into.len()` bytes at `offset`.
     ///
     /// # Errors
-    /// [`ErrorKind::UnexpectedEof`] past the end, otherwise the operating system's error.
+    /// [`ErrorKind::UnexpectedEof`] if the read extends past the end of the file, or any OS error.
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()>;
 
     /// Writes all of `bytes` at `offset`. Durable only after [`DiskFile::sync`].
     ///
     /// # Errors
-    /// The operating system's error. It is then unknown how much was written.
+    /// Any OS error. An unknown number of bytes may have been written.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Cuts or extends the file; new bytes read as zero.
+    /// Truncates or extends the file. New bytes read as zero.
     ///
     /// # Errors
-    /// The operating system's error.
+    /// Any OS error.
     fn set_len(&self, len: u64) -> io::Result<()>;
 
-    /// Makes all earlier writes and the length of the file durable (`fdatasync`).
+    /// Makes all earlier writes and the file size durable (`fdatasync`).
     ///
     /// # Errors
-    /// The operating system's error. The writes since the last successful sync may then be durable
-    /// or lost. A second call proves nothing, because the kernel may have dropped the pages.
+    /// Any OS error. Writes since the last successful sync may or may not be durable. A successful
+    /// retry proves nothing, because the kernel may have discarded the dirty pages.
     fn sync(&self) -> io::Result<()>;
 }
 
-/// A directory of files. A name is a single path component.
+/// A flat directory of files. Each file name is a single path component.
 pub trait Disk: Send + Sync + Debug {
-    /// Opens a regular file that exists, for reading and writing.
+    /// Opens an existing regular file for reading and writing.
     ///
     /// # Errors
-    /// [`ErrorKind::NotFound`], or the operating system's error; a symbolic link is refused.
+    /// [`ErrorKind::NotFound`], or any other OS error. Symbolic links are rejected.
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
 
-    /// Creates a file that does not exist. Its name is durable only after [`Disk::sync_dir`].
+    /// Creates a new file. Its directory entry is durable only after [`Disk::sync_dir`].
     ///
     /// # Errors
-    /// [`ErrorKind::AlreadyExists`], or the operating system's error.
+    /// [`ErrorKind::AlreadyExists`], or any other OS error.
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
 
-    /// Renames a file and replaces `to`. Durable only after [`Disk::sync_dir`].
+    /// Renames a file, replacing `to` if it exists. Durable only after [`Disk::sync_dir`].
     ///
     /// # Errors
-    /// The operating system's error.
+    /// Any OS error.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
     /// Removes a file. Durable only after [`Disk::sync_dir`].
     ///
     /// # Errors
-    /// The operating system's error.
+    /// Any OS error.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Returns the names in the directory, sorted.
+    /// Returns the names of the directory's entries, sorted.
     ///
     /// # Errors
-    /// The operating system's error.
+    /// Any OS error.
     fn list(&self) -> io::Result<Vec<String>>;
 
-    /// Makes creations, renames and removals durable.
+    /// Makes earlier file creations, renames and removals durable.
     ///
     /// # Errors
-    /// The operating system's error.
+    /// Any OS error.
     fn sync_dir(&self) -> io::Result<()>;
 
-    /// Returns the free space for files of the directory, bytes.
+    /// Returns the space available on the directory's file system, in bytes.
     ///
     /// # Errors
-    /// The operating system's error.
+    /// Any OS error.
     fn free_bytes(&self) -> io::Result<u64>;
 
-    /// Path of the directory, for messages.
+    /// Returns the directory's path, for use in messages.
     fn path(&self) -> &Path;
 }
 
-/// Replaces the content of a file as a whole, or creates the file. After a crash at any moment
-/// the file has either the old or the new content.
+/// Atomically creates or replaces a file. After a crash at any point, the file has either its old
+/// or its new content.
 ///
 /// # Errors
-/// The operating system's error.
+/// Any OS error.
 pub fn replace(disk: &dyn Disk, name: &str, bytes: &[u8]) -> io::Result<()> {
     let temporary = format!("{name}.new");
     match disk.remove(&temporary) {
@@ -125,10 +124,10 @@ pub fn replace(disk: &dyn Disk, name: &str, bytes: &[u8]) -> io::Result<()> {
     disk.sync_dir()
 }
 
-/// Reads all of a small file. A file longer than `cap` bytes is refused unread.
+/// Reads a whole file of at most `cap` bytes. A larger file is rejected without being read.
 ///
 /// # Errors
-/// [`ErrorKind::FileTooLarge`], or the operating system's error.
+/// [`ErrorKind::FileTooLarge`], or any OS error.
 pub fn read_all(disk: &dyn Disk, name: &str, cap: u64) -> io::Result<Vec<u8>> {
     let file = disk.open(name)?;
     let len = file.len()?;
@@ -143,9 +142,9 @@ pub fn read_all(disk: &dyn Disk, name: &str, cap: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// A directory of the operating system. Files are opened relative to it, never through a symbolic
-/// link, with mode 0600, closed on `exec`, and never as one of the descriptors 0 to 2, which belong
-/// to the host.
+/// A [`Disk`] backed by a real directory. Files are opened relative to the directory descriptor,
+/// with mode 0600 and close-on-exec, and without following symbolic links. They never use
+/// descriptors 0 to 2, which belong to the host.
 #[derive(Debug)]
 pub struct OsDisk {
     dir: Descriptor,
@@ -156,27 +155,27 @@ impl OsDisk {
     /// Opens an existing directory.
     ///
     /// # Errors
-    /// The operating system's error; a symbolic link is refused.
+    /// Any OS error. A symbolic link is rejected.
     pub fn open(path: &Path) -> io::Result<OsDisk> {
         let name = c_string(path.as_os_str().as_bytes())?;
         let flags = libc::O_RDONLY | libc::O_DIRECTORY | libc::O_NOFOLLOW | libc::O_CLOEXEC;
-        // SAFETY: the name is NUL-terminated and lives through the call.
+        // SAFETY: `name` is NUL-terminated and outlives the call.
         let dir = unsafe { take(libc::open(name.as_ptr(), flags)) }?;
         Ok(OsDisk { dir: Descriptor::new(File::from(dir))?, path: path.to_owned() })
     }
 
-    /// Returns the open directory.
+    /// Returns the directory's file handle.
     ///
     /// # Errors
-    /// As [`Descriptor::get`].
+    /// Same as [`Descriptor::get`].
     pub fn dir(&self) -> io::Result<&File> {
         self.dir.get()
     }
 
-    /// Opens a file that is only used as a lock, and creates it if it is missing.
+    /// Opens or creates a lock file. The caller takes the lock.
     ///
     /// # Errors
-    /// The operating system's error.
+    /// Any OS error.
     pub fn lock_file(&self, name: &str) -> io::Result<File> {
         self.file(name, libc::O_CREAT)
     }
@@ -206,27 +205,27 @@ fn c_string(bytes: &[u8]) -> io::Result<CString> {
         .map_err(|_| io::Error::new(ErrorKind::InvalidInput, "the path holds a NUL byte"))
 }
 
-/// Takes ownership of the descriptor that a system call returned. A descriptor from 0 to 2 is
-/// replaced by a higher one, because those numbers belong to the host.
+/// Takes ownership of a descriptor returned by a system call. Descriptors 0 to 2 belong to the
+/// host, so such a descriptor is moved to a higher number.
 ///
 /// # Safety
-/// `fd` is negative with `errno` set, or an open descriptor that nobody owns.
+/// `fd` must be negative with `errno` set, or an open descriptor with no other owner.
 unsafe fn take(fd: libc::c_int) -> io::Result<OwnedFd> {
     if fd < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the caller's contract.
+    // SAFETY: the caller guarantees that `fd` is open and has no other owner.
     let owned = unsafe { OwnedFd::from_raw_fd(fd) };
     if fd > 2 {
         return Ok(owned);
     }
-    // SAFETY: duplicates a live descriptor; the copy is owned at once and the original closed on
+    // SAFETY: `owned` is open. The duplicate gets an owner below, and the original is closed on
     // return.
     let moved = unsafe { libc::fcntl(owned.as_raw_fd(), libc::F_DUPFD_CLOEXEC, 3) };
     if moved < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: as above.
+    // SAFETY: `moved` is a new, open descriptor with no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(moved) })
 }
 
@@ -307,8 +306,7 @@ impl DiskFile for OsFile {
         let file = self.0.get()?;
         let old = file.metadata()?.len();
         if len > old {
-            // Allocates the blocks too, so that a lack of space shows now and not at a later
-            // write.
+            // Preallocate the blocks, so that a full disk is reported now and not by a later write.
             // SAFETY: the descriptor is open.
             match done(unsafe {
                 libc::fallocate(file.as_raw_fd(), 0, old as libc::off_t, (len - old) as libc::off_t)
@@ -363,22 +361,21 @@ mod tests {
 
     #[test]
     fn descriptors_of_the_host_are_not_taken() {
-        // Runs in a child process, so that this process keeps its own descriptors.
+        // Use a child process, so that the test process keeps its own descriptors.
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().to_owned();
-        // SAFETY: the child makes system calls and short allocations only, then leaves without
-        // handlers.
+        // SAFETY: the child only makes system calls and small allocations, then calls `_exit`.
         let child = unsafe { libc::fork() };
         if child == 0 {
             // SAFETY: closes the child's own standard input.
             unsafe { libc::close(0) };
             let safe = OsDisk::open(&path)
                 .is_ok_and(|disk| disk.dir().is_ok_and(|dir| dir.as_raw_fd() > 2));
-            // SAFETY: asks about a closed descriptor; leaves without handlers.
+            // SAFETY: `F_GETFD` is harmless on a closed descriptor, and `_exit` runs no handlers.
             unsafe { libc::_exit(i32::from(!(safe && libc::fcntl(0, libc::F_GETFD) == -1))) };
         }
         let mut code = -1;
-        // SAFETY: waits for the child just made.
+        // SAFETY: `child` is the process forked above, and `code` is writable.
         unsafe { libc::waitpid(child, &mut code, 0) };
         assert_eq!(code, 0);
     }

@@ -1,13 +1,14 @@
-//! Durable storage of a node: the data directory, the write-ahead log, and the database of
-//! snapshots and small values.
+//! A node's durable storage: the data directory, the write-ahead log (WAL), and a database for
+//! snapshots and metadata.
 //!
-//! Three rules hold in every file here:
-//! - Nothing is created where data should exist. A file that is missing, empty, foreign, old or
-//!   damaged is refused by an error that names the file.
-//! - Every stored value carries a checksum of this library, whatever the layer below promises.
-//! - The first failed write or sync ends a store for good. The writes in progress may be
-//!   durable or lost, and only opening the store again can tell. A refusal for lack of space
-//!   does not end it.
+//! Every module here follows three rules:
+//! - Never recreate data that should exist. A missing, empty, foreign, stale or corrupt file is
+//!   rejected with an error that names the file.
+//! - Every stored value carries this library's own checksum, regardless of what the underlying
+//!   layer guarantees.
+//! - The first failed write or sync poisons a store permanently. In-progress writes may or may not
+//!   be durable, and only reopening the store reveals which. A write that is rejected for lack of
+//!   space does not poison the store.
 
 mod clock_mark;
 #[cfg(any(test, tenure_fuzz))]
@@ -35,76 +36,76 @@ pub use state::RedbState;
 pub use sync_times::SyncTimes;
 pub use wal::{Wal, WalRecovery};
 
-/// A durable sequence of records with consecutive indexes. One thread at a time.
+/// A durable sequence of records with consecutive indexes. Used by one thread at a time.
 pub trait LogStore: Send {
-    /// Writes records with the indexes `first_index`, `first_index + 1`, …. `first_index` must
-    /// be [`LogStore::last_index`] + 1. On return the records survive the end of the process.
-    /// After [`LogStore::sync`] they also survive a crash of the machine.
+    /// Appends `records` at consecutive indexes starting at `first_index`, which must be
+    /// [`LogStore::last_index`] + 1. On return the records survive a process crash. After
+    /// [`LogStore::sync`] they also survive a machine crash.
     ///
     /// # Errors
-    /// [`crate::base::Status::Limit`] when a record is longer than the store allows or
-    /// there is no space. The log is then unchanged and stays usable, unless the batch was
-    /// larger than [`LogStore::max_batch`]. [`crate::base::Status::Io`] when writing failed.
-    /// Every later call then fails with [`crate::base::Status::Poisoned`].
+    /// - [`crate::base::Status::Limit`] if a record is too large or the disk is full. The log is
+    ///   unchanged and remains usable, unless the batch exceeded [`LogStore::max_batch`].
+    /// - [`crate::base::Status::Io`] if the write failed. Every later call then fails with
+    ///   [`crate::base::Status::Poisoned`].
     fn append(&mut self, first_index: u64, records: &[&[u8]]) -> Result<()>;
 
-    /// Makes everything appended durable: at most one `fdatasync`, none when there is nothing new.
+    /// Makes all appended records durable with one `fdatasync`, or none if nothing is unsynced.
     ///
     /// # Errors
     /// [`crate::base::Status::Io`]. Every later call then fails with
-    /// [`crate::base::Status::Poisoned`]. Records appended since the last successful sync may
-    /// or may not be there when the log is opened again.
+    /// [`crate::base::Status::Poisoned`]. Records appended since the last successful sync may or
+    /// may not be present when the log is reopened.
     fn sync(&mut self) -> Result<()>;
 
-    /// As [`LogStore::sync`], but leaves a short write for the next call of it, which should follow
-    /// once callers have their answers. Without that write the log cannot tell damage in these
-    /// records from an interrupted write.
+    /// Like [`LogStore::sync`], but defers writing the sync marker to the next `sync` call, which
+    /// should follow once the records have been acknowledged. Until the marker is written,
+    /// recovery cannot distinguish corruption in these records from a torn write.
     ///
     /// # Errors
-    /// As [`LogStore::sync`].
+    /// Same as [`LogStore::sync`].
     fn sync_data(&mut self) -> Result<()> {
         self.sync()
     }
 
-    /// Removes the records up to `index`, which are no longer needed. Durable on return. A
-    /// segment that holds no other records is reused for a later segment.
+    /// Removes all records up to and including `index`. Durable on return. Segments that hold only
+    /// purged records are recycled.
     ///
     /// # Errors
-    /// As [`LogStore::append`].
+    /// Same as [`LogStore::append`].
     fn purge_upto(&mut self, index: u64) -> Result<()>;
 
-    /// Calls `each` with the records in `range`, in order.
+    /// Calls `each` for every record in `range`, in order.
     ///
     /// # Errors
-    /// [`crate::base::Status::Internal`] for a range that is not completely in the log,
-    /// [`crate::base::Status::DataCorrupt`], [`crate::base::Status::Io`], or the error of `each`.
+    /// [`crate::base::Status::Internal`] if part of the range is outside the log,
+    /// [`crate::base::Status::DataCorrupt`], [`crate::base::Status::Io`], or an error from `each`.
     fn read(
         &self,
         range: RangeInclusive<u64>,
         each: &mut dyn FnMut(u64, &[u8]) -> Result<()>,
     ) -> Result<()>;
 
-    /// Index of the oldest record, or the next index when there is none.
+    /// Returns the index of the oldest record, or the next index to append if the log is empty.
     fn first_index(&self) -> u64;
 
-    /// Index of the newest record; one less than [`LogStore::first_index`] when there is none.
+    /// Returns the index of the newest record, or [`LogStore::first_index`] - 1 if the log is
+    /// empty.
     fn last_index(&self) -> u64;
 
-    /// Size of the largest batch that is appended as a whole or not at all, in bytes of
-    /// records. If space runs out, a part of a larger batch may be written, which ends the log.
-    /// A single record of any length is written as a whole or not at all.
+    /// Returns the maximum batch size, in record bytes, for which an append is all-or-nothing when
+    /// the disk fills up. A larger batch may be partially written, which poisons the log. A single
+    /// record is all-or-nothing regardless of its size.
     fn max_batch(&self) -> usize;
 
-    /// Returns the preparation of the next segment, or `None` when the segment is ready or
-    /// being made. Another thread may run the preparation while the log is in use. An append
-    /// that needs the segment before that makes it itself.
+    /// Returns a task that preallocates the next segment, or `None` if that segment is ready or
+    /// already being created. The task may run on another thread while the log is in use. If an
+    /// append needs the segment first, the append creates it.
     fn upkeep(&mut self) -> Option<wal::SegmentPreparation>;
 
-    /// Closes the log and records that it was closed in good order. Nothing can be appended
-    /// afterwards.
+    /// Closes the log and records a clean shutdown. Later appends fail.
     ///
     /// # Errors
-    /// As [`LogStore::append`] and [`LogStore::sync`].
+    /// Same as [`LogStore::append`] and [`LogStore::sync`].
     fn close(&mut self) -> Result<()>;
 }
 
@@ -113,28 +114,28 @@ pub trait LogStore: Send {
 pub struct SnapshotHead {
     /// Index of the last log entry that the snapshot includes.
     pub index: u64,
-    /// Replicated clock at that index, ms.
+    /// Replicated clock at that index, in milliseconds.
     pub clock_ms: u64,
 }
 
-/// Store of the newest snapshot and of small values by key. Any thread may call any method.
+/// Stores the latest snapshot and small key-value metadata. Thread-safe.
 pub trait StateStore: Send + Sync {
-    /// Calls `each` with the parts of the newest snapshot, in order. Returns the position of
-    /// the snapshot, or `None` if there is no snapshot.
+    /// Calls `each` for every chunk of the latest snapshot, in order. Returns the snapshot's log
+    /// position, or `None` if there is no snapshot.
     ///
     /// # Errors
-    /// [`crate::base::Status::DataCorrupt`], [`crate::base::Status::Io`], or the error of `each`.
+    /// [`crate::base::Status::DataCorrupt`], [`crate::base::Status::Io`], or an error from `each`.
     fn load_snapshot(
         &self,
         each: &mut dyn FnMut(&[u8]) -> Result<()>,
     ) -> Result<Option<SnapshotHead>>;
 
-    /// Replaces the stored snapshot. Durable on return. On an error the old snapshot stays.
-    /// `values` are stored in the same commit.
+    /// Replaces the snapshot and stores `values`, in one transaction. Durable on return. On error
+    /// the old snapshot is kept.
     ///
     /// # Errors
-    /// [`crate::base::Status::Limit`] for lack of space, [`crate::base::Status::Io`], or an
-    /// error in `parts`.
+    /// [`crate::base::Status::Limit`] if the disk is full, [`crate::base::Status::Io`], or an error
+    /// from `parts`.
     fn save_snapshot(
         &self,
         head: SnapshotHead,
@@ -142,34 +143,33 @@ pub trait StateStore: Send + Sync {
         values: &[(&str, &[u8])],
     ) -> Result<()>;
 
-    /// Returns the value of a key, or `None` if the key has none.
+    /// Returns the value of `key`, or `None` if it is not set.
     ///
     /// # Errors
     /// [`crate::base::Status::DataCorrupt`], [`crate::base::Status::Io`].
     fn get_meta(&self, key: &str) -> Result<Option<Vec<u8>>>;
 
-    /// Sets the values of these keys in one commit; durable on return. On an error all old values
-    /// stay.
+    /// Stores `values` in one transaction. Durable on return. On error all old values are kept.
     ///
     /// # Errors
-    /// [`crate::base::Status::Limit`] for lack of space, [`crate::base::Status::Io`].
+    /// [`crate::base::Status::Limit`] if the disk is full, or [`crate::base::Status::Io`].
     fn put_meta(&self, values: &[(&str, &[u8])]) -> Result<()>;
 
     /// Closes the files. Every later call fails with [`crate::base::Status::Poisoned`].
     fn close(&self);
 }
 
-/// Returns `error` with the name of its file at the start of the message.
+/// Prefixes the message of `error` with a file name.
 fn in_file(file: impl std::fmt::Display, error: &Error) -> Error {
     Error::new(error.status(), format!("{file}: {}", error.message())).with_errno(error.os_errno())
 }
 
-/// Creates the log and the state file of a new data directory whose random id is `disk_id`.
+/// Creates the log and the state database in a new data directory with the ID `disk_id`.
 ///
 /// # Errors
 /// [`Status::Io`](crate::base::Status::Io).
 pub fn create_files(disk: &Arc<dyn disk::Disk>, disk_id: u128, segment_bytes: u64) -> Result<()> {
     drop(RedbState::create(disk.as_ref(), disk_id)?);
-    // A log that was not closed would be treated as that of a crashed process.
+    // Close the log, or the next open would treat it as an unclean shutdown.
     Wal::create(disk.clone(), disk_id, segment_bytes, Box::new(SystemRng::new()?))?.close()
 }

@@ -1,5 +1,5 @@
-//! [`DiskOverlay`]: a directory whose changes stay in memory. With it the files of a stopped node
-//! can be opened as usual, and nothing is written.
+//! [`DiskOverlay`]: an in-memory copy-on-write layer over a directory. It lets the normal code
+//! paths open a stopped node's files without modifying them.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -9,13 +9,13 @@ use std::sync::{Arc, Mutex};
 use super::disk::{Disk, DiskFile};
 use super::lock;
 
-/// Size of the pieces in which changes are kept, bytes.
+/// Copy-on-write granularity, in bytes.
 const PAGE: usize = 4096;
 
-/// Files by name; `None` for one that was not opened yet.
+/// Files by name. `None` means that the underlying file has not been opened yet.
 type OverlayNames = BTreeMap<String, Option<Arc<OverlayFile>>>;
 
-/// A directory and its changes, which are forgotten when this is dropped.
+/// A copy-on-write view of a directory. Changes are discarded on drop.
 #[derive(Debug)]
 pub struct DiskOverlay {
     below: Arc<dyn Disk>,
@@ -23,10 +23,10 @@ pub struct DiskOverlay {
 }
 
 impl DiskOverlay {
-    /// Begins with the files that `below` has now.
+    /// Creates an overlay of the files currently in `below`.
     ///
     /// # Errors
-    /// The operating system's error.
+    /// Any OS error from listing the directory.
     pub fn new(below: Arc<dyn Disk>) -> io::Result<DiskOverlay> {
         let names = below.list()?.into_iter().map(|name| (name, None)).collect();
         Ok(DiskOverlay { below, names: Mutex::new(names) })
@@ -97,21 +97,21 @@ impl Disk for DiskOverlay {
 #[derive(Debug, Default)]
 struct OverlayContent {
     length: u64,
-    /// Bytes at the start of the file below that are still part of this one.
+    /// Length of the prefix of the underlying file that is still visible after truncations.
     kept: u64,
-    /// Changed pages, by number.
+    /// Modified pages, by page number.
     pages: BTreeMap<u64, Box<[u8; PAGE]>>,
 }
 
 #[derive(Debug)]
 struct OverlayFile {
-    /// `None` for a file that was created here.
+    /// `None` for a file that was created in the overlay.
     below: Option<Arc<dyn DiskFile>>,
     content: Mutex<OverlayContent>,
 }
 
 impl OverlayFile {
-    /// Fills `into` with what the file below has at `offset`, and with zeros after its end.
+    /// Reads the underlying file at `offset`. Bytes at or beyond `kept` read as zero.
     fn read_below(&self, kept: u64, offset: u64, into: &mut [u8]) -> io::Result<()> {
         let there = kept.saturating_sub(offset).min(into.len() as u64) as usize;
         let (known, rest) = into.split_at_mut(there);
@@ -123,7 +123,7 @@ impl OverlayFile {
     }
 }
 
-/// Returns the page of an offset, the place in the page, and the bytes from there to its end.
+/// Returns the page number of `offset`, the offset within that page, and the bytes left in it.
 fn place(offset: u64) -> (u64, usize, usize) {
     let within = (offset % PAGE as u64) as usize;
     (offset / PAGE as u64, within, PAGE - within)

@@ -1,49 +1,49 @@
-//! Reserve of disk space, and the check that refuses new sessions and locks when space is short.
+//! Disk space reserve, and admission control that rejects new sessions and locks when space is low.
 //!
-//! The reserve is the file `ballast`, which is deleted when the log needs its space. While
-//! space is short, existing sessions and locks go on: renewals and releases need little space,
-//! and the log reuses its own space once a snapshot is written.
+//! The reserve is the file `ballast`, which is deleted when the log needs the space. Existing
+//! sessions and locks keep working while space is low: renewals and releases need little space, and
+//! the log recycles its segments after each snapshot.
 
 use std::sync::Arc;
 
 use super::disk::Disk;
 use crate::base::{Error, Result, Status};
 
-/// Name of the file that only takes up space.
+/// Name of the placeholder file that holds the reserved space.
 pub(super) const BALLAST: &str = "ballast";
-/// Minimum interval between two readings of the free space, ns.
+/// Minimum interval between free space checks.
 const PERIOD_NS: u64 = 500_000_000;
-/// Space that the database needs for a snapshot in addition to the snapshot's own size, bytes.
+/// Space that the database needs for a snapshot beyond the snapshot's own size, in bytes.
 const STATE_ROOM: u64 = 1 << 20;
 
-/// Returns whether `errno` reports a lack of space, descriptors or memory. The failed operation
-/// may be tried again later.
+/// Returns whether `errno` indicates exhausted disk space, file descriptors or memory. The failed
+/// operation may be retried later.
 pub fn is_shortage(errno: i32) -> bool {
     is_space(errno) || [libc::EMFILE, libc::ENFILE, libc::ENOMEM].contains(&errno)
 }
 
-/// Returns whether an error says that there is no disk space left.
+/// Returns whether `errno` indicates a full disk or an exceeded disk quota.
 pub(super) fn is_space(errno: i32) -> bool {
     [libc::ENOSPC, libc::EDQUOT].contains(&errno)
 }
 
-/// Free space and ballast file of a data directory. One thread at a time.
+/// Monitors a data directory's free space and manages its ballast file. Used by one thread at a
+/// time.
 #[derive(Debug)]
 pub struct SpaceReserve {
     disk: Arc<dyn Disk>,
     segment_bytes: u64,
-    /// Size of the newest snapshot, bytes.
+    /// Size of the latest snapshot, in bytes.
     pub snapshot_bytes: u64,
     ballast: bool,
     looked_ns: Option<u64>,
     full: bool,
-    /// Error of the last shortage, if something other than disk space was lacking.
+    /// The last shortage error, if the exhausted resource was not disk space.
     lacking: Option<Error>,
 }
 
 impl SpaceReserve {
-    /// Creates the reserve for the directory of `disk`. `segment_bytes` is the size of a log
-    /// segment.
+    /// Creates the reserve for `disk`. `segment_bytes` is the log segment size.
     pub fn new(disk: Arc<dyn Disk>, segment_bytes: u64) -> SpaceReserve {
         let ballast = disk.open(BALLAST).is_ok();
         SpaceReserve {
@@ -57,14 +57,14 @@ impl SpaceReserve {
         }
     }
 
-    /// Free space below which no session or lock can be added, bytes: two log segments, two
-    /// snapshots, and the growth of the database.
+    /// Returns the free space, in bytes, below which new sessions and locks are rejected: two log
+    /// segments, two snapshots, and database overhead.
     fn needed(&self) -> u64 {
         2 * self.segment_bytes + 2 * self.snapshot_bytes + STATE_ROOM
     }
 
-    /// Reads the free space from time to time, and returns whether sessions and locks must be
-    /// refused. `now_ns` is the time on any clock that never goes back.
+    /// Returns whether new sessions and locks must be rejected. Polls the free space at most twice
+    /// per second. `now_ns` may come from any monotonic clock.
     pub fn check_space(&mut self, now_ns: u64) -> bool {
         let was = self.full;
         if self.looked_ns.is_some_and(|at| now_ns.saturating_sub(at) < PERIOD_NS) {
@@ -73,8 +73,7 @@ impl SpaceReserve {
         self.looked_ns = Some(now_ns);
         let Ok(free) = self.disk.free_bytes() else { return was };
         let needed = self.needed();
-        // Leaving the full state takes a quarter more free space than entering it, so that the
-        // state does not change back and forth.
+        // Hysteresis: leaving the full state requires 25% more free space, to prevent flapping.
         let full =
             if was && self.lacking.is_none() { free < needed + needed / 4 } else { free < needed };
         if full != was {
@@ -90,8 +89,8 @@ impl SpaceReserve {
         full
     }
 
-    /// Records a shortage of the resource that `error` names. No session or lock can be added
-    /// until [`SpaceReserve::check_space`] reads the free space again.
+    /// Records the resource shortage reported by `error`. New sessions and locks are rejected at
+    /// least until [`SpaceReserve::check_space`] next polls the free space.
     pub fn report_shortage(&mut self, error: &Error, now_ns: u64) {
         self.lacking =
             (!is_space(error.os_errno()) && error.os_errno() != 0).then(|| error.clone());
@@ -101,7 +100,7 @@ impl SpaceReserve {
         self.looked_ns = Some(now_ns);
     }
 
-    /// Returns the error for a session or lock that is refused because of a shortage.
+    /// Returns the error with which to reject a new session or lock during a shortage.
     pub fn refusal(&self) -> Error {
         let path = self.disk.path().display();
         let why = match &self.lacking {
@@ -116,8 +115,8 @@ impl SpaceReserve {
         .with_errno(errno)
     }
 
-    /// Records the shortage `lack`, and deletes the ballast file to free its space. Returns
-    /// false if there is no ballast file, or if something other than disk space is lacking.
+    /// Records the shortage `lack` and deletes the ballast file to free its space. Returns `false`
+    /// if there is no ballast file, or if the exhausted resource is not disk space.
     ///
     /// # Errors
     /// [`Status::Io`].

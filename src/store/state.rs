@@ -1,8 +1,8 @@
-//! Snapshots and small values in a redb database.
+//! Snapshot and metadata storage in a redb database.
 //!
-//! redb does not verify its checksums when it reads. Each value therefore carries a checksum of
-//! this library, which also covers the table and the key, so a value under the wrong key counts
-//! as damage. The whole file is checked when it is opened.
+//! redb does not verify its checksums on read, so each value carries its own. The checksum also
+//! covers the table name and the key, so a value under the wrong key is detected as corruption. The
+//! whole file is verified when it is opened.
 
 use crate::base::mutant::mutant;
 use std::io;
@@ -16,21 +16,20 @@ use super::{SnapshotHead, StateStore, in_file, lock};
 use crate::base::codec::{self, Decode, Encode};
 use crate::base::{Error, FeatureLevel, Result, Status, process};
 
-/// Name of the database's file.
 pub(super) const FILE: &str = "state.redb";
 const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 const SNAPSHOT: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("snapshot");
-/// Key of the snapshot's head. It sorts after the keys of all parts.
+/// Key of the snapshot manifest. It sorts after every chunk key.
 const HEAD: u64 = u64::MAX;
 const DISK_ID: &str = "disk_id";
-/// Key of the release that opened the database last, and its feature level: `0.1.0 1`.
+/// Key of the version and feature level that last opened the database, such as `0.1.0 1`.
 const RELEASE: &str = "release";
-/// Size of redb's cache, bytes. The default is a gigabyte.
+/// redb cache size, in bytes. redb's default is a gigabyte.
 const CACHE: usize = 2 << 20;
-/// Longest head of a snapshot, bytes, including the envelope's header.
+/// Maximum size of the snapshot manifest, in bytes, including the envelope header.
 const HEAD_CAP: usize = 256;
 
-/// Head of a snapshot, as it is stored.
+/// A snapshot's log position, and the chunk count, total size and checksum used to verify it.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
 struct SnapshotManifest {
     index: u64,
@@ -40,7 +39,7 @@ struct SnapshotManifest {
     checksum: u32,
 }
 
-/// File that redb reads and writes.
+/// Adapts a [`DiskFile`] to redb's storage interface.
 #[derive(Debug)]
 struct RedbBackend(Arc<dyn DiskFile>);
 
@@ -62,29 +61,29 @@ impl StorageBackend for RedbBackend {
     }
 }
 
-/// [`StateStore`] in one redb file of a data directory.
+/// A [`StateStore`] backed by one redb file in the data directory.
 #[derive(Debug)]
 pub struct RedbState {
     path: String,
     file: Arc<dyn DiskFile>,
     inner: Mutex<DatabaseState>,
-    /// Outside `inner`, which is locked during commits, so that reading it never blocks.
+    /// Kept outside `inner`, which is locked during commits, so that reading it never blocks.
     failure: OnceLock<Error>,
 }
 
 #[derive(Debug)]
 enum DatabaseState {
     Open(Database),
-    /// A write found no space. redb must then be opened again, which the next call does.
+    /// A write ran out of space, after which redb must be reopened. The next call reopens it.
     Shut,
     Dead(Error),
 }
 
 impl RedbState {
-    /// Creates the database in a directory that has none, and opens it.
+    /// Creates and opens the database. The directory must not already contain one.
     ///
     /// # Errors
-    /// [`Status::Limit`] without space, [`Status::Io`].
+    /// [`Status::Limit`] if the disk is full, or [`Status::Io`].
     pub fn create(disk: &dyn Disk, disk_id: u128) -> Result<RedbState> {
         let path = disk.path().join(FILE).display().to_string();
         let file = disk.create(FILE).map_err(|e| Error::io(format_args!("creating {path}"), &e))?;
@@ -98,13 +97,14 @@ impl RedbState {
         Ok(state)
     }
 
-    /// Opens the database of the data directory whose random id is `disk_id`. With `rewrite`
-    /// the whole file is written again first: after a failed sync the kernel treats pages as
-    /// clean that are not on the disk.
+    /// Opens the database of the data directory with the ID `disk_id`.
+    ///
+    /// If `rewrite` is set, the whole file is rewritten first. This is necessary if an earlier sync
+    /// may have failed, because the kernel then marks pages clean that never reached the disk.
     ///
     /// # Errors
-    /// [`Status::DataLost`], [`Status::DataCorrupt`], [`Status::DataForeign`], each naming the
-    /// file; [`Status::Io`].
+    /// [`Status::DataLost`], [`Status::DataCorrupt`] or [`Status::DataForeign`], each naming the
+    /// file, or [`Status::Io`].
     pub fn open(disk: &dyn Disk, disk_id: u128, rewrite: bool) -> Result<RedbState> {
         let path = disk.path().join(FILE).display().to_string();
         let file = disk.open(FILE).map_err(|e| match e.kind() {
@@ -114,8 +114,8 @@ impl RedbState {
         if file.is_empty().map_err(|e| Error::io(format_args!("reading {path}"), &e))? {
             return Err(Error::new(Status::DataLost, format!("{path}: the file is empty")));
         }
-        // A killed process may have left data in the page cache only. This process acts on that
-        // data, so the data must be durable first.
+        // A killed process may have left data only in the page cache. Make that data durable before
+        // acting on it.
         let safe = if rewrite { write_again(file.as_ref()) } else { Ok(()) };
         safe.and_then(|()| file.sync())
             .map_err(|e| Error::io(format_args!("syncing {path}"), &e))?;
@@ -145,7 +145,7 @@ impl RedbState {
         }
     }
 
-    /// Checks that no I/O error has made the store unusable. Does not block.
+    /// Checks that no I/O error has poisoned the store. Does not block.
     ///
     /// # Errors
     /// [`Status::Poisoned`], with the cause.
@@ -156,7 +156,7 @@ impl RedbState {
         }
     }
 
-    /// Notes that this release uses the database.
+    /// Records this release as the last one to open the database.
     fn note_release(&self) -> Result<()> {
         let (before, now) = (self.get_meta(RELEASE)?, own_release());
         if before.as_deref() == Some(now.as_bytes()) {
@@ -165,14 +165,14 @@ impl RedbState {
         let before = before.map(|text| String::from_utf8_lossy(&text).into_owned());
         tracing::info!(file = %self.path, before, now, "another release used the data directory last");
         match self.put_meta(&[(RELEASE, now.as_bytes())]) {
-            // A node opens on a full disk, too.
+            // A node must be able to start on a full disk.
             Err(error) if error.status() == Status::Limit => Ok(()),
             noted => noted,
         }
     }
 
-    /// Runs `body` on the open database. An input/output error ends the store; a lack of space
-    /// does not.
+    /// Runs `body` on the database, reopening it if necessary. An I/O error poisons the store, but
+    /// a full disk does not.
     fn with<T>(&self, body: impl FnOnce(&Database) -> Result<T>) -> Result<T> {
         let mut inner = lock(&self.inner);
         if matches!(*inner, DatabaseState::Shut) {
@@ -204,8 +204,8 @@ impl RedbState {
     fn write(&self, body: impl FnOnce(&redb::WriteTransaction) -> Result<()>) -> Result<()> {
         self.with(|db| {
             let mut transaction = db.begin_write().map_err(error)?;
-            // Quick repair commits in two phases, so that two crashes cannot lose a commit. It also
-            // stores the allocator's state, so that the database opens quickly after a crash.
+            // Quick repair enables two-phase commit, so that two crashes cannot lose a commit. It
+            // also persists the allocator state, which makes crash recovery fast.
             transaction.set_quick_repair(true);
             body(&transaction)?;
             transaction.commit().map_err(error)
@@ -237,7 +237,7 @@ fn database(file: &Arc<dyn DiskFile>) -> Result<Database> {
         .map_err(error)
 }
 
-/// Runs `body` and reports a panic as [`Status::DataCorrupt`]: redb panics on some damaged files.
+/// Runs `body` and converts a panic to [`Status::DataCorrupt`]: redb panics on some corrupt files.
 fn guarded<T>(body: impl FnOnce() -> Result<T>) -> Result<T> {
     catch_unwind(AssertUnwindSafe(body))
         .unwrap_or_else(|_| Err(Error::new(Status::DataCorrupt, "the database cannot be read")))
@@ -251,8 +251,7 @@ fn error(cause: impl Into<redb::Error>) -> Error {
                     .with_errno(e.raw_os_error().unwrap_or(0))
             }
             Some(_) => Error::io("input/output", &e),
-            // redb reports a damaged file as invalid data, and a truncated one as an unexpected
-            // end.
+            // redb reports a corrupt file as `InvalidData` and a truncated one as `UnexpectedEof`.
             None if matches!(
                 e.kind(),
                 io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof
@@ -390,7 +389,7 @@ impl StateStore for RedbState {
         })
     }
 
-    // The functions below also run on threads of the host program, and redb needs much stack.
+    // The methods below also run on host threads, whose stacks may be too small for redb.
 
     fn get_meta(&self, key: &str) -> Result<Option<Vec<u8>>> {
         let read = |db: &Database| {
@@ -414,8 +413,8 @@ impl StateStore for RedbState {
         let ended = DatabaseState::Dead(Error::new(Status::Closed, "it was closed"));
         let before = std::mem::replace(&mut *lock(&self.inner), ended);
         if let DatabaseState::Open(db) = before {
-            // The destructor of the database writes, which needs much stack. If no thread can
-            // be started, the destructor runs on this one.
+            // Dropping the database writes to it, which needs a large stack. If no thread can be
+            // spawned, the destructor runs on the current thread.
             let _ = process::with_enough_stack(move || drop(db));
         }
     }
@@ -510,7 +509,7 @@ mod tests {
         let mut rng = SeededRng::new(2);
         let mut refused = 0;
         for _ in 0..150 {
-            // Picks a byte that is not zero, because most of the file is empty.
+            // Pick a nonzero byte, because most of the file is unused.
             let bit = loop {
                 let bit = rng.below(bits);
                 if disk.content(FILE)[(bit / 8) as usize] != 0 {

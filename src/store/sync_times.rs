@@ -1,4 +1,4 @@
-//! Durations of the syncs of a log.
+//! Latency statistics for log syncs.
 
 use std::sync::Mutex;
 
@@ -7,18 +7,18 @@ use crate::base::sync::lock;
 use crate::base::{Clock, SystemClock};
 
 const MINUTE_NS: u64 = 60_000_000_000;
-/// Number of long syncs that say nothing of a disk: they also happen on a good one, above all when
-/// a node starts.
+/// Number of slowest syncs that are always discarded as outliers. Even a healthy disk has a few,
+/// especially at node startup.
 const EXCEPTIONS: u64 = 4;
 
-/// Durations of the syncs of one log, since it was opened.
+/// Sync latency histogram for one log, since it was opened.
 #[derive(Debug, Default)]
 pub struct SyncTimes {
     all: TimeHistogram,
     recent: Mutex<RecentSyncs>,
 }
 
-/// Contents of the histogram at the beginnings of the present minute and of the one before.
+/// Snapshots of the histogram at the start of the current and the previous one-minute window.
 #[derive(Debug, Default)]
 struct RecentSyncs {
     began_ns: u64,
@@ -27,7 +27,7 @@ struct RecentSyncs {
 }
 
 impl SyncTimes {
-    /// Runs a sync and adds its duration.
+    /// Runs `sync` and records its latency.
     pub(super) fn time<R>(&self, sync: impl FnOnce() -> R) -> R {
         let start_ns = SystemClock.monotonic_ns();
         let result = sync();
@@ -37,7 +37,7 @@ impl SyncTimes {
         result
     }
 
-    /// Begins a new minute if the present one is over.
+    /// Rotates the windows if the current minute has elapsed.
     fn turn(&self, now_ns: u64) {
         let mut recent = lock(&self.recent);
         let minutes = now_ns.saturating_sub(recent.began_ns) / MINUTE_NS;
@@ -49,20 +49,20 @@ impl SyncTimes {
         }
     }
 
-    /// Returns the durations of the syncs of the last one to two minutes.
+    /// Returns the sync latencies of the last one to two minutes.
     fn recent(&self, now_ns: u64) -> DurationSummary {
         self.turn(now_ns);
         self.all.summary().since(&lock(&self.recent).before)
     }
 
-    /// Returns the durations of all syncs.
+    /// Returns the latencies of all syncs since the log was opened.
     pub fn summary(&self) -> DurationSummary {
         self.all.summary()
     }
 
-    /// Returns the time that 99 % of the syncs of the last one to two minutes took at most, us,
-    /// rounded up to a class of the histogram. The 4 longest are left out in any case; `None` if
-    /// there were no others.
+    /// Returns the p99 sync latency over the last one to two minutes, in microseconds, rounded up
+    /// to a histogram bucket. The 4 slowest syncs are always excluded. Returns `None` if there were
+    /// no others.
     pub fn recent_p99_us(&self) -> Option<u64> {
         let recent = self.recent(SystemClock.monotonic_ns());
         let all = recent.count();

@@ -1,4 +1,4 @@
-//! File format of a segment: a header, and the frames after it.
+//! On-disk format of a log segment: a header followed by frames.
 //!
 //! ```text
 //! segment: magic u64 | version u32 | crc u32 | number u64 | salt u64 | disk u128 | size u64
@@ -6,18 +6,18 @@
 //! frame:   length u32 | crc u32 | kind u8 | zero u8 x3 | group u32 | round u64 | index u64
 //!          | body | zeros to a multiple of 8
 //! ```
-//! Integers are little-endian. The checksum of a frame also covers the segment's salt (random,
-//! mixed with the segment's number) and the frame's own position. Old frames in a recycled
-//! segment, and frames that a disk wrote to the wrong place, are therefore never valid.
+//! Integers are little-endian. A frame's checksum also covers the frame's offset and the segment's
+//! salt, a random value mixed with the segment number. Stale frames in a recycled segment and
+//! misdirected writes therefore fail validation.
 //!
-//! `round` is the number of the sync that makes a frame durable. `group` is the offset of the
-//! first frame of that round. The two fields tell an interrupted write from damage: a crash may
-//! lose any of the frames of one round, but a valid frame proves that everything before its
-//! group was synced.
+//! The frames written between two syncs form a *round*. `round` is the sequence number of the sync
+//! that makes the frame durable, and `group` is the offset of the round's first frame. These fields
+//! distinguish a torn write from corruption: a crash may lose any subset of the last round's
+//! frames, but a valid frame proves that everything before its `group` offset was synced.
 //!
-//! Each sync is followed by a frame that is only a mark ([`WalFrameKind::Synced`]), so that the
-//! last round has such a proof too. Nobody waits for the mark to become durable. It survives
-//! when only the process is killed.
+//! Each sync is followed by a sync marker ([`WalFrameKind::Synced`]), which provides that proof for
+//! the last round. The marker is not synced itself, so it survives a process crash but may be lost
+//! in a power failure.
 
 use crate::base::mutant::mutant;
 use crate::base::{Error, Result, Status};
@@ -27,22 +27,23 @@ pub(super) const FRAME_HEADER: usize = 32;
 const MAGIC: u64 = u64::from_le_bytes(*b"tenurlog");
 const VERSION: u32 = 1;
 
-/// Kind of a frame. The numbers are stored, so they must never change.
+/// Frame type. The discriminants are stored on disk and must never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WalFrameKind {
     /// Entry `index`; the body is its record.
     Entry = 1,
-    /// Entries after `index` are void.
+    /// Discards the entries after `index`.
     Truncate = 2,
-    /// Entries up to `index` are no longer needed.
+    /// Discards the entries up to and including `index`.
     Purge = 3,
-    /// First frame of a segment. Entry `index` is the next one; the body is the last purged index.
+    /// First frame of a segment. `index` is the next entry's index, and the body is the last purged
+    /// index.
     Start = 4,
     /// Last frame of a segment. The log continues in segment number `index`.
     Next = 5,
-    /// The log was closed in good order after entry `index`.
+    /// Clean shutdown after entry `index`.
     Close = 6,
-    /// First frame of a round. Everything before it, up to entry `index`, was synced.
+    /// Sync marker, which starts a new round. All earlier frames, up to entry `index`, are durable.
     Synced = 7,
 }
 
@@ -86,8 +87,8 @@ impl SegmentHeader {
         out
     }
 
-    /// Salt in the checksums of the frames. It differs for each use of a file, even if the
-    /// random numbers repeat.
+    /// Returns the salt for frame checksums. Mixing in the segment number makes it differ for each
+    /// reuse of a file, even if the RNG repeats a value.
     pub fn frame_salt(&self) -> u64 {
         self.salt ^ self.number.wrapping_mul(0x9e37_79b9_7f4a_7c15)
     }
@@ -96,7 +97,7 @@ impl SegmentHeader {
         crc32c::crc32c_append(crc32c::crc32c(&bytes[..12]), &bytes[16..])
     }
 
-    /// Reads the header; the caller adds the name of the file to the error.
+    /// Decodes the header. The caller adds the file name to any error.
     pub fn decode(bytes: &[u8]) -> Result<SegmentHeader> {
         if u64_at(bytes, 0) != MAGIC {
             return Err(Error::new(Status::DataCorrupt, "not a log segment"));
@@ -138,7 +139,7 @@ pub(super) struct WalFrame<'a> {
     pub body: &'a [u8],
 }
 
-/// Size of a frame with a body of `body` bytes, in bytes.
+/// Returns the padded size of a frame whose body has `body` bytes.
 pub(super) fn frame_size(body: usize) -> usize {
     FRAME_HEADER + body.next_multiple_of(8)
 }
@@ -151,7 +152,8 @@ fn frame_checksum(salt: u64, position: u64, header: &[u8], body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc, body)
 }
 
-/// Appends a frame that will stand at `position` of the segment with this salt.
+/// Encodes a frame into `out`. The frame is valid only at offset `position` of the segment with
+/// this `salt`.
 pub(super) fn put_frame(out: &mut Vec<u8>, salt: u64, position: u64, frame: &WalFrame<'_>) {
     let start = out.len();
     out.extend_from_slice(&(frame.body.len() as u32).to_le_bytes());
@@ -166,13 +168,13 @@ pub(super) fn put_frame(out: &mut Vec<u8>, salt: u64, position: u64, frame: &Wal
     out[start + 4..start + 8].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Returns the length of the body from a frame's header, bytes.
+/// Reads the body length, in bytes, from a frame header.
 pub(super) fn body_length(header: &[u8]) -> usize {
     u32_at(header, 0) as usize
 }
 
-/// Returns the frame at `position` of a segment, if a complete and valid one stands there.
-/// `bytes` holds the segment from offset `from` on.
+/// Returns the frame at segment offset `position`, if it is complete and valid. `bytes` holds the
+/// segment's contents starting at offset `from`.
 pub(super) fn get_frame(
     bytes: &[u8],
     from: usize,
@@ -185,7 +187,7 @@ pub(super) fn get_frame(
     let start = at + FRAME_HEADER;
     let end = start.checked_add(body_length(header))?;
     let body = bytes.get(start..end)?;
-    // The checksum leaves out the padding, which is therefore compared with what was written.
+    // The checksum does not cover the padding, so check separately that it is all zeros.
     let padding = bytes.get(end..at.checked_add(frame_size(body.len()))?)?;
     if (frame_checksum(salt, position as u64, header, body) != u32_at(header, 4)
         || padding.iter().any(|byte| *byte != 0))
@@ -229,7 +231,7 @@ mod tests {
 
     #[test]
     fn another_salt_another_place_or_a_flipped_bit_is_no_frame() {
-        // Bodies of all lengths of padding.
+        // Cover every padding length.
         for body in (0..=8).map(|length| &b"12345678"[..length]) {
             let mut out = vec![0; 16];
             put_frame(

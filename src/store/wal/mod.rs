@@ -1,8 +1,20 @@
-//! The write-ahead log: preallocated segments, one write for an append, one `fdatasync` for a sync.
+//! Write-ahead log (WAL): a sequence of checksummed frames in preallocated segment files.
 //!
-//! A segment is filled with zeros before its first use, and is reused after its entries are
-//! purged. A sync therefore has no file system metadata to write. `frame` describes the file
-//! format, `recover` the checks when a log is opened.
+//! The log must never lose a synced record silently, and syncs must be cheap. An append normally
+//! costs one write, and a sync one `fdatasync`. Segments are zero-filled before their first use and
+//! recycled after their entries are purged, so a sync has no file system metadata to flush.
+//!
+//! The log is append-only: purges, truncations and clean shutdowns are recorded as frames too. When
+//! a segment is full, the log durably creates the next one, writes a `Next` frame, syncs, and only
+//! then writes to the new segment. Recovery can therefore tell that a segment is missing, and only
+//! the last segment with data can have a torn tail. After each sync the log writes a sync marker,
+//! which lets recovery distinguish corruption of synced frames from a torn write.
+//!
+//! A failed write or sync poisons the log. Retrying would be unsafe, because the kernel may have
+//! discarded the dirty pages. A full disk does not poison the log, because the next segment is
+//! reserved before an append writes anything.
+//!
+//! See `frame` for the file format and `recover` for crash recovery.
 
 mod frame;
 mod recover;
@@ -25,44 +37,43 @@ use crate::base::{Error, Result, Rng, Status};
 pub use self::recover::WalRecovery;
 pub use self::segment::SegmentPreparation;
 
-/// Bytes of a segment that are not available for records: its header, the first and the last
-/// frame, the frame headers of one record and of a purge, the marks that these two were synced,
-/// and padding.
+/// Bytes per segment that are not available for records: the segment header, the `Start` and `Next`
+/// frames, the frame headers of one record and one purge, a sync marker for each of those two, and
+/// padding.
 const OVERHEAD: usize = SEGMENT_HEADER + 6 * frame::FRAME_HEADER + 16;
 
-/// Length of the longest record, bytes. A record that does not fit into a normal segment gets a
-/// larger one.
+/// Maximum record size, in bytes. A record that does not fit in a normal segment gets a larger one.
 const RECORD_MAX: usize = 9 << 20;
 
-/// Approximate size of one read of entries, bytes.
+/// Approximate size of each read when scanning entries, in bytes.
 const READ_AT_ONCE: usize = 1 << 20;
 
-/// Location of an entry in the log's files.
 #[derive(Clone, Copy, Debug)]
 struct EntryLocation {
-    /// Number of the segment, relative to [`Wal::base`].
+    /// Segment number, relative to [`Wal::base`].
     segment: u32,
     at: u32,
 }
 
-/// The log in files of one directory. See [`LogStore`].
+/// A [`LogStore`] backed by segment files in one directory.
 #[derive(Debug)]
 pub struct Wal {
     factory: Arc<SegmentFactory>,
     salts: Salts,
-    /// Segments in use, oldest first. There is always at least one. The last one is written to.
+    /// Live segments, oldest first. Never empty. The last is the active segment, which takes
+    /// writes.
     segments: VecDeque<Segment>,
-    /// Segment number from which the numbers in `places` are counted.
+    /// Segment numbers in `places` are relative to this number.
     base: u64,
-    /// Offset in the last segment at which the next write begins.
+    /// Offset of the next write in the active segment.
     position: u64,
-    /// Number of the next sync.
+    /// Sequence number of the next sync.
     round: u64,
-    /// Offset of the first frame since the last sync, if there is one.
+    /// Offset of the first frame written since the last sync, if any.
     group: Option<u32>,
-    /// Set while written frames wait for a sync.
+    /// Whether frames other than a sync marker have been written since the last sync.
     unsynced: bool,
-    /// Set while no mark follows the last sync.
+    /// Whether the marker for the last sync has yet to be written.
     unmarked: bool,
     places: VecDeque<EntryLocation>,
     first: u64,
@@ -71,7 +82,7 @@ pub struct Wal {
     sync_times: Arc<SyncTimes>,
 }
 
-/// Generator of the random salts of segments.
+/// RNG for segment salts.
 struct Salts(Box<dyn Rng>);
 
 impl std::fmt::Debug for Salts {
@@ -81,10 +92,10 @@ impl std::fmt::Debug for Salts {
 }
 
 impl Wal {
-    /// Creates an empty log in a directory that has none, and opens it.
+    /// Creates and opens an empty log. The directory must not already contain one.
     ///
     /// # Errors
-    /// [`Status::Limit`] without space, [`Status::Io`].
+    /// [`Status::Limit`] if the disk is full, or [`Status::Io`].
     pub fn create(
         disk: Arc<dyn Disk>,
         disk_id: u128,
@@ -116,7 +127,7 @@ impl Wal {
         })
     }
 
-    /// Returns the durations of the log's syncs, which go on to be counted.
+    /// Returns the log's sync latency statistics, which every later sync updates.
     pub fn sync_times(&self) -> &Arc<SyncTimes> {
         &self.sync_times
     }
@@ -131,7 +142,7 @@ impl Wal {
         }
     }
 
-    /// Ends the log for good.
+    /// Poisons the log permanently.
     fn die(&mut self, error: Error) -> Error {
         self.dead.get_or_insert_with(|| error.clone());
         error
@@ -141,22 +152,20 @@ impl Wal {
         self.segments.back().ok_or_else(|| Error::new(Status::Internal, "the log has no segment"))
     }
 
-    /// Ensures that the segment after the active one is ready and has room for a record of
-    /// `record` bytes.
+    /// Ensures that the next segment exists and can hold a record of `record` bytes.
     fn reserve(&mut self, record: usize) -> Result<()> {
         let number = self.active()?.number + 1;
         let salt = self.salts.0.next_u64();
         let size = self.factory.size.max((record + OVERHEAD) as u64);
         let mut slot = lock(&self.factory.slot);
         if slot.ready.as_ref().is_none_or(|ready| ready.size < size) {
-            // A ready segment that is too small is replaced by a larger one with the same name.
+            // If the preallocated segment is too small, this replaces it under the same name.
             slot.ready = Some(self.factory.make(&mut slot, number, salt, size)?);
         }
         Ok(())
     }
 
-    /// Appends a frame to the buffer. Returns the offset in the segment at which the frame will
-    /// stand.
+    /// Appends a frame to the write buffer. Returns the frame's offset in the segment.
     fn stage(&mut self, kind: WalFrameKind, index: u64, body: &[u8]) -> Result<u32> {
         let at = self.position + self.buffer.len() as u64;
         let group = *self.group.get_or_insert(at as u32);
@@ -194,9 +203,8 @@ impl Wal {
             .ok_or_else(|| Error::new(Status::Internal, format!("entry {index} is not in the log")))
     }
 
-    /// Reads the first entries of `range` into `bytes`: only entries of one segment, and about
-    /// [`READ_AT_ONCE`] bytes. Returns the segment, the offset in it at which `bytes` begins,
-    /// and the indexes of the entries that were read.
+    /// Reads a prefix of `range` into `bytes`, limited to one segment and about [`READ_AT_ONCE`]
+    /// bytes. Returns the segment, the offset of `bytes` within it, and the index range read.
     fn run(
         &self,
         range: RangeInclusive<u64>,
@@ -210,8 +218,7 @@ impl Wal {
         let mut last = *range.start();
         while last < *range.end() {
             let next = self.place(last + 1)?;
-            // Entries stand in the order of their indexes. Truncated entries may stand between
-            // them.
+            // Entries are stored in index order, but truncated entries may lie between them.
             if next.segment != start.segment
                 || next.at < start.at
                 || (next.at - start.at) as usize > READ_AT_ONCE
@@ -238,15 +245,15 @@ impl Wal {
         Ok((segment, start.at as usize, *range.start()..=last))
     }
 
-    /// Continues in the next segment, which has room for a record of `record` bytes.
+    /// Switches to the next segment, which is sized to hold a record of `record` bytes.
     fn roll(&mut self, record: usize) -> Result<()> {
         self.reserve(record)?;
         self.begin(self.last_index() + 1)?;
         let next = self.active()?.number + 1;
         self.stage(WalFrameKind::Next, next, &[])?;
         self.flush()?;
-        // The first frame of the next segment proves that this segment was synced, so sync it
-        // first.
+        // Sync before switching: recovery treats any frame in the next segment as proof that this
+        // segment is durable.
         self.sync_frames()?;
         let mut slot = lock(&self.factory.slot);
         let ready =
@@ -258,10 +265,10 @@ impl Wal {
         Ok(())
     }
 
-    /// Returns whether frames of `size` bytes fit behind the staged ones. Room is left for the
-    /// mark that they were synced and for the last frame of the segment. Entries and
-    /// truncations also leave room for a purge, because a purge is the way to get space when
-    /// none is left for another segment.
+    /// Returns whether `size` more bytes of frames fit in the active segment, leaving space for
+    /// their sync marker and the `Next` frame. Entries and truncations also leave space for a
+    /// purge, because purging is the only way to reclaim space when no new segment can be
+    /// allocated.
     fn fits(&self, kind: WalFrameKind, size: usize) -> Result<bool> {
         let start = if self.is_at_start() { frame_size(8) } else { 0 };
         let rest = match kind {
@@ -288,8 +295,8 @@ impl Wal {
         Ok(())
     }
 
-    /// Writes a mark behind the synced frames. With the mark, damage in these frames can be
-    /// told from an interrupted write.
+    /// Writes a sync marker after the synced frames, so that recovery can distinguish corruption in
+    /// them from a torn write. The marker itself is not synced.
     fn mark_synced(&mut self) -> Result<()> {
         if !std::mem::take(&mut self.unmarked)
             || self.is_at_start()
@@ -306,8 +313,8 @@ impl Wal {
         self.position == SEGMENT_HEADER as u64 && self.buffer.is_empty()
     }
 
-    /// Stages the first frame of the active segment if the segment is still empty. `next` is
-    /// the index of the next entry.
+    /// Stages the `Start` frame if the active segment is still empty. `next` is the index of the
+    /// next entry.
     fn begin(&mut self, next: u64) -> Result<()> {
         if self.is_at_start() {
             let purged = self.first - 1;
@@ -316,7 +323,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Writes frames whose indexes are `index`, `index + 1`, …
+    /// Writes one frame per body, with consecutive indexes starting at `index`.
     fn write(&mut self, kind: WalFrameKind, index: u64, bodies: &[&[u8]]) -> Result<()> {
         self.alive()?;
         let longest = bodies.iter().map(|b| b.len()).max().unwrap_or(0);
@@ -326,7 +333,7 @@ impl Wal {
                 format!("a record of {longest} bytes; the log takes {RECORD_MAX}"),
             ));
         }
-        // A lack of space must be reported before anything is written.
+        // Reserve the next segment up front, so that a full disk fails before anything is written.
         let all: usize = bodies.iter().map(|b| frame_size(b.len())).sum();
         if !self.fits(kind, all)?
             && let Err(e) = self.reserve(longest)
@@ -347,8 +354,7 @@ impl Wal {
                     .push_back(EntryLocation { segment: (active.number - self.base) as u32, at });
             }
         }
-        // Set only now, because continuing in another segment syncs the previous one and clears
-        // the flag.
+        // Set the flag after the loop, because `roll` syncs the previous segment and clears it.
         self.unsynced = true;
         self.flush()
     }
@@ -404,6 +410,7 @@ impl LogStore for Wal {
             return Ok(());
         }
         self.write(WalFrameKind::Purge, index, &[&[]])?;
+        // The purge must be durable before its segments can be recycled.
         self.sync_frames()?;
         let gone = (index + 1 - self.first).min(self.places.len() as u64);
         self.places.drain(..gone as usize);
@@ -466,7 +473,7 @@ impl LogStore for Wal {
     }
 
     fn max_batch(&self) -> usize {
-        // The part of the batch that does not fit into the active segment fits into one more.
+        // Whatever overflows the active segment must fit in the one segment that `write` reserves.
         (self.factory.size as usize).saturating_sub(OVERHEAD) / 2
     }
 

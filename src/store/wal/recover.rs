@@ -1,4 +1,25 @@
-//! Opening of an existing log. An interrupted last write is dropped; any other damage is refused.
+//! Crash recovery for the write-ahead log.
+//!
+//! An invalid frame is either a torn write or corruption. A torn write was never acknowledged and
+//! can be discarded. Corruption of synced data must be reported, because discarding it would
+//! silently lose acknowledged entries. Recovery works as follows:
+//!
+//! 1. Check that the segment numbers are consecutive, and that each segment's header matches its
+//!    file name, its size and the data directory's ID.
+//! 2. Replay the frames in order, following `Next` frames across segments, up to the first frame
+//!    that is invalid or left over from an earlier torn write.
+//! 3. Scan the rest of that segment. A valid frame whose sync round (see `frame`) starts beyond the
+//!    stopping point proves that the invalid bytes had been synced, so the log is corrupt. So does
+//!    a valid first frame in the next segment. Otherwise the tail is a torn write and is discarded.
+//! 4. Check that no unpurged entry is missing from the start of the log.
+//! 5. Rewrite and sync the last round, which may exist only in the page cache, and then write a
+//!    sync marker.
+//!
+//! A torn tail is not erased. New frames use a higher round number than any frame found, so a later
+//! recovery cannot mistake the leftovers for a continuation of the log.
+//!
+//! One case is ambiguous: if the last round has no sync marker, for example after a power failure,
+//! corruption within that round is indistinguishable from a torn write.
 
 use crate::base::mutant::mutant;
 use std::collections::VecDeque;
@@ -11,23 +32,23 @@ use crate::base::{Error, Result, Rng, Status};
 use crate::store::disk::Disk;
 use crate::store::{in_file, lock};
 
-/// Result of opening a log.
+/// Outcome of log recovery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WalRecovery {
-    /// Set if the log had been closed in good order. Otherwise the last write may have been
-    /// interrupted. Its entries are then gone, and they were never acknowledged.
+    /// Whether the log was closed cleanly. If not, the last write may have been torn. Its entries
+    /// were never acknowledged and have been discarded.
     pub clean: bool,
 }
 
-/// Content of the log, rebuilt frame by frame.
+/// Log state, rebuilt by replaying frames.
 #[derive(Default)]
 struct Replay {
     places: VecDeque<EntryLocation>,
-    /// Index of the first entry in `places`, after which none is missing. 0 before the first frame.
+    /// Index of the first entry in `places`, which has no gaps. 0 before the first frame.
     first: u64,
     purged: u64,
     closed: bool,
-    /// Set if the last frame proves that the frames before it were synced.
+    /// Whether the last frame is a `Synced` or `Close` frame, so that no sync marker is needed.
     proven: bool,
 }
 
@@ -45,7 +66,7 @@ impl Replay {
         }
     }
 
-    /// Applies a frame. Returns false if the frame cannot follow the ones before it.
+    /// Applies a frame. Returns `false` if it is inconsistent with the preceding frames.
     fn take(&mut self, frame: &WalFrame<'_>, place: EntryLocation) -> bool {
         self.closed = frame.kind == WalFrameKind::Close;
         self.proven = matches!(frame.kind, WalFrameKind::Close | WalFrameKind::Synced);
@@ -66,8 +87,8 @@ impl Replay {
                 true
             }
             WalFrameKind::Truncate if frame.index >= self.purged && frame.index < self.next() => {
-                // The index may be below `first`, if the truncated entries stood in a segment
-                // that has been reused.
+                // The index may be below `first` if the truncated entries were in a segment that
+                // has since been recycled.
                 self.first = self.first.min(frame.index + 1);
                 self.places.truncate((frame.index + 1 - self.first) as usize);
                 true
@@ -83,20 +104,19 @@ impl Replay {
     }
 }
 
-/// Result of reading the frames of one segment.
 struct SegmentScan {
-    /// Offset at which the next frame belongs.
+    /// Offset just past the last replayed frame.
     position: usize,
-    /// Highest round seen, also in the remains of interrupted writes.
+    /// Highest round seen, including in the leftovers of torn writes.
     round: u64,
-    /// Set if the last frame says that the log continues in the next segment.
+    /// Whether the segment ends with a `Next` frame.
     continued: bool,
     /// Offset of the first frame of the last round.
     group: usize,
 }
 
-/// Reads the frames of `segment` into `replay`. `offset` is the number of the segment, counted
-/// from the first one; `before` is the highest round in the segments before it.
+/// Replays the frames of `segment` into `replay`. `offset` is the segment's number relative to the
+/// first segment, and `before` is the highest round in the earlier segments.
 fn scan(
     bytes: &[u8],
     segment: &mut Segment,
@@ -117,7 +137,8 @@ fn scan(
             && frame.group as usize == found.group
             && at != SEGMENT_HEADER;
         if !begins && !goes_on {
-            // Remains of a write that was interrupted in an earlier process.
+            // The checksum is valid, but the frame is left over from an earlier process's torn
+            // write.
             break;
         }
         let first = at == SEGMENT_HEADER;
@@ -140,8 +161,9 @@ fn scan(
             return Ok(found);
         }
     }
-    // A crash may lose any of the frames of one round. But a frame of a later group proves that
-    // the bytes here were synced. They are then damaged, and not an interrupted write.
+    // A crash may lose any subset of the last round's frames. But a frame from a round that starts
+    // beyond `end` proves that the bytes at `end` were synced, so they are corrupt, not torn.
+    // Frames are 8-byte aligned, so probe every aligned offset.
     let end = found.position;
     let mut at = end + 8;
     while at < bytes.len() {
@@ -165,11 +187,11 @@ fn scan(
 }
 
 impl Wal {
-    /// Opens the log of a directory whose random id is `disk_id`.
+    /// Opens and recovers the log of the data directory with the ID `disk_id`.
     ///
     /// # Errors
-    /// [`Status::DataLost`], [`Status::DataCorrupt`], [`Status::DataForeign`],
-    /// [`Status::DataVersion`], each naming the file; [`Status::Io`].
+    /// [`Status::DataLost`], [`Status::DataCorrupt`], [`Status::DataForeign`] or
+    /// [`Status::DataVersion`], each naming the file, or [`Status::Io`].
     pub fn open(
         disk: Arc<dyn Disk>,
         disk_id: u128,
@@ -198,7 +220,7 @@ impl Wal {
             continued: true,
             group: SEGMENT_HEADER,
         };
-        // For each segment, the offset and the bytes of the frames of its last round.
+        // The offset and contents of each segment's last round.
         let mut ends: Vec<(u64, Vec<u8>)> = Vec::new();
         let mut ready = None;
         for (number, here) in (base..).zip(&numbers) {
@@ -215,8 +237,8 @@ impl Wal {
             } else if ready.is_none()
                 && get_frame(&bytes, 0, segment.salt, SEGMENT_HEADER).is_none()
             {
-                // The previous segment has no last frame, so this segment was prepared but
-                // never used.
+                // The previous segment has no `Next` frame, so this one was preallocated but never
+                // used.
                 ready = Some(segment);
             } else {
                 let why = format!(
@@ -231,8 +253,7 @@ impl Wal {
             return Err(lost(active.number + 1, "missing, although the log goes on there"));
         }
         if replay.first == 0 {
-            // There is no frame at all, as in a log that was just created. The first segment
-            // must then exist.
+            // The log has no frames, so it must be newly created and start at segment 1.
             replay.first = 1;
             if base != 1 {
                 return Err(lost(base - 1, "missing before other parts of the log"));
@@ -241,11 +262,10 @@ impl Wal {
         if replay.first > replay.purged + 1 {
             return Err(lost(base.saturating_sub(1), "missing before other parts of the log"));
         }
-        // The log may hold data that a killed process left in the page cache only, or that a
-        // failed sync did not write. This process acts on that data, so the data must be
-        // durable first. After a failed sync the kernel treats its pages as clean, and only a
-        // new write gets them to the disk. The data may be in the last segment, or in the one
-        // before if the log was just changing to the next segment.
+        // The last round may exist only in the page cache, because the process was killed or a sync
+        // failed. Make it durable before acting on it. Syncing alone is not enough: after a failed
+        // sync the kernel marks the pages clean, so they must be rewritten. Cover the last two
+        // segments, in case the log was in the middle of switching segments.
         disk.sync_dir()
             .map_err(|e| Error::io(format_args!("syncing {}", disk.path().display()), &e))?;
         for (segment, (start, frames)) in segments.iter().zip(&ends).rev().take(2) {
@@ -262,8 +282,7 @@ impl Wal {
         {
             let mut slot = lock(&workshop.slot);
             match ready {
-                // The setting for the segment size was changed. The log will create another
-                // segment.
+                // The segment size setting has changed. The log will preallocate a replacement.
                 Some(segment) if segment.size != segment_bytes => {
                     disk.remove(&segment.name()).and_then(|()| disk.sync_dir()).map_err(|e| {
                         Error::io(format_args!("removing {}", at(segment.number)), &e)
@@ -283,6 +302,7 @@ impl Wal {
             segments,
             base,
             position: end.position as u64,
+            // Exceed every round found, so that the leftovers of a torn write are never replayed.
             round: end.round + 1,
             group: None,
             unsynced: false,

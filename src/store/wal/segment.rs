@@ -1,4 +1,4 @@
-//! Files of the log's segments: creates them ahead of their use, and recycles purged ones.
+//! Preallocation and recycling of log segment files.
 
 use std::io::ErrorKind;
 use std::sync::{Arc, Mutex};
@@ -8,17 +8,17 @@ use crate::base::{Error, Result, Status};
 use crate::store::disk::{Disk, DiskFile};
 use crate::store::{is_shortage, lock};
 
-/// Name of a segment's file until the segment is complete.
+/// Temporary file name of a segment that is being created.
 pub(super) const UNFINISHED: &str = "wal.new";
 const PREFIX: &str = "wal-";
-/// Size of one write when a new segment is filled with zeros, bytes.
+/// Write size used to zero-fill a new segment, in bytes.
 const ZEROS: usize = 1 << 20;
 
 pub(super) fn file_name(number: u64) -> String {
     format!("{PREFIX}{number:016x}")
 }
 
-/// Returns the segment's number in a file name; `None` if the file is not a segment.
+/// Parses the segment number from a file name. Returns `None` if the file is not a segment.
 pub(super) fn file_number(name: &str) -> Option<u64> {
     let digits = name.strip_prefix(PREFIX)?;
     let number = u64::from_str_radix(digits, 16).ok()?;
@@ -29,11 +29,11 @@ pub(super) fn file_number(name: &str) -> Option<u64> {
 #[derive(Debug)]
 pub(super) struct Segment {
     pub number: u64,
-    /// Part of each frame's checksum, so that frames of the file's earlier use are not valid.
+    /// Included in every frame checksum, which invalidates frames from the file's previous use.
     pub salt: u64,
     pub size: u64,
     pub file: Arc<dyn DiskFile>,
-    /// Highest index of an entry in the segment; 0 if it has none.
+    /// Highest entry index in the segment, or 0 if it has no entries.
     pub last_index: u64,
 }
 
@@ -43,34 +43,33 @@ impl Segment {
     }
 }
 
-/// Segments that are not in use by the log: the next one, once it is ready, and the purged ones.
+/// Segments outside the live log: the preallocated next segment and the purged ones.
 #[derive(Debug, Default)]
 pub(super) struct SegmentSlot {
-    /// The next segment, complete and empty.
+    /// The next segment, fully initialized and empty.
     pub ready: Option<Segment>,
-    /// Number of the last segment that the log has taken from `ready`.
+    /// Number of the last segment that the log took from `ready`.
     pub taken: u64,
-    /// Purged segments, oldest first. Their files keep their names until they are reused.
+    /// Purged segments, oldest first. Their files keep their names until they are recycled.
     pub retired: Vec<Segment>,
-    /// File that is only open to hold a descriptor. It is closed when a new segment needs a
-    /// descriptor and the process has none left.
+    /// Reserves a file descriptor. It is closed if creating a segment hits the descriptor limit.
     spare: Option<Arc<dyn DiskFile>>,
 }
 
-/// Creates segments. Shared by the log and the thread that prepares the next segment.
+/// Creates segments. Shared by the log and the thread that preallocates the next segment.
 #[derive(Debug)]
 pub(super) struct SegmentFactory {
     pub disk: Arc<dyn Disk>,
     pub disk_id: u128,
-    /// Size of a new segment, bytes. A segment for a longer record is larger.
+    /// Default segment size, in bytes. An oversized record gets a larger segment.
     pub size: u64,
     pub slot: Mutex<SegmentSlot>,
 }
 
 impl SegmentFactory {
-    /// Returns the error for a failed operation on the file `name`. A lack of space,
-    /// descriptors or memory is [`Status::Limit`] and not a broken disk: the new segment is not
-    /// in use yet, so it can be created again later.
+    /// Builds the error for a failed operation on the file `name`. Exhausted space, descriptors or
+    /// memory map to [`Status::Limit`], not to a disk failure: the new segment is not in use yet,
+    /// so its creation can be retried.
     fn failed(&self, what: &str, name: &str, cause: &std::io::Error) -> Error {
         let path = self.disk.path().join(name);
         match cause.raw_os_error() {
@@ -83,8 +82,8 @@ impl SegmentFactory {
         }
     }
 
-    /// Creates segment `number` with `size` bytes, from a retired segment if one has that size.
-    /// The new segment is durable under its name on return.
+    /// Creates segment `number` with `size` bytes, recycling a purged segment of that size if there
+    /// is one. On return, both the segment and its directory entry are durable.
     pub fn make(
         &self,
         slot: &mut SegmentSlot,
@@ -94,8 +93,8 @@ impl SegmentFactory {
     ) -> Result<Segment> {
         let header = SegmentHeader { number, salt, disk: self.disk_id, size };
         let name = file_name(number);
-        // A retired segment of another size is deleted. Either the setting was changed, or the
-        // segment was created for a long record.
+        // Delete purged segments of any other size. They predate a change of the segment size
+        // setting, or were created for an oversized record.
         let recycled = loop {
             match slot.retired.first() {
                 None => break None,
@@ -105,7 +104,8 @@ impl SegmentFactory {
                         .rename(&old, UNFINISHED)
                         .map_err(|e| self.failed("renaming", &old, &e))?;
                     let file = slot.retired.remove(0).file;
-                    // The old name must be gone for good before the new header is written.
+                    // Make the rename durable before overwriting the header. Otherwise a crash
+                    // could leave the new header under the old name.
                     self.disk.sync_dir().map_err(|e| self.failed("syncing", "", &e))?;
                     break Some(file);
                 }
@@ -132,14 +132,14 @@ impl SegmentFactory {
         let file = written.and_then(|file| file.sync().map(|()| file)).map_err(|e| {
             let error = self.failed("writing", UNFINISHED, &e);
             if error.status() == Status::Limit {
-                // The unfinished file would only take up space that others need. If it cannot
-                // be removed now, the next start removes it.
+                // Free the space used by the partial file. If this fails, the next startup removes
+                // the file.
                 let _ = self.disk.remove(UNFINISHED);
             }
             error
         })?;
-        // `ready` may hold a segment with the same name that was too small. The rename takes
-        // that name away, so the old segment must not be written to any more.
+        // `ready` may hold a smaller segment with the same name. The rename unlinks that file, so
+        // it must never be written to again.
         slot.ready = None;
         self.disk.rename(UNFINISHED, &name).map_err(|e| self.failed("renaming", UNFINISHED, &e))?;
         self.disk.sync_dir().map_err(|e| self.failed("syncing", "", &e))?;
@@ -147,8 +147,8 @@ impl SegmentFactory {
         Ok(Segment { number, salt: header.frame_salt(), size, file, last_index: 0 })
     }
 
-    /// Creates a new file that is filled with zeros. Without the zeros, each first write to a
-    /// block would cost a commit of the file system's journal.
+    /// Creates a zero-filled segment file. Without zero-filling, the first write to each block
+    /// would require a file system journal commit.
     fn zeroed(&self, header: &SegmentHeader) -> std::io::Result<Arc<dyn DiskFile>> {
         match self.disk.remove(UNFINISHED) {
             Err(e) if e.kind() != ErrorKind::NotFound => return Err(e),
@@ -168,7 +168,7 @@ impl SegmentFactory {
     }
 }
 
-/// Preparation of the next segment while the log is in use; see
+/// A task that preallocates the next segment while the log is in use. See
 /// [`crate::store::LogStore::upkeep`].
 #[derive(Debug)]
 pub struct SegmentPreparation {
@@ -178,15 +178,15 @@ pub struct SegmentPreparation {
 }
 
 impl SegmentPreparation {
-    /// Creates the segment, which the log then finds by itself. An append that needs the
-    /// segment in the meantime waits for it.
+    /// Creates the segment and makes it available to the log. An append that needs the segment in
+    /// the meantime blocks until it is ready.
     ///
     /// # Errors
-    /// [`Status::Limit`] for a lack of space, descriptors or memory; the log stays usable.
-    /// [`Status::Io`] otherwise.
+    /// [`Status::Limit`] if space, descriptors or memory are exhausted, in which case the log
+    /// remains usable. [`Status::Io`] otherwise.
     pub fn run(self) -> Result<()> {
         let mut slot = lock(&self.factory.slot);
-        // The log may have created this segment itself in the meantime, and may be writing to it.
+        // The log may already have created this segment itself and started writing to it.
         if slot.ready.is_none() && slot.taken < self.number {
             slot.ready =
                 Some(self.factory.make(&mut slot, self.number, self.salt, self.factory.size)?);

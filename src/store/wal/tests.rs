@@ -1,4 +1,4 @@
-//! Tests of the log on a disk that fails.
+//! Tests of the write-ahead log under injected disk faults.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,7 @@ fn content(wal: &Wal) -> BTreeMap<u64, Vec<u8>> {
     found
 }
 
-/// Expected content of a log.
+/// Reference model of the log's contents.
 #[derive(Default, Clone)]
 struct WalModel {
     /// Entries after the last operation.
@@ -50,11 +50,11 @@ impl WalModel {
     }
 }
 
-/// Runs random operations until the disk fails or `steps` are done. Returns the state at the
-/// last sync with all states since, and whether all steps were done.
+/// Runs up to `steps` random operations, stopping at the first disk failure. Returns every model
+/// state from the last sync onward, and whether all steps completed.
 fn run(wal: &mut Wal, rng: &mut SeededRng, steps: u32, start: WalModel) -> (Vec<WalModel>, bool) {
     let mut now = start;
-    // The first state is durable, the later ones may be.
+    // The first state is durable. Later states may or may not be.
     let mut states = vec![now.clone()];
     for _ in 0..steps {
         let (done, durable) = match rng.below(20) {
@@ -66,7 +66,7 @@ fn run(wal: &mut Wal, rng: &mut SeededRng, steps: u32, start: WalModel) -> (Vec<
                 let mut partial = now.clone();
                 for (i, r) in records.iter().enumerate() {
                     partial.entries.insert(first + i as u64, r.clone());
-                    // A crash may cut an append between its records.
+                    // A crash may persist only a prefix of the batch.
                     if i + 1 < records.len() {
                         states.push(partial.clone());
                     }
@@ -122,8 +122,7 @@ fn after_any_crash_the_log_holds_what_was_synced_and_a_prefix_of_the_rest() {
             let found = content(&wal);
             let purged = wal.first_index() - 1;
             let fits = |m: &WalModel| m.purged == purged && m.entries == found;
-            // A purge also syncs, so the log may hold its result although the call returned an
-            // error.
+            // A purge also syncs, so it may have taken effect even though it returned an error.
             let matched = states.iter().rev().find(|m| fits(m));
             model = matched
                 .unwrap_or_else(|| {
@@ -174,7 +173,7 @@ fn segments_are_used_again() {
     assert_eq!((wal.first_index(), wal.last_index()), (1996, 2000));
 }
 
-/// Creates a log over several segments, closed if `clean`. Returns its disk and its last index.
+/// Builds a multi-segment log, and closes it if `clean`. Returns the disk and the last index.
 fn sample(clean: bool) -> (CrashDisk, u64) {
     let disk = CrashDisk::new(5);
     let mut wal = create(&disk, 5).unwrap();
@@ -206,11 +205,11 @@ fn damage_in_the_middle_is_refused_and_a_torn_end_is_dropped() {
     let (mut refused, mut dropped) = (0, 0);
     for (n, place) in places.iter().enumerate() {
         let name = format!("wal-{:016x}", 1 + place.segment);
-        // Each case damages a copy of its own.
+        // Corrupt a fresh copy for each case.
         let disk = disk.copy();
         disk.flip(&name, u64::from(place.at) * 8 + 11 * n as u64 % 200);
         let opened = open(&disk);
-        // The last entry was never synced, so its damage may be an interrupted write.
+        // The last entry was never synced, so its corruption is treated as a torn write.
         if n as u64 == last {
             let (wal, recovery) = opened.unwrap();
             assert_eq!((wal.last_index(), recovery.clean), (last, false));
@@ -226,8 +225,8 @@ fn damage_in_the_middle_is_refused_and_a_torn_end_is_dropped() {
 }
 
 // I-16.
-/// Flips each bit of the last record that was synced before the process was killed. The log
-/// must refuse the damage by name and never drop the record.
+/// Flips each bit of the last record synced before a process crash. Recovery must report the
+/// corruption and never silently drop the record.
 #[test]
 fn damage_in_what_was_synced_last_is_no_torn_write() {
     for end in ["append", "purge", "truncate", "reopen"] {
@@ -258,8 +257,7 @@ fn damage_in_what_was_synced_last_is_no_torn_write() {
             let disk = disk.copy();
             disk.flip("wal-0000000000000001", bit);
             let opened = open(&disk).map(|(wal, _)| wal.last_index());
-            // The padding behind a record is not part of it, so a flipped bit there changes
-            // nothing.
+            // Recovery must either report corruption or keep the record.
             assert!(
                 matches!(&opened, Err(e) if e.status() == Status::DataCorrupt)
                     || opened == Ok(4 + u64::from(end == "reopen")),
@@ -269,8 +267,7 @@ fn damage_in_what_was_synced_last_is_no_torn_write() {
     }
 }
 
-/// The mark behind synced frames is not synced itself. A power cut may lose the mark, but
-/// nothing else.
+/// The sync marker is not synced itself. A power failure may lose the marker, but no records.
 #[test]
 fn a_sync_is_one_sync_and_a_lost_mark_costs_nothing() {
     let disk = CrashDisk::new(11);
@@ -349,7 +346,7 @@ fn a_failed_write_or_sync_is_the_end() {
         let e = wal.append(2, &[b"two"]).and_then(|()| wal.sync()).unwrap_err();
         assert_eq!((e.status(), e.os_errno()), (Status::Io, libc::EIO));
         assert!(e.message().contains("wal-"), "{e}");
-        // The kernel would let the next sync succeed, so the log itself must refuse it.
+        // The kernel would let a retried sync succeed, so the log itself must reject it.
         for again in [
             wal.sync(),
             wal.append(2, &[b"two"]),
@@ -413,7 +410,7 @@ fn a_segment_that_is_prepared_late_takes_no_other_ones_place() {
     let mut wal = create(&disk, 9).unwrap();
     wal.append(1, &[b"x"]).unwrap();
     let late = wal.upkeep().unwrap();
-    // The record is longer than a segment, so the log creates a segment itself.
+    // The record exceeds the segment size, so the append creates its own segment.
     let long = vec![7; 2 * SEGMENT as usize];
     wal.append(2, &[&long]).unwrap();
     wal.sync().unwrap();
