@@ -1,7 +1,19 @@
-//! [`Balancer`]: orders that repair groups, let nodes leave, and spread the load.
+//! [`Balancer`]: plans the commands that repair groups, decommission nodes and balance load.
 //!
-//! Members that are gone are replaced first, then those that leave. The load is spread last, see
-//! [`super::spread`]. What comes later leaves alone what an earlier part changes.
+//! Nodes fail, join and leave, and load shifts between shards. The rebalancer must restore each
+//! group's replica count and even out the load, without oscillating or overloading a node with
+//! copies. Each round computes a plan from the routing table and the nodes' load reports, in
+//! priority order:
+//! 1. Replace the replicas on nodes that have had no session for `replace_after_ms`.
+//! 2. Replace the replicas on nodes that are being decommissioned.
+//! 3. Add replicas to groups that are below their target size.
+//! 4. If automatic balancing is enabled, spread the load: see [`super::spread`].
+//!
+//! A later stage skips the groups that an earlier stage changes. `balance_moves` limits the
+//! concurrent migrations per node.
+//!
+//! Safety does not depend on the plan. It consists of the same commands that an operator can issue,
+//! and the ledger validates each one against the current table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,43 +27,43 @@ use crate::ledger::routes::{
     RouteTable,
 };
 
-/// Most orders in one plan.
+/// Maximum number of commands in one plan.
 const ORDERS_MAX: usize = 512;
 
-/// Orders that are due.
+/// The result of one planning round.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BalancePlan {
-    /// The orders, the most urgent ones first.
+    /// The commands, most urgent first.
     pub orders: Vec<RouteOrder>,
-    /// Explanations for people.
+    /// Explanations for operators.
     pub notes: Vec<String>,
-    /// True while members have to be replaced.
+    /// True if replica repairs are pending or in progress.
     pub mends: bool,
 }
 
-/// Planner of the orders, with its memory.
+/// The rebalancer's planner. Keeps load estimates and cooldowns between rounds.
 #[derive(Clone, Debug, Default)]
 pub struct Balancer {
     options: ShardOptions,
-    /// Nodes without a session, and the times at which that was first seen, ms.
+    /// Nodes without a session, each with the ledger time in ms at which that was first seen.
     gone: BTreeMap<String, u64>,
     spreader: LoadSpreader,
 }
 
-/// One round: the state that it sees, and the plan.
+/// The input and the partial plan of one round.
 pub(super) struct BalanceRound<'a> {
     pub(super) table: &'a RouteTable,
     leaders: &'a BTreeMap<String, GroupLeader>,
-    /// Time by the ledger's clock, ms.
+    /// Ledger time.
     pub(super) now_ms: u64,
-    /// The nodes. Their places here are their numbers in a round.
+    /// The nodes. Within a round, a node is identified by its index here.
     pub(super) rows: Vec<&'a NodeRow>,
     nodes: BTreeMap<&'a str, usize>,
-    /// Copies from and to each node, under way or ordered.
+    /// Number of copies from and to each node, in progress or planned.
     pub(super) copies: NodeTraffic,
-    /// Changes of members that are under way, by group.
+    /// Replica migrations in progress, by group ID.
     pub(super) changes: BTreeMap<u32, &'a MoveRow>,
-    /// Groups that this plan changes, or whose members are being replaced.
+    /// Groups that this plan changes, or that are being repaired.
     pub(super) busy: BTreeSet<u32>,
     pub(super) plan: BalancePlan,
 }
@@ -96,7 +108,7 @@ impl<'a> BalanceRound<'a> {
         self.nodes.get(name).copied()
     }
 
-    /// Returns the node that leads a group.
+    /// Returns the index of a group's primary.
     pub(super) fn leader(&self, group: &GroupRow) -> Option<usize> {
         self.leaders.get(&group.name).and_then(|leader| self.node(&leader.node))
     }
@@ -105,17 +117,17 @@ impl<'a> BalanceRound<'a> {
         self.table.groups.get(&group).and_then(|group| self.leader(group))
     }
 
-    /// Returns whether a group can be changed now.
+    /// Returns whether a group has a primary and is not `busy`.
     pub(super) fn is_free(&self, group: &GroupRow) -> bool {
         !self.busy.contains(&group.number) && self.leader(group).is_some()
     }
 
-    /// Returns whether the members of a group can be changed now.
+    /// Returns whether a replica migration can start in a group.
     pub(super) fn may_replace(&self, group: &GroupRow) -> bool {
         self.is_free(group) && !self.changes.contains_key(&group.number)
     }
 
-    /// Orders a change of a member, unless the group or the new member has enough to do.
+    /// Plans a replica change, unless the group is busy or the new node is at its copy limit.
     fn replace(&mut self, change: Replacement) {
         let Some(group) = self.table.group(&change.group) else { return };
         if !self.may_replace(group) {
@@ -134,13 +146,13 @@ impl<'a> BalanceRound<'a> {
 }
 
 impl Balancer {
-    /// Makes a balancer without a memory.
+    /// Creates a rebalancer with no history.
     pub fn new(options: ShardOptions) -> Balancer {
         Balancer { options, ..Balancer::default() }
     }
 
-    /// Returns the orders that are due at `now_ms`, by the ledger's clock. `loads` has the reports
-    /// of the nodes, as far as they are known.
+    /// Plans one round at ledger time `now_ms`. `loads` holds the available load reports, by node
+    /// name.
     pub fn plan(
         &mut self,
         table: &RouteTable,
@@ -158,7 +170,7 @@ impl Balancer {
         round.plan
     }
 
-    /// Returns the nodes that have been without a session for too long.
+    /// Returns the nodes that have had no session for at least `replace_after_ms`.
     fn lost(&mut self, table: &RouteTable, now_ms: u64) -> BTreeSet<&str> {
         let without_session = table.nodes.values().filter(|node| node.session.0 == 0);
         self.gone = without_session
@@ -169,8 +181,8 @@ impl Balancer {
         self.gone.iter().filter(|(_, since_ms)| lost(since_ms)).map(|(name, _)| &**name).collect()
     }
 
-    /// Replaces members that are gone, and then those that leave. Adds members to groups that have
-    /// too few.
+    /// Replaces replicas on lost nodes, then those on nodes being decommissioned. Adds replicas to
+    /// groups that are below their target size.
     fn mend(&mut self, round: &mut BalanceRound<'_>) {
         let table = round.table;
         let lost = self.lost(table, round.now_ms);

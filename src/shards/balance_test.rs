@@ -1,4 +1,4 @@
-//! Tests of the balancer. A small model carries its orders out, by the ledger's own rules.
+//! Rebalancer tests. A small model executes the plans, using the ledger's own rules.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,10 +12,10 @@ use crate::ledger::routes::{
     RouteOrder, RouteRow, RouteSettings, RouteTable, ShardRun,
 };
 
-/// Interval of the rounds, ms.
+/// Interval between rounds, in ms.
 const ROUND: u64 = 30_000;
 
-/// A table, with leaders that do what they are told at once.
+/// A routing table whose primaries execute every command instantly.
 struct BalanceModel {
     table: RouteTable,
     leaders: BTreeMap<String, GroupLeader>,
@@ -41,7 +41,7 @@ impl BalanceModel {
         }
     }
 
-    /// Registers the node `n` and its number.
+    /// Registers the node `n{number}`.
     fn start(&mut self, number: u64) -> String {
         let name = format!("n{number}");
         let known = self.table.nodes.remove(&name).unwrap_or_default();
@@ -65,7 +65,7 @@ impl BalanceModel {
         self.table.nodes.get_mut(name).unwrap()
     }
 
-    /// Makes the group `g` and its number, with the nodes of these numbers and some shards.
+    /// Creates the group `g{number}` with replicas on the nodes `members`.
     fn group(&mut self, number: u32, members: &[u64], shards: std::ops::Range<u32>) {
         let member = |number: &u64| GroupMember {
             node: format!("n{number}"),
@@ -87,7 +87,7 @@ impl BalanceModel {
         self.elect();
     }
 
-    /// Lets the first member that can lead do so, in every group without a leader.
+    /// Elects the first eligible replica in each group that has no eligible primary.
     fn elect(&mut self) {
         for group in self.table.groups.values() {
             let may_lead = |node: &str| group.member(node).is_some_and(|m| self.table.may_lead(m));
@@ -102,7 +102,7 @@ impl BalanceModel {
         }
     }
 
-    /// Plans, and carries the orders out. The next round begins.
+    /// Plans a round, executes its commands and advances the clock.
     fn round(&mut self) -> BalancePlan {
         let plan = self.balancer.plan(&self.table, &self.leaders, &self.loads, self.now_ms);
         for order in &plan.orders {
@@ -137,7 +137,7 @@ impl BalanceModel {
                 let name = group.name.clone();
                 let is_there = |node: &str| self.table.nodes[node].session.0 != 0;
                 if !self.leaders.contains_key(&name) || !(node.is_empty() || is_there(node)) {
-                    // Nobody goes on with it.
+                    // The migration is stuck: it has no primary, or its new node is down.
                     return drop(self.table.moves.insert(row.id, row));
                 }
                 group.members.retain(|member| member.node != *replaces);
@@ -157,7 +157,7 @@ impl BalanceModel {
     }
 }
 
-/// Shards whose loads stay the same, and are measured with noise.
+/// Constant shard loads, measured with noise.
 struct SteadyLoad {
     loads: Vec<f64>,
     rng: SeededRng,
@@ -167,18 +167,18 @@ impl SteadyLoad {
     fn new(shards: u32, nodes: u32, skew: f64, seed: u64) -> SteadyLoad {
         let mut load = SteadyLoad { loads: Vec::new(), rng: SeededRng::new(seed) };
         load.loads = (0..shards).map(|_| (skew * load.normal()).exp()).collect();
-        // Larger shards could not be evened out.
+        // Cap each shard's load, or no balanced assignment would exist.
         let most = load.loads.iter().sum::<f64>() / f64::from(nodes) / 3.0;
         load.loads.iter_mut().for_each(|load| *load = load.min(most));
         load
     }
 
-    /// Returns a number with mean 0 and variance 1.
+    /// Returns an approximately normal sample with mean 0 and variance 1.
     fn normal(&mut self) -> f64 {
         (0..12).map(|_| self.rng.next_u64() as f64 / u64::MAX as f64).sum::<f64>() - 6.0
     }
 
-    /// Reports the loads of the shards, each with 30 % noise.
+    /// Reports the shard loads with 30% noise.
     fn report(&mut self, model: &mut BalanceModel) {
         model.loads.clear();
         for shard in 0..self.loads.len() as u32 {
@@ -190,7 +190,7 @@ impl SteadyLoad {
         }
     }
 
-    /// Returns the loads of the emptiest and of the fullest group, as parts of the mean.
+    /// Returns the lowest and the highest group load, relative to the mean.
     fn extremes(&self, table: &RouteTable) -> (f64, f64) {
         let mut sums: BTreeMap<u32, f64> = table.groups.keys().map(|group| (*group, 0.0)).collect();
         for (shard, load) in (0..).zip(&self.loads) {
@@ -204,7 +204,7 @@ impl SteadyLoad {
     }
 }
 
-/// Makes a balancer for which a shard's load is that of its requests.
+/// Creates a rebalancer that measures load by request rate only.
 fn balancer_of_requests() -> Balancer {
     let weights = LoadWeights { bytes: 0.0, requests: 1.0, cpu: 0.0, count: 0.0 };
     Balancer::new(ShardOptions { balance_weights: weights, ..ShardOptions::default() })
@@ -213,16 +213,17 @@ fn balancer_of_requests() -> Balancer {
 /// Result of 100 rounds under a steady load.
 #[derive(Debug, Default, PartialEq)]
 struct SteadyRun {
-    /// First round after which every group is within 20 % of the mean.
+    /// First round after which every group is within 20% of the mean.
     even: Option<u32>,
-    /// Shards that came back to a group that they had left.
+    /// Number of times that a shard returned to a previous owner.
     returns: usize,
-    /// Orders in the last 20 rounds.
+    /// Number of commands in the last 20 rounds.
     late: usize,
     plans: Vec<BalancePlan>,
 }
 
-/// Spreads 600 shards, which belong to the first `before` of 10 groups at random.
+/// Balances 600 shards over 10 groups. Initially the shards are randomly assigned to the first
+/// `before` groups.
 fn steady(before: u64, skew: f64, seed: u64) -> SteadyRun {
     let (shards, groups) = (600, 10);
     let (mut model, mut load) =
@@ -273,7 +274,7 @@ fn planner_is_deterministic_and_returns_nothing() {
         assert_eq!(run.returns, 0, "{what}: shards came back");
         late += run.late;
     }
-    // Noise of more than two standard deviations comes once in a while.
+    // Noise occasionally exceeds two standard deviations.
     assert!(late <= 1, "{late} orders in the last 20 rounds of 4 runs");
     assert_eq!(steady(5, 1.0, 1), steady(5, 1.0, 1));
 }
@@ -364,7 +365,7 @@ fn repair_goes_before_balance() {
     model.group(1, &[1, 2], 0..60);
     model.group(2, &[3, 1], 60..64);
     model.stop("n2");
-    // The balancer waits for the node to return, and spreads the load meanwhile.
+    // The rebalancer waits for the node to return, and balances load in the meantime.
     let plan = model.balancer.plan(&model.table, &model.leaders, &model.loads, model.now_ms);
     let moves = |plan: &BalancePlan| {
         plan.orders.iter().filter(|order| matches!(order, RouteOrder::Move { .. })).count()
@@ -403,8 +404,8 @@ fn a_new_node_gets_members_and_then_leads() {
     assert!(["n1", "n2", "n3"].iter().all(|node| (2..=3).contains(&leads(&model, node))));
 }
 
-/// Nodes die, leave and start at random. At the end every place of a node that has gone is taken by
-/// another one, unless no node can take it.
+/// Stops and decommissions nodes at random. Eventually every replica on such a node must be
+/// replaced, unless no node can take it.
 #[test]
 fn nodes_that_are_gone_have_no_members_left() {
     let mut replaced = 0;

@@ -1,24 +1,26 @@
-//! [`LoadBins`]: nodes or groups between which load moves, and the rule by which it does.
+//! [`LoadBins`]: greedy load balancing between *bins*, which are nodes or groups.
 //!
-//! Load goes from the fullest bin to an emptier one. It begins to move at one difference, and rests
-//! at a smaller one. What moves never leaves a difference at which it would return. Both differences
-//! are larger where the measured loads vary much, so that noise moves nothing.
+//! Load moves from the fullest bin to an emptier one. Three rules prevent oscillation:
+//! - Hysteresis: balancing starts when the imbalance exceeds `balance_begin`, and stops when it
+//!   falls to the lower threshold `balance_end`.
+//! - A transfer never overshoots so far that it would justify a transfer back.
+//! - The imbalance is discounted by the measurement noise, so noise alone rarely moves anything.
 
 use super::options::ShardOptions;
 use std::collections::BTreeSet;
 
-/// Standard deviations of the noise that a difference has to exceed.
+/// Number of standard deviations of noise subtracted from an imbalance.
 const DEVIATIONS: f64 = 2.0;
 
-/// Node or group with load.
+/// A node or group and its load.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LoadBin {
     pub(super) load: f64,
-    /// Variance of the load.
+    /// Variance of `load`.
     pub(super) noise: f64,
-    /// Load that it can take, relative to an ordinary one; 0 if it takes no part.
+    /// Capacity relative to an ordinary bin; 0 excludes the bin from balancing.
     pub(super) capacity: f64,
-    /// Node whose limit counts.
+    /// The node whose migration limit applies.
     pub(super) node: usize,
     pub(super) gives: bool,
     pub(super) takes: bool,
@@ -31,14 +33,14 @@ impl LoadBin {
     }
 }
 
-/// Load that goes to a bin.
+/// A transfer of load to the bin `to`.
 pub(super) struct LoadShift {
     pub(super) to: usize,
     pub(super) load: f64,
     pub(super) noise: f64,
 }
 
-/// Numbers of moves from and to each node, and their limit.
+/// Counts each node's outgoing and incoming migrations against a limit.
 #[derive(Debug)]
 pub(super) struct NodeTraffic {
     moves: Vec<(u32, u32)>,
@@ -68,11 +70,11 @@ impl NodeTraffic {
     }
 }
 
-/// Place of a bin in the order of the loads. The bits of floats that are not negative are in the
-/// order of the floats.
+/// Sort key of a bin: the bits of its utilization, then its index. Non-negative floats sort in the
+/// same order as their bits.
 type LoadRank = (u64, usize);
 
-/// Nodes or groups between which load moves.
+/// Bins, ordered by utilization.
 pub(super) struct LoadBins<'a> {
     bins: Vec<LoadBin>,
     mean: f64,
@@ -101,19 +103,18 @@ impl LoadBins<'_> {
         (self.filled(at).to_bits(), at)
     }
 
-    /// Returns the load of a bin for its capacity.
+    /// Returns a bin's utilization: its load divided by its capacity.
     fn filled(&self, at: usize) -> f64 {
         self.bins[at].load / self.bins[at].capacity
     }
 
-    /// Returns the bins that can take load, the emptiest first.
+    /// Returns the bins that can accept load, emptiest first.
     pub(super) fn targets(&self) -> impl Iterator<Item = usize> {
         let targets = self.targets.iter().map(|(_, at)| *at);
         targets.filter(|at| self.traffic.takes(self.bins[*at].node))
     }
 
-    /// Returns whether a load can go from a bin to another one, which has to be emptier by more than
-    /// `least`.
+    /// Returns whether `load` can move between two bins. Their gap must exceed `least`.
     pub(super) fn fits(&self, from: usize, to: usize, load: f64, least: f64) -> bool {
         load > 0.0
             && self.bins[to].takes
@@ -122,27 +123,25 @@ impl LoadBins<'_> {
             && load <= self.most(from, to, least)
     }
 
-    /// Returns the difference between two bins for their capacities, without the noise.
+    /// Returns the difference in utilization between two bins, less the noise margin.
     pub(super) fn gap(&self, from: usize, to: usize) -> f64 {
         let noise = |at: usize| self.bins[at].noise / self.bins[at].capacity.powi(2);
         self.filled(from) - self.filled(to) - DEVIATIONS * (noise(from) + noise(to)).sqrt()
     }
 
-    /// Returns the largest load that can go between two bins: after it `to` is fuller than `from` by
-    /// at most `least`.
+    /// Returns the largest transfer that leaves `to` fuller than `from` by at most `least`.
     pub(super) fn most(&self, from: usize, to: usize, least: f64) -> f64 {
         let change = 1.0 / self.bins[from].capacity + 1.0 / self.bins[to].capacity;
         (self.gap(from, to) + least) / change
     }
 
-    /// Returns the largest load that can go without `from` falling below the mean, or `to` rising
-    /// above it.
+    /// Returns the largest transfer that takes neither `from` below the mean nor `to` above it.
     pub(super) fn surplus(&self, from: usize, to: usize) -> f64 {
         let above = |at: usize| self.bins[at].load - self.mean * self.bins[at].capacity;
         above(from).min(-above(to))
     }
 
-    /// Adds load to the emptiest bin, and returns the bin.
+    /// Adds load to the emptiest bin and returns its index.
     pub(super) fn fill_emptiest(&mut self, load: f64) -> Option<usize> {
         let to = self.targets().next()?;
         self.change(to, load, 0.0);
@@ -162,9 +161,9 @@ impl LoadBins<'_> {
         }
     }
 
-    /// Moves load from the fullest bins. `has_begun` remembers from one round to the next whether load
-    /// moves at all. `find` chooses what goes from a bin to another one that is emptier by more than
-    /// the given difference.
+    /// Moves load out of the fullest bins. `has_begun` carries the hysteresis state between rounds.
+    /// `find` chooses a transfer from the given bin to one that is emptier by more than the given
+    /// gap.
     pub(super) fn even_out(
         mut self,
         &ShardOptions { balance_begin: begin, balance_end: end, .. }: &ShardOptions,

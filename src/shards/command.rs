@@ -1,103 +1,103 @@
-//! Commands of the driver, and the answers to them.
+//! Commands that the driver issues, and their results.
 
 use crate::base::{Error, Token};
 use crate::ledger::routes::{AbortReason, DriveOp, KeptData, MoveStep, RouteOutcome, ShardRun};
 
-/// Number of a command that has an answer.
+/// ID of a command that expects a result.
 pub type CallId = u64;
 
-/// Copy of shards from one group to another, as the host sees it.
+/// Describes to the host a copy of shards from one group to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardCopy {
-    /// Number of the move. Later moves have larger numbers.
+    /// Migration ID. Later migrations have higher IDs.
     pub id: u64,
-    /// The shards.
+    /// The shards to copy.
     pub runs: Vec<ShardRun>,
-    /// Group that gives them.
+    /// Name of the source group.
     pub from: String,
-    /// Office of that group's leader, which copies.
+    /// Epoch of the source's primary, which sends the copy.
     pub epoch: Token,
-    /// Group that gets them.
+    /// Name of the target group.
     pub to: String,
-    /// Leader of that group.
+    /// The target's primary.
     pub target: String,
-    /// Address at which clients of the host reach that leader.
+    /// Address at which the host's clients reach the target's primary.
     pub address: String,
-    /// Office of that leader.
+    /// Epoch of the target's primary.
     pub target_epoch: Token,
 }
 
 /// Progress of a copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CopyProgress {
-    /// Bytes that have been copied.
+    /// Bytes copied so far.
     pub done: u64,
-    /// Bytes that are to be copied, as far as the host knows.
+    /// Estimated total bytes to copy.
     pub total: u64,
-    /// Bytes that were written at the source and are not at the target yet.
+    /// Bytes written at the source that have not reached the target yet.
     pub lag: u64,
-    /// True if the target answers.
+    /// True if the target is reachable.
     pub reachable: bool,
 }
 
-/// State of the replication in a group, at its leader.
+/// A group's replication state, as seen by its primary.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Replication {
-    /// Last position of the leader's log.
+    /// Last position in the primary's log.
     pub position: u64,
-    /// Position that each member has confirmed, in the order of the request.
+    /// Position that each replica has acknowledged, in request order.
     pub acked: Vec<u64>,
 }
 
-/// Call of the host.
+/// A call to the host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HostCall {
-    /// Replicate a group from its leader. Returns at once.
+    /// Start replicating a group from its primary. Must not block.
     Follow {
         /// The group.
         group: String,
-        /// Its leader.
+        /// The group's primary.
         leader: String,
-        /// Address at which clients of the host reach the leader.
+        /// Address at which the host's clients reach the primary.
         address: String,
-        /// The leader's office.
+        /// The primary's epoch.
         epoch: Token,
     },
-    /// Prepare to lead: apply everything that was received, and have the other members confirm it.
-    /// A timeout means "not yet": the call comes again.
+    /// Prepare to become primary: apply all received log entries, and wait for the other replicas
+    /// to acknowledge them. A timeout means "not yet", and the call is retried.
     Lead {
         /// The group.
         group: String,
-        /// The new office.
+        /// The new epoch.
         epoch: Token,
-        /// Longest time that the call may take, ms.
+        /// Timeout of the call, in ms.
         timeout_ms: u64,
     },
-    /// Tell the state of the replication.
+    /// Return the replication state.
     Replication {
         /// The group.
         group: String,
-        /// The members whose confirmations are wanted.
+        /// The replicas whose acknowledged positions to return.
         members: Vec<String>,
     },
-    /// Begin to copy shards, or resume. A copy with the same number that was begun before is
-    /// replaced. Data that an earlier move has left at the target are no part of the copy.
+    /// Start or resume copying shards. Replaces an earlier copy with the same migration ID. Data
+    /// that an earlier migration left on the target must not become part of the copy.
     CopyBegin(ShardCopy),
-    /// Tell the progress of a copy.
+    /// Return the progress of a copy.
     CopyPoll(ShardCopy),
-    /// Have the target confirm everything up to a position, on all its members in sync.
+    /// Wait until all in-sync replicas of the target have acknowledged the copy up to `position`.
     CopyFinish {
         /// The copy.
         copy: ShardCopy,
-        /// Position of the source's log.
+        /// Position in the source's log.
         position: u64,
-        /// Longest time that the call may take, ms.
+        /// Timeout of the call, in ms.
         timeout_ms: u64,
     },
-    /// Let go of what a copy uses at the source. Every copy that has begun ends with this call,
-    /// also one whose shards belong to the target by now: its data there stay.
+    /// Release the source's resources for a copy. Also called after a successful cutover, so it
+    /// must not delete data on the target.
     CopyCancel(ShardCopy),
-    /// Run the parked requests of these shards again. They are no longer held back.
+    /// Retry the requests that were parked while these shards were fenced.
     Unpark {
         /// The shards.
         runs: Vec<ShardRun>,
@@ -108,135 +108,136 @@ pub enum HostCall {
         group: String,
         /// The shards.
         runs: Vec<ShardRun>,
-        /// Data that a move with a larger number has brought stay.
+        /// Keep data copied by a migration whose ID is above this one.
         upto: u64,
     },
-    /// Delete all data of a group of which the node is no longer a member.
+    /// Delete all data of a group that no longer has a replica on this node.
     DropGroup {
         /// The group.
         group: String,
     },
 }
 
-/// Event of a move, for people and programs.
+/// A migration event, for logs and event subscribers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MoveEvent {
-    /// A new leader goes on with the move.
+    /// A new primary has resumed the migration at this step.
     Resumed(MoveStep),
-    /// The source has deleted its copy. The move is done.
+    /// The source has deleted its copy, which completes the migration.
     CleanedUp,
-    /// The move was undone.
+    /// The migration was aborted.
     Aborted(AbortReason),
 }
 
-/// News of a move.
+/// Notification of a migration event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MoveNews {
-    /// Number of the move.
+    /// Migration ID.
     pub id: u64,
     /// The event.
     pub event: MoveEvent,
-    /// Explanation; empty for none.
+    /// Human-readable explanation; empty if none.
     pub note: String,
 }
 
-/// Command to the node. Those with a [`CallId`] have to be answered by [`super::ShardDriver::answer`].
+/// A command for the node to execute. The result of a command that has a [`CallId`] must be passed
+/// to [`super::ShardDriver::answer`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DriverCommand {
-    /// Campaign for the lock of a group.
+    /// Campaign for a group's lock.
     Campaign {
         /// The group.
         group: String,
     },
-    /// Give the lock of a group back, and campaign no more.
+    /// Release a group's lock and stop campaigning.
     Withdraw {
         /// The group.
         group: String,
     },
-    /// Read the table anew, through a majority.
+    /// Refresh the table with a linearizable read.
     Refresh(CallId),
-    /// Register the node with its present session.
+    /// Register the node under its current session.
     Join {
-        /// Number of the call.
+        /// Call ID.
         call: CallId,
-        /// Revision of the table up to which the node knows its memberships.
+        /// Table revision up to which the node has seen its replica assignments.
         seen: u64,
         /// Groups whose data the host has.
         data: KeptData,
     },
-    /// Tell the gate of a group that another node has this office.
+    /// Notify a group's gate that another node is primary.
     Observe {
         /// The group.
         group: String,
-        /// The office.
+        /// The primary's epoch.
         epoch: Token,
-        /// The node.
+        /// The primary.
         node: String,
     },
-    /// Open the gate of a group under an office that was won.
+    /// Open a group's gate under a newly acquired lease.
     Open {
-        /// Number of the call.
+        /// Call ID.
         call: CallId,
         /// The group.
         group: String,
-        /// The office.
+        /// Epoch of the lease.
         epoch: Token,
     },
-    /// Give an office back without having opened the gate, and campaign again after a pause.
+    /// Release a lease without opening the gate, and campaign again after a backoff.
     Decline {
         /// The group.
         group: String,
-        /// The office.
+        /// Epoch of the lease.
         epoch: Token,
     },
-    /// Drain the gate of a group, and hand the office to another member. It is done when this node
-    /// no longer has the office, whoever got it. A timeout means that writes are still in flight;
-    /// the gate stays closed then. After any other failure it is open as before.
+    /// Switchover: drain a group's gate and transfer the lease to another replica. Succeeds once
+    /// this node no longer holds the lease, whoever acquires it. A timeout means that writes are
+    /// still in flight, and the gate stays closed. After any other failure the gate remains open.
     HandOver {
-        /// Number of the call.
+        /// Call ID.
         call: CallId,
         /// The group.
         group: String,
-        /// The member.
+        /// The intended successor.
         to: String,
     },
-    /// Wait until every write has ended that began before now.
+    /// Wait for a grace period: until all writes currently in flight have finished.
     Grace {
-        /// Number of the call.
+        /// Call ID.
         call: CallId,
         /// The group.
         group: String,
-        /// Longest time to wait, ms.
+        /// Timeout, in ms.
         timeout_ms: u64,
     },
     /// Call the host.
     Host(CallId, HostCall),
-    /// Propose a change of the group's rows.
+    /// Propose a change to the group's rows.
     Propose {
-        /// Number of the call.
+        /// Call ID.
         call: CallId,
         /// The group.
         group: String,
-        /// Office under which the change is proposed.
+        /// Epoch under which the change is proposed.
         epoch: Token,
         /// The change.
         step: DriveOp,
     },
-    /// Tell the host and the log.
+    /// Notify the host of a migration event, and log it.
     Report(MoveNews),
 }
 
-/// Answer to a command.
+/// Result of a command.
 #[derive(Clone, Debug)]
 pub enum CallAnswer {
-    /// It is done.
+    /// The command succeeded.
     Done,
-    /// Answer to [`HostCall::Replication`].
+    /// Result of [`HostCall::Replication`].
     Replication(Replication),
-    /// Answer to [`HostCall::CopyPoll`].
+    /// Result of [`HostCall::CopyPoll`].
     Copy(CopyProgress),
-    /// Answer to [`DriverCommand::Propose`] and [`DriverCommand::Join`].
+    /// Result of [`DriverCommand::Propose`] or [`DriverCommand::Join`].
     Proposed(RouteOutcome),
-    /// It has failed.
+    /// The command failed.
     Failed(Error),
 }

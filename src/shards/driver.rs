@@ -1,4 +1,7 @@
-//! [`ShardDriver`]: the duties of one node, with its copy of the table.
+//! [`ShardDriver`]: a node's copy of the routing table, and the state machines that act on it.
+//!
+//! Each state machine is called a *duty*. A node has one `GroupDuty` per replica, and one
+//! `MoveDuty` per shard migration out of a group whose primary it is.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,61 +17,60 @@ use crate::ledger::routes::{
     RECOVERY_REVISIONS, RouteOutcome, RoutePage, RouteTable, ShardRun,
 };
 
-/// Pause before the table is read again after a failure, us.
+/// Backoff after a failed table read or `Unpark` call.
 const READ_RETRY_US: u64 = 50_000;
-/// Pause before the node registers again after a refusal, us.
+/// Backoff after a failed registration.
 const JOIN_RETRY_US: u64 = 2_000_000;
-/// Pause after each registration, us.
+/// Minimum interval between successful registrations.
 const JOIN_PAUSE_US: u64 = 200_000;
-/// Time by which a call may exceed its own limit before it counts as failed, us.
+/// A call counts as failed once it has overrun its own timeout by this much.
 const OVERDUE_US: u64 = 1_000_000;
 
-/// Leader of a group: the holder of its lock.
+/// A group's primary: the holder of the group's lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupLeader {
     /// Name of the node.
     pub node: String,
-    /// Its office.
+    /// The primary's epoch, which is the lock's fencing token.
     pub epoch: Token,
 }
 
-/// Subject of a call that has no answer yet.
+/// The recipient of a pending call's result.
 #[derive(Clone, Debug)]
 enum CallOwner {
     Table,
     Node,
     Group(String),
     Move(u64),
-    /// Requests that were parked during the fence of a move.
+    /// The `Unpark` call for this migration.
     Parked(u64),
 }
 
-/// Call that has no answer yet.
 #[derive(Debug)]
 struct PendingCall {
     owner: CallOwner,
-    /// Time at which it counts as failed, us.
+    /// Deadline after which the call counts as failed.
     until_us: u64,
 }
 
-/// Shards whose writes are held back by a move, or were until now.
+/// Shards that a migration has fenced, tracked until their parked requests have been retried.
 #[derive(Debug)]
 struct ParkedShards {
     runs: Vec<ShardRun>,
-    /// True if requests may be parked that have not run again.
+    /// True if requests may have been parked since the last `Unpark` call was issued.
     is_due: bool,
     pace: DutyPace<()>,
 }
 
-/// Pace of a duty: one call at a time, and none while the table does not show the last change.
-/// `K` is the kind of the call.
+/// Flow control for a duty: at most one call in flight, and no new call until the local table
+/// reflects the duty's last change. `K` identifies the kind of call.
 #[derive(Debug)]
 pub(super) struct DutyPace<K> {
-    /// Call that has no answer yet. Its kind is `None` if the answer no longer matters.
+    /// The call in flight. Its kind is `None` if the result is to be ignored.
     call: Option<(CallId, Option<K>)>,
-    /// Revision that the copy of the table has to reach.
+    /// Revision that the local table must reach before the next call.
     pub(super) rev: u64,
-    /// Time before which nothing is tried again, us.
+    /// Earliest time of the next call.
     pub(super) retry_us: u64,
 }
 
@@ -79,17 +81,17 @@ impl<K> Default for DutyPace<K> {
 }
 
 impl<K> DutyPace<K> {
-    /// Returns the kind of the call that is under way.
+    /// Returns the kind of the call in flight.
     pub(super) fn kind(&self) -> Option<&K> {
         self.call.as_ref().and_then(|(_, kind)| kind.as_ref())
     }
 
-    /// Ends a call. Returns its kind if the answer matters.
+    /// Completes a call. Returns its kind, unless the result is to be ignored.
     pub(super) fn answered(&mut self, call: CallId) -> Option<K> {
         self.call.take_if(|(id, _)| *id == call).and_then(|(_, kind)| kind)
     }
 
-    /// Ignores the answer to the call that is under way. The next call still waits for it.
+    /// Ignores the result of the call in flight. The next call still waits for it to complete.
     pub(super) fn ignore_answer(&mut self) {
         if let Some((_, kind)) = &mut self.call {
             *kind = None;
@@ -97,32 +99,32 @@ impl<K> DutyPace<K> {
     }
 }
 
-/// View that the duties have while they decide, and the commands that they give.
+/// Context of one poll: the state that the duties read, and the commands that they issue.
 pub(super) struct DriverView<'a> {
     pub(super) name: &'a str,
     pub(super) options: &'a ShardOptions,
     pub(super) table: &'a RouteTable,
     pub(super) leaders: &'a BTreeMap<String, GroupLeader>,
     pub(super) now_us: u64,
-    /// The ledger's clock, as far as it is known here, ms.
+    /// Local estimate of the ledger clock.
     pub(super) clock_ms: u64,
-    /// Hand-overs that are under way.
+    /// Number of switchovers in progress on this node.
     pub(super) handovers: usize,
     pub(super) commands: Vec<DriverCommand>,
-    /// Duty that decides now.
+    /// The duty that is currently running.
     owner: CallOwner,
     calls: &'a mut BTreeMap<CallId, PendingCall>,
     last_call: &'a mut CallId,
-    /// Call by which the table was last read anew.
+    /// ID of the last successful `Refresh` call.
     read: CallId,
-    /// True if a duty waits until the table is read anew.
+    /// True if a duty is waiting for a `Refresh`.
     wants_table: bool,
-    /// Earliest time at which a duty wants to be asked again, us.
+    /// Earliest wake-up time that any duty has requested.
     wake_us: u64,
 }
 
 impl DriverView<'_> {
-    /// Returns whether a duty can go on now. Asks to be woken if it is only too early.
+    /// Returns whether a duty may issue a call now. Schedules a wake-up if it is backing off.
     pub(super) fn is_free<K>(&mut self, pace: &DutyPace<K>) -> bool {
         if pace.retry_us > self.now_us {
             self.wake_at(pace.retry_us);
@@ -131,12 +133,12 @@ impl DriverView<'_> {
         pace.call.is_none() && pace.rev <= self.table.rev
     }
 
-    /// Takes the number of the next call.
+    /// Registers a call without a timeout and returns its ID.
     pub(super) fn call<K>(&mut self, pace: &mut DutyPace<K>, kind: K) -> CallId {
         self.call_until(pace, kind, u64::MAX)
     }
 
-    /// As [`DriverView::call`], for a call that ends within `timeout_ms`.
+    /// Like [`DriverView::call`], for a call that must complete within `timeout_ms`.
     pub(super) fn call_within<K>(
         &mut self,
         pace: &mut DutyPace<K>,
@@ -175,63 +177,62 @@ impl DriverView<'_> {
         self.commands.push(DriverCommand::Propose { call, group, epoch, step });
     }
 
-    /// Returns whether the table was read anew after a call. Otherwise has it read.
+    /// Returns whether a `Refresh` issued after `call` has succeeded. If not, requests one.
     pub(super) fn is_read_after(&mut self, call: CallId) -> bool {
         let read = self.read > call || mutant!("lead-by-old-table");
         self.wants_table |= !read;
         read
     }
 
-    /// Asks to be woken at `at_us`.
+    /// Requests a poll no later than `at_us`.
     pub(super) fn wake_at(&mut self, at_us: u64) {
         self.wake_us = self.wake_us.min(at_us);
     }
 
-    /// Returns the number of groups that a node leads.
+    /// Returns the number of groups whose primary is `node`.
     pub(super) fn leads(&self, node: &str) -> usize {
         self.leaders.values().filter(|leader| leader.node == node).count()
     }
 }
 
-/// Driver of one node. After every call that tells it something, [`ShardDriver::poll`] has to be
-/// called.
+/// The sharding state machine of one node. Call [`ShardDriver::poll`] after every input.
 #[derive(Debug, Default)]
 pub struct ShardDriver {
     name: String,
     options: ShardOptions,
     table: RouteTable,
-    /// Reading of the ledger's clock, ms, and the local time at which it arrived, us. `None` until
-    /// the table was read.
+    /// Ledger time in ms at the last table read, and the local time of that read in microseconds.
+    /// `None` until the first read.
     clock: Option<(u64, u64)>,
-    /// Leaders of the groups, by the groups' names.
+    /// Primaries, by group name.
     leaders: BTreeMap<String, GroupLeader>,
     groups: BTreeMap<String, GroupDuty>,
-    /// Groups whose data the node has.
+    /// Groups whose data this node has.
     kept: BTreeSet<String>,
     moves: BTreeMap<u64, MoveDuty>,
-    /// Shards whose requests may be parked here, by the number of their move.
+    /// Shards that may have parked requests on this node, by migration ID.
     parked: BTreeMap<u64, ParkedShards>,
-    /// Latest office under which each move has copied to this node.
+    /// Highest source epoch seen for each incoming migration.
     sources: BTreeMap<u64, Token>,
     calls: BTreeMap<CallId, PendingCall>,
     last_call: CallId,
     /// The node's session; 0 while none is open.
     session: SessionId,
-    /// Session under which this driver has registered the node.
+    /// Session under which this driver last registered the node.
     joined: SessionId,
     joiner: DutyPace<SessionId>,
     reader: DutyPace<()>,
-    /// Call by which the table was last read anew.
+    /// ID of the last successful `Refresh` call.
     read: CallId,
 }
 
 impl ShardDriver {
-    /// Makes the driver of the node `name`.
+    /// Creates the driver for the node `name`.
     pub fn new(name: &str, options: ShardOptions) -> ShardDriver {
         ShardDriver { name: name.to_owned(), options, ..ShardDriver::default() }
     }
 
-    /// Takes the node's present session; 0 while none is open.
+    /// Sets the node's current session; 0 if none is open.
     pub fn set_session(&mut self, session: SessionId) {
         self.session = session;
     }
@@ -241,27 +242,27 @@ impl ShardDriver {
         &self.table
     }
 
-    /// Returns the ledger's clock at `now_us`, as far as it is known here, ms.
+    /// Estimates the ledger clock at local time `now_us`, in ms.
     pub fn clock_ms(&self, now_us: u64) -> u64 {
         let (clock_ms, read_us) = self.clock.unwrap_or((0, now_us));
         clock_ms + now_us.saturating_sub(read_us) / 1_000
     }
 
-    /// Replaces the copy of the table. `now_us` is the time at which it was read. An older table
-    /// than the present one changes nothing.
+    /// Replaces the local table with one that was read at `now_us`. Ignores a table that is older
+    /// than the current one.
     pub fn replace(&mut self, table: RouteTable, clock_ms: u64, now_us: u64) {
         if table.rev >= self.table.rev {
             let raised = table.rev - self.table.rev;
             if self.table.rev != 0 && raised > RECOVERY_REVISIONS / 2 {
-                // The cluster was recovered, and the table confirmed, since it was last read.
+                // A forced recovery, and its confirmation, happened since the last read.
                 self.groups.values_mut().for_each(GroupDuty::doubt_table);
             }
             (self.table, self.clock) = (table, Some((clock_ms, now_us)));
         }
     }
 
-    /// Applies the changes since any revision that the copy of the table has reached. Older changes
-    /// than the present table change nothing.
+    /// Applies the changes since a revision that the local table has already reached. Ignores a
+    /// page that is older than the local table.
     pub fn update(&mut self, page: RoutePage, now_us: u64) {
         if page.rev < self.table.rev {
             return;
@@ -272,15 +273,17 @@ impl ShardDriver {
         (self.table.rev, self.clock) = (page.rev, Some((page.clock_ms, now_us)));
     }
 
-    /// Takes the name of a group whose data the node has from before its start. They are deleted if
-    /// the table has the group, and the node is no longer a member. Without such a group they stay,
-    /// because another ledger may have it. The table has to be known.
+    /// Declares that the node has data for `group` from before it started. Call this only after the
+    /// table has been read.
+    ///
+    /// The data is deleted if the group exists and no longer has a replica on this node. If the
+    /// group does not exist, the data is kept, because it may belong to another ledger.
     pub fn keep(&mut self, group: &str) {
         self.groups.entry(group.to_owned()).or_insert_with(|| GroupDuty::new(group));
         self.kept.insert(group.to_owned());
     }
 
-    /// Takes the present leader of a group; `None` for none.
+    /// Sets a group's current primary; `None` if it has none.
     pub fn set_leader(&mut self, group: &str, leader: Option<GroupLeader>) {
         match leader {
             Some(leader) => drop(self.leaders.insert(group.to_owned(), leader)),
@@ -288,46 +291,46 @@ impl ShardDriver {
         }
     }
 
-    /// Returns the leaders of the groups, by the groups' names, as far as this node knows.
+    /// Returns the primaries known to this node, by group name.
     pub fn leaders(&self) -> &BTreeMap<String, GroupLeader> {
         &self.leaders
     }
 
-    /// Returns the leader of a group, as far as this node knows.
+    /// Returns a group's primary, if this node knows it.
     #[cfg(test)]
     pub fn leader(&self, group: &str) -> Option<&GroupLeader> {
         self.leaders.get(group)
     }
 
-    /// Takes an office that this node has won. Its gate is still closed.
+    /// Records that this node has acquired a group's lease. The gate is still closed.
     pub fn elected(&mut self, group: &str, epoch: Token, now_us: u64) {
         if let Some(duty) = self.groups.get_mut(group) {
             duty.elected(epoch, self.last_call, now_us);
         }
     }
 
-    /// Takes the loss of an office.
+    /// Records that this node has lost a group's lease.
     pub fn lost(&mut self, group: &str, epoch: Token) {
         if let Some(duty) = self.groups.get_mut(group) {
             duty.lost(epoch);
         }
     }
 
-    /// Returns the office under which this node leads a group, once its gate is open.
+    /// Returns this node's epoch as the group's primary, once the gate is open.
     #[cfg(test)]
     pub fn office(&self, group: u32) -> Option<Token> {
         self.groups.get(self.table.group_name(group)).and_then(GroupDuty::leads)
     }
 
-    /// Returns the members that have to confirm a write before it is acknowledged: those in sync,
-    /// and one that is being admitted. The leader itself is left out. `None` while too few members
-    /// are in sync for any acknowledgement.
+    /// Returns the replicas that must acknowledge a write before the client is acknowledged: the
+    /// in-sync replicas and any learner being admitted, excluding the primary. Returns `None` if
+    /// too few replicas are in sync to acknowledge any write.
     ///
-    /// A writer asks after its write has a position in the log, and asks again while it waits.
+    /// A writer calls this after its write has a log position, and again while it waits.
     pub fn ack_set(&self, group: &str) -> Option<Vec<String>> {
         let row = self.table.group(group)?;
         let duty = self.groups.get(group);
-        // A leader that is being prepared acknowledges nothing yet.
+        // A primary that is still preparing acknowledges no writes, so the minimum does not apply.
         let prepares = duty.is_some_and(GroupDuty::is_preparing);
         if row.in_sync() < row.min_in_sync as usize && !prepares {
             return None;
@@ -339,13 +342,14 @@ impl ShardDriver {
         Some(members.map(|member| member.node.clone()).collect())
     }
 
-    /// Checks a batch of a copy at the target. `epoch` is the office under which the source sends
-    /// it. From this check until the batch is written, no other batch of the same move may be
-    /// checked, and the shards' data may not be deleted.
+    /// Checks, on the target, a batch of copied data that the source primary sent under `epoch`.
+    /// Until the batch is written, the caller must not check another batch of the same migration or
+    /// delete the shards' data.
     ///
     /// # Errors
-    /// [`Status::Fenced`] when the move takes no data any more, or another leader of the source
-    /// copies. [`Status::Timeout`] when the order is not known here yet: ask again.
+    /// [`Status::Fenced`] if the migration no longer accepts data or the source has a newer
+    /// primary. [`Status::Timeout`] if this node has not seen the migration yet, in which case
+    /// retry.
     pub fn may_copy(&mut self, id: u64, epoch: Token) -> Result<()> {
         let table = &self.table;
         let fenced = |why: &str| Err(Error::new(Status::Fenced, format!("move {id}: {why}")));
@@ -367,7 +371,7 @@ impl ShardDriver {
         Ok(())
     }
 
-    /// Takes the answer to a call.
+    /// Delivers the result of a call.
     pub fn answer(&mut self, call: CallId, answer: CallAnswer, now_us: u64) {
         match self.calls.remove(&call).map(|call| call.owner) {
             Some(CallOwner::Table) => {
@@ -410,9 +414,10 @@ impl ShardDriver {
         }
     }
 
-    /// Returns what is to be done at `now_us`, and the time at which to ask again at the latest.
-    /// Before the commands are carried out, the words of the shards and the members that confirm
-    /// writes have to be published as they are now.
+    /// Returns the commands due at `now_us`, and the latest time at which to poll again.
+    ///
+    /// The caller must publish the current routing entries and acknowledgement sets before it
+    /// executes the commands.
     pub fn poll(&mut self, now_us: u64) -> (Vec<DriverCommand>, u64) {
         let overdue = self.calls.iter().filter(|(_, call)| call.until_us <= now_us);
         for call in overdue.map(|(id, _)| *id).collect::<Vec<_>>() {
@@ -436,7 +441,7 @@ impl ShardDriver {
             }
         }
         if self.joined == self.session && self.session.0 != 0 {
-            // This process has the data from now on, whatever becomes of its session.
+            // From now on this process has the data, even if its session ends.
             let has_data = |group: &&GroupRow| {
                 let own = group.member(&self.name);
                 own.is_some_and(|member| member.in_sync && member.session == self.session)
@@ -483,7 +488,7 @@ impl ShardDriver {
         }
         let is_fenced = |row: &MoveRow| row.step == MoveStep::Fence;
         for row in table.moves.values().filter(|row| is_fenced(row)) {
-            // Only members of the source's group park requests.
+            // Only replicas of the source group park requests.
             if self.groups.contains_key(table.group_name(row.group())) {
                 let parked = self.parked.entry(row.id).or_insert_with(|| ParkedShards {
                     runs: row.runs().to_vec(),
@@ -508,7 +513,8 @@ impl ShardDriver {
             let is_known = self.joined == self.session
                 && node.is_some_and(|node| node.session == self.session)
                 && own.all(|member| member.session == self.session);
-            // A membership counts once the data of a former one are deleted.
+            // Activate a new replica only after the data of its predecessor on this node is
+            // deleted.
             let is_dropping = |duty: &GroupDuty| duty.drops_own(&self.name, table);
             if !is_known && !self.groups.values().any(is_dropping) {
                 view.owner = CallOwner::Node;
@@ -538,7 +544,7 @@ impl ShardDriver {
     }
 }
 
-/// Cuts an explanation to the length that a row has room for.
+/// Truncates a note to [`NOTE_MAX`] bytes.
 pub(super) fn clip(mut note: String) -> String {
     note.truncate(truncated(&note, NOTE_MAX).len());
     note

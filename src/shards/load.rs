@@ -1,4 +1,5 @@
-//! Loads of nodes and shards: as hosts measure them, as nodes tell each other, and smoothed.
+//! Node and shard load: the host's measurements, the compact reports that nodes publish, and the
+//! rebalancer's smoothed estimates.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +8,13 @@ use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
 use crate::base::{Error, Result, Status};
 use crate::ledger::routes::{RouteTable, ShardRun};
 
-/// Most bytes of an encoded [`LoadReport`]: those that the metadata of a lock can have.
+/// Maximum size of an encoded [`LoadReport`], which is the size limit of lock metadata.
 const REPORT_BYTES: usize = 1_024;
-/// Most bytes of a report without its shards.
+/// Maximum size of a report excluding its per-shard entries, in bytes.
 const REPORT_HEAD: usize = 64;
-/// Least part of a new measurement in an average.
+/// Minimum weight of a new sample in the moving average.
 const SMOOTHING: f32 = 0.1;
-/// Standard deviation that a load is taken to have after its first measurement, as a part of it.
+/// Assumed standard deviation after the first sample, as a fraction of that sample.
 const FIRST_DEVIATION: f32 = 0.3;
 
 /// Load of a shard.
@@ -21,49 +22,50 @@ const FIRST_DEVIATION: f32 = 0.3;
 pub struct ShardLoad {
     /// The shard.
     pub shard: u32,
-    /// Bytes of its data.
+    /// Data size, in bytes.
     pub bytes: u64,
     /// Requests per second.
     pub requests: u64,
 }
 
-/// Load of a node, as its host measures it. Unknown values are `None`.
+/// Load of a node, as measured by its host. Unknown values are `None`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeLoad {
-    /// Use of its processors, 0 to 1.
+    /// CPU utilization, from 0 to 1.
     pub cpu: Option<f32>,
-    /// Time within which 95 % of the requests are answered, us.
+    /// 95th percentile request latency, in microseconds.
     pub p95_us: Option<u64>,
-    /// Bytes of all its data.
+    /// Total data size, in bytes.
     pub bytes: Option<u64>,
-    /// Loads of its shards, at least of the hottest ones.
+    /// Per-shard loads, covering at least the hottest shards.
     pub shards: Vec<ShardLoad>,
 }
 
-/// Load of a node, short enough for the metadata of a lock.
+/// Summary of a node's load that fits in the metadata of a lock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct LoadReport {
-    /// Use of its processors, in thousandths.
+    /// CPU utilization, in thousandths.
     pub cpu: Option<u16>,
-    /// Time within which 95 % of the requests are answered, us.
+    /// 95th percentile request latency, in microseconds.
     pub p95_us: Option<u64>,
-    /// The hottest shards that the node leads.
+    /// The hottest shards whose primary is this node.
     pub hottest: Vec<ShardLoad>,
-    /// Bytes of all other shards that it leads.
+    /// Total size of the other shards whose primary is this node, in bytes.
     pub other_bytes: u64,
-    /// Requests per second to them.
+    /// Total requests per second to those other shards.
     pub other_requests: u64,
 }
 
 impl LoadReport {
-    /// Shortens the load of a node that leads the shards `led`, and follows with the shards
-    /// `followed`. Both are in order.
+    /// Summarizes the load of a node that is primary for the shards `led` and a replica for the
+    /// shards `followed`. Both lists must be sorted.
     pub fn new(load: &NodeLoad, led: &[ShardRun], followed: &[ShardRun]) -> LoadReport {
         let known: u64 = load.shards.iter().map(|shard| shard.bytes).sum();
         let unknown = (count(led) + count(followed)).saturating_sub(load.shards.len() as u64);
         let mut shards: Vec<ShardLoad> =
             load.shards.iter().filter(|load| contains(led, load.shard)).copied().collect();
-        // The host may know the size of a few shards, and that of all together.
+        // The host may report only some shards plus a total. Spread the remainder evenly over the
+        // rest.
         let rest = load.bytes.unwrap_or(0).saturating_sub(known);
         let unknown_led = count(led).saturating_sub(shards.len() as u64).min(unknown);
         let mut report = LoadReport {
@@ -108,13 +110,14 @@ impl LoadReport {
     /// Decodes a report.
     ///
     /// # Errors
-    /// [`Status::DataVersion`] for one of a newer version, otherwise [`Status::DataCorrupt`].
+    /// [`Status::DataVersion`] for a newer format version; [`Status::DataCorrupt`] for other
+    /// invalid input.
     pub fn decode(bytes: &[u8]) -> Result<LoadReport> {
         codec::decode(EnvelopeKind::Meta, bytes, REPORT_BYTES)
     }
 }
 
-/// Returns the part `of / all` of a value; 0 of nothing.
+/// Returns `value * of / all` without intermediate overflow. Treats an `all` of 0 as 1.
 fn part(value: u64, of: u64, all: u64) -> u64 {
     (u128::from(value) * u128::from(of) / u128::from(all.max(1))) as u64
 }
@@ -123,23 +126,23 @@ fn count(runs: &[ShardRun]) -> u64 {
     runs.iter().map(|run| u64::from(run.last - run.first) + 1).sum()
 }
 
-/// Returns whether one of these runs, which are in order, has the shard.
+/// Returns whether the sorted ranges contain `shard`.
 fn contains(runs: &[ShardRun], shard: u32) -> bool {
     let at = runs.partition_point(|run| run.last < shard);
     runs.get(at).is_some_and(|run| run.first <= shard)
 }
 
-/// Parts of a shard's load, by their weights. A part that no node knows does not count.
+/// Weights of the metrics that make up a shard's load. A metric that no node reports is ignored.
 #[derive(Clone, Copy, Debug, PartialEq, serde::Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LoadWeights {
-    /// Weight of its bytes.
+    /// Weight of the data size.
     pub bytes: f32,
-    /// Weight of its requests.
+    /// Weight of the request rate.
     pub requests: f32,
-    /// Weight of its part in the use of processors.
+    /// Weight of the shard's share of CPU utilization.
     pub cpu: f32,
-    /// Weight of the shard itself, so that empty ones are spread too.
+    /// Constant weight per shard, so that empty shards are balanced too.
     pub count: f32,
 }
 
@@ -149,13 +152,13 @@ impl Default for LoadWeights {
     }
 }
 
-/// Average of measurements, in which later ones count more.
+/// Exponentially weighted moving average and variance.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct LoadEstimate {
     pub(super) mean: f32,
-    /// Variance of the measurements.
+    /// Variance of the samples.
     variance: f32,
-    /// Variance of the mean, as a part of that of the measurements.
+    /// Variance of the mean, as a fraction of `variance`.
     uncertainty: f32,
 }
 
@@ -165,7 +168,7 @@ impl LoadEstimate {
     }
 
     pub(super) fn add(&mut self, measured: f32) {
-        // The first measurements count alike.
+        // Weight the first samples equally (1/n), until the weight falls to `SMOOTHING`.
         let part = (self.uncertainty / (1.0 + self.uncertainty)).max(SMOOTHING);
         let difference = measured - self.mean;
         self.mean += part * difference;
@@ -178,24 +181,24 @@ impl LoadEstimate {
         self.variance * self.uncertainty
     }
 
-    /// Returns whether a measurement is higher than the earlier ones explain.
+    /// Returns whether a sample is more than two standard deviations above the mean.
     pub(super) fn is_exceeded_by(&self, measured: f32) -> bool {
         measured - self.mean > 2.0 * self.variance.sqrt()
     }
 }
 
-/// Loads of all shards, relative to the mean of all.
+/// Estimated load of each shard, normalized so that the average shard has load 1.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ShardLoads(Vec<Option<LoadEstimate>>);
 
 impl ShardLoads {
-    /// Returns the load of a shard. One of which nothing is known has the mean load.
+    /// Returns a shard's load. A shard without samples is assumed to be average.
     pub(super) fn of(&self, shard: u32) -> LoadEstimate {
         let mean = LoadEstimate { mean: 1.0, variance: 0.0, uncertainty: 0.0 };
         self.0.get(shard as usize).copied().flatten().unwrap_or(mean)
     }
 
-    /// Takes the reports of the nodes. The leader of a group knows the loads of its shards.
+    /// Updates the estimates from the nodes' reports. Each shard's sample comes from its primary.
     pub(super) fn observe(
         &mut self,
         table: &RouteTable,
@@ -213,7 +216,8 @@ impl ShardLoads {
             }
         }
         led.values_mut().for_each(|runs| runs.sort_unstable());
-        // Bytes, requests, and use of processors.
+        // Each sample is [bytes, requests, CPU]. A node's CPU is attributed to shards by request
+        // rate.
         let mut samples: Vec<Option<[f32; 3]>> = vec![None; table.settings.shards as usize];
         for (node, runs) in &led {
             let Some(report) = reports.get(*node) else { continue };

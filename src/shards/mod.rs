@@ -1,8 +1,9 @@
-//! Shards: what a node has to do for the groups of which it is a member, and for their moves.
+//! Sharding logic of a node: failover (`office`), shard migration (`moving`), rebalancing
+//! (`balance`) and reads on replicas (`reads`).
 //!
-//! Nothing here has threads, clocks or I/O. [`ShardDriver`] takes the rows of the ledger's table,
-//! the answers of the host and the time, and returns commands. So the same code runs in a node, and
-//! in a simulation that kills leaders at every step.
+//! This module has no threads, clocks or I/O. [`ShardDriver`] takes routing table rows, call
+//! results and the time as inputs, and returns commands. The same code therefore runs in a real
+//! node and in a simulation that kills primaries at every step.
 
 mod balance;
 #[cfg(test)]

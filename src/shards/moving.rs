@@ -1,4 +1,33 @@
-//! [`MoveDuty`]: the part of the source's leader in a move of shards.
+//! Shard migration. [`MoveDuty`] drives one migration on the source group's primary.
+//!
+//! # Problem
+//!
+//! Shards must move to another group without losing an acknowledged write and with only a short
+//! write pause. Either group may fail over at any time.
+//!
+//! # Algorithm
+//!
+//! The current step is stored in the ledger, so a new source primary resumes the migration.
+//! 1. Copy. The host copies the data and then streams new writes, while the source keeps serving.
+//! 2. Fence. Once the lag is small enough, the primary records a fence in the ledger, and new
+//!    writes to the shards are parked. It waits for the writes in flight (a grace period), reads
+//!    its log position, and waits for the target to acknowledge that position.
+//! 3. Cutover. One ledger operation transfers ownership to the target.
+//! 4. Clean. The source deletes its copy.
+//!
+//! If step 2 exceeds its pause budget, the primary lifts the fence and returns to step 1. The
+//! budget doubles every `PATIENCE` attempts, up to `pause_max_ms`. After `ATTEMPTS` attempts the
+//! migration is aborted.
+//!
+//! # Why it is safe
+//! - The position is read after the grace period, so it covers every write that the source has
+//!   acknowledged.
+//! - A cutover names its attempt. Lifting the fence increments the attempt number, so a delayed
+//!   cutover cannot apply after writes have resumed.
+//! - A cutover names the epochs of both primaries, and the ledger rejects it if either has changed.
+//! - A new source primary sees the fence before it opens its gate. It lifts the fence instead of
+//!   completing its predecessor's attempt.
+//! - The target rejects copied data from a deposed source primary (`ShardDriver::may_copy`).
 
 use super::command::{
     CallAnswer, CallId, CopyProgress, DriverCommand, HostCall, MoveEvent, MoveNews, ShardCopy,
@@ -12,22 +41,22 @@ use crate::ledger::routes::{
     ShardRun,
 };
 
-/// Interval at which the progress of a copy is asked for, us.
+/// Interval between polls of a copy's progress.
 const POLL_US: u64 = 200_000;
-/// Interval at which progress is recorded, us.
+/// Minimum interval between progress updates in the ledger.
 const RECORD_US: u64 = 10_000_000;
-/// Pause before a failed call is repeated, us.
+/// Backoff after a failed call.
 const RETRY_US: u64 = 200_000;
-/// Polls in a row that have to find the copy close enough before the shards are fenced.
+/// Number of consecutive polls that must find the lag small enough before fencing.
 const CLOSE_POLLS: u32 = 3;
-/// Time after which the shards are fenced although the copy does not come closer, us.
+/// If the lag has not reached a new minimum for this long, fence anyway, provided that the
+/// remainder can be copied within the maximum pause.
 const STUCK_US: u64 = 30_000_000;
-/// Attempts after which shards are too hot to be moved.
+/// Number of failed cutover attempts after which the migration is aborted as too hot.
 const ATTEMPTS: u32 = 12;
-/// Attempts after which the longest pause doubles.
+/// The pause budget doubles after this many attempts.
 const PATIENCE: u32 = 3;
 
-/// Kind of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MoveCall {
     Begin,
@@ -40,57 +69,57 @@ pub(super) enum MoveCall {
     Drop,
 }
 
-/// Next step of an attempt to copy the last writes.
+/// Next stage of a cutover attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FenceStage {
-    /// Wait until every write has ended that began before the pause.
+    /// Wait for the writes that started before the fence.
     Grace,
-    /// Read the position up to which the target needs the log.
+    /// Read the log position that the target must reach.
     Position,
-    /// Have the target confirm that position.
+    /// Wait for the target to acknowledge this position.
     Finish(u64),
-    /// Give the shards to the target, which has everything up to that position.
+    /// Propose the cutover. The target has all writes up to this position.
     Cut(u64),
-    /// Let the writes go on.
+    /// Lift the fence, so that writes resume.
     Unfence,
-    /// Give the move up, because this node cannot tell when a write has ended.
+    /// Abort the migration, because this node cannot determine when its writes have finished.
     GiveUp,
 }
 
 impl FenceStage {
-    /// Returns whether the end of the attempt no longer depends on its time.
+    /// Returns whether the attempt proceeds even if its pause budget is exhausted.
     fn is_decided(self) -> bool {
         matches!(self, FenceStage::Cut(_) | FenceStage::GiveUp)
     }
 }
 
-/// Attempt to copy the last writes, while nobody writes the shards.
+/// One cutover attempt, during which the shards are fenced.
 #[derive(Clone, Copy, Debug)]
 struct FenceAttempt {
     number: u32,
-    /// Start of the pause, us.
+    /// Start of the write pause.
     began_us: u64,
     stage: FenceStage,
 }
 
-/// Copy that is under way.
+/// Tracks a copy in progress.
 #[derive(Debug)]
 struct CopyWatch {
     copy: ShardCopy,
-    /// True once the host has begun it.
+    /// True once the host has started the copy.
     begun: bool,
     progress: CopyProgress,
-    /// Time of the last progress, us; 0 before the first.
+    /// Time of the last poll result; 0 before the first.
     polled_us: u64,
-    /// True until the last progress was judged.
+    /// True if `is_ripe` has not evaluated the last poll result yet.
     is_news: bool,
-    /// Highest speed so far, bytes/s.
+    /// Peak throughput so far, in bytes/s.
     speed: u64,
-    /// Progress with the least lag so far, and its time, us.
+    /// The poll result with the lowest lag so far, and its time in microseconds.
     closest: (CopyProgress, u64),
-    /// True if the copy has come closer since the last record.
+    /// True if the lag has reached a new minimum since the last progress update in the ledger.
     came_closer: bool,
-    /// Polls in a row that have found the copy close enough.
+    /// Number of consecutive polls that found the lag small enough.
     close_polls: u32,
 }
 
@@ -121,13 +150,13 @@ impl CopyWatch {
         (self.progress, self.polled_us, self.is_news) = (progress, now_us, true);
     }
 
-    /// Returns the time that the rest takes at the highest speed, ms; 0 while nothing is known.
+    /// Estimates the time to copy the remaining lag at peak throughput; 0 if throughput is unknown.
     fn rest_ms(&self) -> u64 {
         self.progress.lag.saturating_mul(1_000).checked_div(self.speed).unwrap_or(0)
     }
 
-    /// Judges the last progress. Returns whether the shards are to be fenced, so that the last
-    /// writes can be copied within `budget_ms`.
+    /// Evaluates the last poll result. Returns whether to fence the shards now, given a pause
+    /// budget of `budget_ms` for copying the remaining writes.
     fn is_ripe(&mut self, budget_ms: u64, options: &ShardOptions, now_us: u64) -> bool {
         if !std::mem::take(&mut self.is_news) || !self.progress.reachable {
             return false;
@@ -144,7 +173,7 @@ impl CopyWatch {
         ripe
     }
 
-    /// Describes the copy, for people.
+    /// Describes the lag and throughput for operators.
     fn state(&self) -> String {
         format!("{} bytes behind, at up to {} bytes/s", self.progress.lag, self.speed)
     }
@@ -153,31 +182,31 @@ impl CopyWatch {
 #[derive(Debug)]
 pub(super) struct MoveDuty {
     id: u64,
-    /// Number of the source's group.
+    /// ID of the source group.
     pub(super) group: u32,
     pub(super) pace: DutyPace<MoveCall>,
-    /// Office under which the move is driven.
+    /// Epoch under which this node drives the migration.
     epoch: Token,
-    /// True if nothing is to be told of a former leader's work.
+    /// False if the migration was inherited from another primary and `Resumed` is not reported yet.
     told: bool,
-    /// True once a fault of the row was reported.
+    /// True once an inconsistency in the migration's row has been logged.
     is_faulty: bool,
-    /// Reading of the ledger's clock when the move last waited for others, ms.
+    /// Ledger time at which the migration was last queued behind other migrations.
     waited_ms: u64,
     copy: Option<CopyWatch>,
-    /// Time of the next poll, us.
+    /// Time of the next poll.
     poll_us: u64,
-    /// Time of the next record of the progress, us.
+    /// Earliest time of the next progress update in the ledger.
     record_us: u64,
-    /// Time since which the copy does not go on, because the target does not answer, has no leader,
-    /// or refuses, us.
+    /// Time since which the copy has been blocked, because the target is unreachable or has no
+    /// primary, or the host rejects the copy.
     silent_us: Option<u64>,
-    /// True if the host has refused the last call.
+    /// True if the last failed copy call was a rejection rather than a timeout or an outage.
     is_refused: bool,
     fence: Option<FenceAttempt>,
     /// True once the source has deleted its copy.
     dropped: bool,
-    /// Explanation for the next change.
+    /// Note to attach to the next proposal.
     note: String,
     over: bool,
 }
@@ -276,7 +305,7 @@ impl MoveDuty {
                     }
                     _ => error.message().to_owned(),
                 };
-                // The writers wait.
+                // Writes are paused, so skip the backoff.
                 self.pace.retry_us = now_us;
                 self.go_to(match error.status() {
                     Status::Unsafe => FenceStage::GiveUp,
@@ -312,7 +341,7 @@ impl MoveDuty {
         view.commands.push(DriverCommand::Report(news));
     }
 
-    /// Decides on the next call. `office` is the one under which this node leads the source.
+    /// Issues the next call. `office` is this node's epoch if it is the source's primary.
     pub(super) fn step(&mut self, office: Option<Token>, view: &mut DriverView<'_>) {
         let table = view.table;
         let row = table.moves.get(&self.id);
@@ -328,7 +357,7 @@ impl MoveDuty {
         if let Some(fault) = table.fault(row)
             && !mutant!("bad-row-driven")
         {
-            // The move is left as it is, and no other one waits for it.
+            // Leave the migration untouched. `is_due` ignores it, so it blocks no other migration.
             self.pace.retry_us = view.now_us + RECORD_US;
             if !std::mem::replace(&mut self.is_faulty, true) {
                 tracing::error!(fault, "a move cannot go on");
@@ -348,7 +377,7 @@ impl MoveDuty {
         }
     }
 
-    /// Has the host let go of the copy. Returns false if there is none.
+    /// Cancels the host's copy. Returns false if there is none.
     fn stop_copy(&mut self, view: &mut DriverView<'_>) -> bool {
         let Some(watch) = &self.copy else { return false };
         let call = HostCall::CopyCancel(watch.copy.clone());
@@ -356,11 +385,11 @@ impl MoveDuty {
         true
     }
 
-    /// Ends the duty after the move or the office has ended.
+    /// Finishes the duty after the migration has finished or the lease has been lost.
     fn end(&mut self, office: Option<Token>, view: &mut DriverView<'_>) {
         self.over = true;
         if office != Some(self.epoch) {
-            // The next leader goes on, and tells the end.
+            // The next primary resumes the migration and reports its outcome.
             return;
         }
         let ended = view.table.history.iter().find(|ended| ended.row.id == self.id);
@@ -372,8 +401,9 @@ impl MoveDuty {
         }
     }
 
-    /// Returns whether fewer moves than the limit come before this one, at the source and at the
-    /// target. Moves that nobody can drive do not count.
+    /// Returns whether this migration may start copying: its source and its target must each have
+    /// fewer than `copies` earlier migrations. Migrations that no primary can drive are not
+    /// counted.
     fn is_due(&self, to: u32, view: &DriverView<'_>) -> bool {
         let table = view.table;
         let earlier = table.moves.range(..self.id).map(|(_, row)| row);
@@ -396,7 +426,7 @@ impl MoveDuty {
         true
     }
 
-    /// Returns whether the move has no prospect any more. It is given up then.
+    /// Aborts the migration if it has run out of attempts or time. Returns whether it did.
     fn has_failed(&mut self, row: &MoveRow, to: u32, view: &mut DriverView<'_>) -> bool {
         let options = view.options;
         let idle_ms = view.clock_ms.saturating_sub(row.progress_ms);
@@ -410,7 +440,7 @@ impl MoveDuty {
             let watch = self.copy.as_ref().filter(|w| w.progress.done > w.closest.0.done);
             let state = watch.map_or_else(String::new, |watch| format!(": {}", watch.state()));
             self.note = format!("no progress for {} s{state}", idle_ms / 1_000);
-            // Bytes that are copied in vain are those of writes.
+            // If bytes were copied without reducing the lag, new writes are outpacing the copy.
             if watch.is_some() { AbortReason::TooHot } else { AbortReason::Stalled }
         } else if silent_us >= options.unreachable_ms * 1_000 {
             let (name, passed_s) = (view.table.group_name(to), silent_us / 1_000_000);
@@ -436,7 +466,7 @@ impl MoveDuty {
             return;
         }
         if row.progress_ms < self.waited_ms {
-            // The time without progress begins now.
+            // Time spent in the queue is not a stall, so reset the stall timer.
             let (bytes, total, note) = (row.bytes, row.total, String::new());
             return self.change(DriveOp::Progress { id: self.id, bytes, total, note }, view);
         }
@@ -483,7 +513,7 @@ impl MoveDuty {
         view.host(&mut self.pace, MoveCall::Poll, call);
     }
 
-    /// Copies the last writes, and gives the shards to the target.
+    /// Runs the next stage of a cutover attempt.
     fn finish(&mut self, row: &MoveRow, view: &mut DriverView<'_>) {
         let (id, attempt, now_us) = (self.id, row.attempt, view.now_us);
         let known = self.fence.filter(|fence| fence.number == attempt);
@@ -501,7 +531,7 @@ impl MoveDuty {
         let copy = self.copy.as_ref().map(|watch| &watch.copy);
         let copy = match copy.filter(|_| row.leader == self.epoch) {
             Some(copy) if spent_us < budget_us || fence.stage.is_decided() => copy,
-            // A former leader has fenced the shards, or the time is up.
+            // The fence was set by a previous primary, or the pause budget is exhausted.
             _ => {
                 fence.stage = FenceStage::Unfence;
                 self.fence = Some(fence);
@@ -542,12 +572,12 @@ impl MoveDuty {
         self.change(DriveOp::Unfence { id: self.id, attempt: row.attempt, note }, view);
     }
 
-    /// Deletes the source's copy after the cut.
+    /// Deletes the source's copy after the cutover.
     fn clean(&mut self, row: &MoveRow, runs: &[ShardRun], view: &mut DriverView<'_>) {
         if self.dropped {
             return self.change(DriveOp::Cleaned(self.id), view);
         }
-        // Shards that have come back since are the source's own again.
+        // Keep the shards that have migrated back to the source in the meantime.
         let parts = view.table.parts(runs).filter(|(_, owner)| *owner != self.group);
         let runs: Vec<ShardRun> = parts.map(|(run, _)| run).collect();
         if runs.is_empty() {
@@ -559,7 +589,7 @@ impl MoveDuty {
     }
 }
 
-/// Returns the longest pause of the present attempt, ms.
+/// Returns the pause budget of the current cutover attempt.
 fn budget_ms(row: &MoveRow, options: &ShardOptions) -> u64 {
     let first_ms = if row.budget_ms == 0 { options.pause_ms } else { u64::from(row.budget_ms) };
     (first_ms << (row.attempt / PATIENCE).min(16)).min(options.longest_pause_ms().max(first_ms))

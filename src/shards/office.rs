@@ -1,4 +1,34 @@
-//! [`GroupDuty`]: the part that a node takes in one group: follower, elected, or leader.
+//! Failover of a replica group. [`GroupDuty`] drives one node's replica of one group.
+//!
+//! # Problem
+//!
+//! When a primary fails, a replica must take over without losing an acknowledged write, and two
+//! primaries must never acknowledge writes at the same time. The host replicates the data; the
+//! ledger stores only the lease and the in-sync set. The design resembles Kafka's in-sync replicas
+//! (ISR).
+//!
+//! # Algorithm
+//!
+//! Every replica campaigns for the group's lock, and the ledger grants it only to an in-sync
+//! replica. The winner then:
+//! 1. Refreshes the routing table with a linearizable read, to see the current in-sync set and any
+//!    migration fence.
+//! 2. Calls the host to apply its log and replicate it to the other in-sync replicas. Meanwhile it
+//!    excludes unresponsive replicas, such as the failed primary.
+//! 3. Opens the gate. If the host fails or exceeds `lead_ms`, it releases the lease instead.
+//!
+//! The primary maintains the in-sync set. It excludes a replica that has lagged for `lag_ms` or
+//! lost its session, but never goes below `min_in_sync`. It admits a learner that has caught up.
+//! For a switchover, it drains its gate and transfers the lease.
+//!
+//! # Why it is safe
+//! - A write is acknowledged only after all in-sync replicas have it, so any replica that can be
+//!   elected has every acknowledged write.
+//! - Writes keep waiting for a lagging replica until the ledger has committed its exclusion.
+//! - Writes start waiting for a learner before its admission is proposed. The proposal is sent only
+//!   after the learner has also acknowledged all earlier writes.
+//! - The gate closes before the lease expires in the ledger, so a deposed primary cannot
+//!   acknowledge a write. The ledger rejects its proposals, because they carry its old epoch.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,44 +42,46 @@ use crate::ledger::routes::{
     RouteTable, ShardRun,
 };
 
-/// Pause before a call is repeated that has failed, us.
+/// Backoff after a failed call.
 const RETRY_US: u64 = 200_000;
-/// Pause before a host is asked again that is not ready to lead, us.
+/// Backoff before retrying `Lead` on a host that is not ready yet.
 const LEAD_RETRY_US: u64 = 20_000;
-/// Most hand-overs at a time.
+/// Maximum number of concurrent switchovers per node.
 const HANDOVERS: usize = 16;
-/// Pause after a failed attempt to admit a learner, us.
+/// Backoff after a failed admission or deletion.
 const LATER_US: u64 = 1_000_000;
-/// Time for which a leader whose writes did not end in time leaves the office to others, us.
+/// After a switchover has timed out, the old primary delays its campaign by this much, so that
+/// another replica can take over.
 const REST_US: u64 = 1_000_000;
-/// Time since its first refusal during which a member is not asked to lead, us.
+/// A replica is skipped as successor while the time since its first failed switchover is in this
+/// range. Before that, the switchover is retried.
 const UNWILLING_US: Range<u64> = 2_000_000..12_000_000;
-/// Most runs of shards whose data are deleted by one call.
+/// Maximum number of shard ranges per `DropShards` call.
 const DROPPED: usize = 1_024;
-/// Looks at the replication within the time for which writes wait for a member that lags.
+/// Number of replication polls per `lag_ms`.
 const LOOKS: u32 = 4;
 
-/// Part that the node takes.
+/// This node's role in the group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum OfficePhase {
-    /// Another member leads, or nobody.
+    /// Another replica is primary, or none is.
     #[default]
     Follower,
-    /// The office is won, and the gate is closed.
+    /// This node holds the lease and is preparing. The gate is closed.
     Elected {
         epoch: Token,
-        /// Time of the election, us.
+        /// Time of the election.
         since_us: u64,
-        /// Last call before the election.
+        /// ID of the last call issued before the election.
         after: CallId,
     },
-    /// The node cannot lead.
+    /// This node holds the lease but cannot serve as primary.
     Unfit(Token),
-    /// The host is ready, and the gate opens.
+    /// The host is ready, and the gate is being opened.
     Ready(Token),
     /// The gate is open.
     Leading(Token),
-    /// The gate was closed for a hand-over, and writes did not end in time.
+    /// A switchover closed the gate, but the writes in flight did not finish in time.
     Drained(Token),
 }
 
@@ -66,47 +98,47 @@ impl OfficePhase {
     }
 }
 
-/// Kind of a call.
 #[derive(Debug)]
 pub(super) enum GroupCall {
     Follow,
     Lead,
-    /// Asks for the confirmations of these members.
+    /// Polls the acknowledged positions of these replicas.
     Look(Vec<String>),
     Open,
-    /// Hands the office to this member.
+    /// Transfers the lease to this replica.
     HandOver(String),
     Change,
     Forget,
 }
 
-/// Admission of a learner. Writes wait for it already.
+/// An admission in progress. The learner is already in the acknowledgement set.
 #[derive(Debug)]
 struct LearnerAdmission {
     member: GroupMember,
-    /// Start, us.
     began_us: u64,
-    /// Position that it has to confirm: all writes that did not wait for it come before.
+    /// Position that the learner must acknowledge. It covers all writes that did not wait for the
+    /// learner.
     want: Option<u64>,
-    /// True once it has confirmed that position. From then on it has every acknowledged write, and
-    /// writes wait for it until the ledger has decided.
+    /// True once the learner has acknowledged `want`. From then on it has every acknowledged write,
+    /// and writes must keep waiting for it until the ledger has decided on the admission.
     confirmed: bool,
 }
 
-/// Member that does not take the office.
+/// A replica to which a switchover has failed.
 #[derive(Debug)]
 struct UnwillingHeir {
     node: String,
-    /// Time of the first refusal, us.
+    /// Time of the first failure.
     since_us: u64,
 }
 
-/// Confirmations of one member.
+/// Tracks one replica's replication lag.
 #[derive(Clone, Copy, Debug)]
 struct AckWatch {
-    /// Position that it has to confirm.
+    /// Position that the replica must acknowledge.
     want: u64,
-    /// Looks in a row that have not found it confirmed. Stalls of this process do not count.
+    /// Number of consecutive polls in which `want` was unacknowledged. Counting polls instead of
+    /// time keeps a stall of this process from being blamed on the replica.
     missed: u32,
 }
 
@@ -115,33 +147,33 @@ pub(super) struct GroupDuty {
     name: String,
     pub(super) pace: DutyPace<GroupCall>,
     phase: OfficePhase,
-    /// True while the node campaigns for the group's lock.
+    /// True while this node campaigns for the group's lock.
     campaigns: bool,
-    /// Time before which it does not campaign unless another member leads, us.
+    /// Earliest time to campaign again, unless another replica has become primary.
     rest_us: u64,
-    /// Leader that the host follows, and its office.
+    /// The primary that the host follows, and its epoch.
     followed: Option<(String, Token)>,
     admission: Option<LearnerAdmission>,
-    /// Time of the next attempt to admit a learner, us.
+    /// Earliest time of the next admission attempt.
     admit_us: u64,
     acks: BTreeMap<String, AckWatch>,
-    /// Member to which the office could not be handed over last.
+    /// The target of the last failed switchover.
     unwilling: Option<UnwillingHeir>,
-    /// Time of the next look at the replication, us.
+    /// Time of the next replication poll.
     look_us: u64,
-    /// Move whose learner is away, and the time since which it is, us.
+    /// ID of the migration whose learner has no session, and since when, in microseconds.
     away: Option<(u64, u64)>,
-    /// Shards that are being copied to this group, by the number of the move.
+    /// Shards being copied to this group, by migration ID.
     incoming: BTreeMap<u64, Vec<ShardRun>>,
-    /// Shards whose data have to be deleted if another group owns them.
+    /// Shards that may have leftover data here, to be deleted if another group owns them.
     litter: Vec<ShardRun>,
-    /// Pace of the deletion, which may take long. The kind of a call is what it deletes.
+    /// Separate flow control for deletions, which may be slow. Holds the ranges being deleted.
     cleaner: DutyPace<Vec<ShardRun>>,
-    /// True once the table has shown the group.
+    /// True once the group has appeared in the table.
     is_known: bool,
-    /// True if the table was frozen since it last showed the node as a member.
+    /// True if the table has been frozen since it last listed this node as a replica.
     is_in_doubt: bool,
-    /// True from the start of deleting all data.
+    /// True once deletion of all the group's data has started.
     is_dropping: bool,
     over: bool,
 }
@@ -171,7 +203,8 @@ impl GroupDuty {
         }
     }
 
-    /// Takes an office. `after` is the last call that was made before.
+    /// Records a newly acquired lease. `after` is the ID of the last call issued before the
+    /// election.
     pub(super) fn elected(&mut self, epoch: Token, after: CallId, now_us: u64) {
         self.pace.ignore_answer();
         *self = GroupDuty {
@@ -186,8 +219,8 @@ impl GroupDuty {
         self.pace.retry_us = 0;
     }
 
-    /// Notes that the table is frozen. The host's data of the group stay, even if the table shows
-    /// afterwards that the node is no member.
+    /// Records that the table was frozen by a forced recovery. The host then keeps the group's
+    /// data, even if the recovered table does not list this node as a replica.
     pub(super) fn doubt_table(&mut self) {
         self.is_in_doubt = true;
     }
@@ -198,7 +231,7 @@ impl GroupDuty {
         }
     }
 
-    /// Returns the office once the gate is open.
+    /// Returns the epoch if this node is primary and its gate is open.
     pub(super) fn leads(&self) -> Option<Token> {
         match self.phase {
             OfficePhase::Leading(epoch) => Some(epoch),
@@ -206,12 +239,12 @@ impl GroupDuty {
         }
     }
 
-    /// Returns whether the host is being prepared for leading.
+    /// Returns whether this node holds the lease and is still preparing the host.
     pub(super) fn is_preparing(&self) -> bool {
         matches!(self.phase, OfficePhase::Elected { .. })
     }
 
-    /// Returns the learner for which writes wait already.
+    /// Returns the learner that is being admitted.
     pub(super) fn admitted(&self) -> Option<&str> {
         self.admission.as_ref().map(|admission| admission.member.node.as_str())
     }
@@ -220,8 +253,8 @@ impl GroupDuty {
         matches!(self.pace.kind(), Some(GroupCall::HandOver(_)))
     }
 
-    /// Returns whether data of a former membership are being deleted while the node is a member
-    /// again.
+    /// Returns whether the node has been assigned to the group again while the data of its previous
+    /// replica is still being deleted.
     pub(super) fn drops_own(&self, node: &str, table: &RouteTable) -> bool {
         self.is_dropping
             && table.group(&self.name).is_some_and(|group| group.member(node).is_some())
@@ -231,7 +264,7 @@ impl GroupDuty {
         self.over
     }
 
-    /// Returns whether the host has begun to delete all data of the group.
+    /// Returns whether deletion of all the group's data has started.
     pub(super) fn drops(&self) -> bool {
         self.is_dropping
     }
@@ -255,7 +288,7 @@ impl GroupDuty {
             (GroupCall::Open, _) => {
                 if let OfficePhase::Ready(epoch) = self.phase {
                     self.phase = OfficePhase::Leading(epoch);
-                    // Former leaders may have left data of any shard.
+                    // Previous primaries may have left data of any shard behind.
                     self.litter = vec![ShardRun { first: 0, last: u32::MAX }];
                 }
             }
@@ -284,12 +317,13 @@ impl GroupDuty {
             (GroupCall::Lead, OfficePhase::Elected { epoch, .. }) => {
                 self.phase = OfficePhase::Unfit(epoch);
             }
-            // Another member may be able to store the epoch.
+            // Persisting the epoch may have failed here but succeed on another replica.
             (GroupCall::Open, OfficePhase::Ready(epoch)) => self.phase = OfficePhase::Unfit(epoch),
             (GroupCall::HandOver(_), OfficePhase::Leading(epoch)) if is_late => {
                 self.phase = OfficePhase::Drained(epoch);
             }
-            // It may not campaign, for instance because an operator has drained its gate.
+            // The successor may not be campaigning, for example because an operator drained its
+            // gate.
             (GroupCall::HandOver(heir), _) => {
                 let lasts = |u: &UnwillingHeir| now_us < u.since_us + UNWILLING_US.end;
                 let known = self.unwilling.take().filter(|u| u.node == *heir && lasts(u));
@@ -300,7 +334,7 @@ impl GroupDuty {
         }
     }
 
-    /// Takes the confirmations of the members.
+    /// Processes the result of a replication poll.
     fn looked(&mut self, members: Vec<String>, state: &Replication) {
         let position = state.position;
         for (node, acked) in members.into_iter().zip(&state.acked) {
@@ -321,7 +355,7 @@ impl GroupDuty {
         view.propose(&mut self.pace, GroupCall::Change, &self.name, epoch, step);
     }
 
-    /// Decides on the next call.
+    /// Issues the next call.
     pub(super) fn step(&mut self, view: &mut DriverView<'_>) {
         let group = view.table.group(&self.name);
         self.is_known |= group.is_some();
@@ -340,6 +374,8 @@ impl GroupDuty {
         match self.phase {
             OfficePhase::Follower => self.follow(group, view),
             OfficePhase::Elected { epoch, since_us, after } => {
+                // An older copy of the table could miss an admission or a fence by the previous
+                // primary.
                 if view.is_read_after(after) {
                     self.prepare(group, epoch, since_us, view);
                 }
@@ -351,8 +387,8 @@ impl GroupDuty {
             }
             OfficePhase::Leading(epoch) => self.lead(group, epoch, view),
             OfficePhase::Drained(_) => {
-                // The office is given back when the last write has ended. Others come first then; if
-                // nobody takes it, this member opens the gate under a new one.
+                // The lease is released once the last write has finished. Other replicas get the
+                // first chance; if none takes over, this node reopens the gate under a new epoch.
                 (self.phase, self.campaigns) = (OfficePhase::Follower, false);
                 self.rest_us = view.now_us + REST_US;
                 view.commands.push(DriverCommand::Withdraw { group: self.name.clone() });
@@ -361,7 +397,7 @@ impl GroupDuty {
         }
     }
 
-    /// Ends the part in a group of which the node is no longer a member.
+    /// Stops campaigning and deletes the data, after this node's replica has been removed.
     fn leave(&mut self, view: &mut DriverView<'_>) {
         let group = self.name.clone();
         if std::mem::take(&mut self.campaigns) {
@@ -369,7 +405,8 @@ impl GroupDuty {
         }
         (self.phase, self.followed, self.admission) = (OfficePhase::Follower, None, None);
         if !self.is_known || self.is_in_doubt {
-            // Another ledger may have the group, or the table may lack changes. The data stay.
+            // Keep the data: the group may belong to another ledger, or a recovery may have lost
+            // changes.
             tracing::warn!(group, "the host keeps data of a group that the table does not give it");
             self.over = true;
             return;
@@ -399,7 +436,7 @@ impl GroupDuty {
         view.host(&mut self.pace, GroupCall::Follow, call);
     }
 
-    /// Prepares the host for leading, before the gate opens.
+    /// Prepares the host to become primary, before the gate opens.
     fn prepare(
         &mut self,
         group: &GroupRow,
@@ -412,8 +449,8 @@ impl GroupDuty {
             self.phase = OfficePhase::Unfit(epoch);
             return self.decline(group, epoch, view);
         }
-        // A former leader that has died is a member in sync, and confirms nothing. It cannot be
-        // excluded while too few are in sync, so learners are admitted already.
+        // A failed primary is still in the in-sync set but acknowledges nothing. Excluding it may
+        // first require more in-sync replicas, so learners are admitted even at this stage.
         if self.exclude_laggard(group, epoch, 1, view)
             || self.look(group, view)
             || self.admit(group, epoch, view)
@@ -424,10 +461,10 @@ impl GroupDuty {
         view.host(&mut self.pace, GroupCall::Lead, HostCall::Lead { group, epoch, timeout_ms });
     }
 
-    /// Gives an office back under which the gate was never open.
+    /// Releases a lease under which the gate never opened.
     fn decline(&mut self, group: &GroupRow, epoch: Token, view: &mut DriverView<'_>) {
         if group.successor == view.name {
-            // Otherwise the next leader would hand the office over to this node again.
+            // Clear the switchover request first, or the next primary would hand the lease back.
             return self.change(epoch, DriveOp::Led, view);
         }
         self.phase = OfficePhase::Follower;
@@ -442,7 +479,7 @@ impl GroupDuty {
         self.clean_up(group, view);
     }
 
-    /// Asks for the confirmations of the other members, if it is time.
+    /// Polls the other replicas' acknowledged positions if a poll is due. Returns whether it did.
     fn look(&mut self, group: &GroupRow, view: &mut DriverView<'_>) -> bool {
         if view.now_us < self.look_us {
             view.wake_at(self.look_us);
@@ -459,8 +496,8 @@ impl GroupDuty {
         true
     }
 
-    /// Excludes a member in sync that is gone, or that more than `patience` looks in a row have
-    /// not found confirmed.
+    /// Proposes to exclude an in-sync replica that has no session, or has lagged for more than
+    /// `patience` consecutive polls. Returns whether it did.
     fn exclude_laggard(
         &mut self,
         group: &GroupRow,
@@ -483,7 +520,8 @@ impl GroupDuty {
         true
     }
 
-    /// Hands the leadership over, or changes the members, if an order asks for it.
+    /// Advances a requested switchover, replica migration or drain. Returns whether it issued a
+    /// call.
     fn pass_on(&mut self, group: &GroupRow, epoch: Token, view: &mut DriverView<'_>) -> bool {
         if !group.successor.is_empty() {
             if self.may_take_over(group, &group.successor, view) {
@@ -498,7 +536,7 @@ impl GroupDuty {
                 && self.hand_over_to_any(group, view)
     }
 
-    /// Takes the next step in the move of a member.
+    /// Advances the group's replica migration.
     fn change_members(
         &mut self,
         group: &GroupRow,
@@ -527,7 +565,7 @@ impl GroupDuty {
         true
     }
 
-    /// Undoes the move of a new member that has been away for too long.
+    /// Aborts a replica migration whose learner has had no session for `unreachable_ms`.
     fn give_up_learner(
         &mut self,
         group: &GroupRow,
@@ -553,7 +591,7 @@ impl GroupDuty {
         true
     }
 
-    /// Hands the leadership to the member that leads the fewest groups.
+    /// Starts a switchover to the eligible replica that is primary of the fewest groups.
     fn hand_over_to_any(&mut self, group: &GroupRow, view: &mut DriverView<'_>) -> bool {
         let others = group.members.iter().filter(|m| self.may_take_over(group, &m.node, view));
         let Some(heir) = others.min_by_key(|member| view.leads(&member.node)) else { return false };
@@ -571,19 +609,20 @@ impl GroupDuty {
         true
     }
 
-    /// Takes the next step in the admission of a learner.
+    /// Starts or advances the admission of a learner. Returns whether it issued a call.
     fn admit(&mut self, group: &GroupRow, epoch: Token, view: &mut DriverView<'_>) -> bool {
         let now_us = view.now_us;
         if let Some(admission) = &self.admission {
             let member = &admission.member;
             if !group.members.contains(member) {
-                // It is in sync by now, or has gone.
+                // The learner is now in sync, was removed, or has a different session.
                 self.admission = None;
             } else if admission.confirmed {
                 let (node, session, rev) = (member.node.clone(), member.session, group.rev);
                 self.change(epoch, DriveOp::Admit { node, session, rev }, view);
                 return true;
             } else if now_us.saturating_sub(admission.began_us) > 2_000 * view.options.lag_ms {
+                // Not caught up within twice `lag_ms`. Stop making writes wait for it.
                 (self.admission, self.admit_us) = (None, now_us + LATER_US);
             }
             return false;
@@ -606,7 +645,7 @@ impl GroupDuty {
         false
     }
 
-    /// Deletes data that moves have left here, of shards that another group owns.
+    /// Deletes data that migrations have left here for shards that another group owns.
     fn clean_up(&mut self, group: &GroupRow, view: &mut DriverView<'_>) {
         if !view.is_free(&self.cleaner) {
             return;
@@ -626,7 +665,7 @@ impl GroupDuty {
             }
             open
         });
-        // Shards without a group may have data from before the groups.
+        // Skip unassigned shards: their data may predate the groups.
         let foreign = table.parts(&self.litter).filter(|(_, o)| *o != group.number && *o != 0);
         let is_incoming = |run: &ShardRun| self.incoming.values().flatten().any(|i| i.meets(*run));
         let (mut later, mut runs): (Vec<_>, Vec<_>) =
@@ -640,8 +679,8 @@ impl GroupDuty {
         }
     }
 
-    /// Returns whether another member can take the leadership over now. One that has refused for a
-    /// while is left out for some time.
+    /// Returns whether `node` is another replica that can become primary now. A replica to which
+    /// switchovers keep failing is skipped for a while.
     fn may_take_over(&self, group: &GroupRow, node: &str, view: &DriverView<'_>) -> bool {
         let refused_us = self.unwilling.as_ref().filter(|unwilling| unwilling.node == node);
         let refused_us = refused_us.map_or(0, |u| view.now_us.saturating_sub(u.since_us));

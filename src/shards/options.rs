@@ -1,58 +1,58 @@
-//! Options of a node that keeps shards.
+//! Options of a node that stores shards.
 
 use std::collections::BTreeMap;
 
 use super::load::LoadWeights;
 
-/// Options of a node that keeps shards.
+/// Options of a node that stores shards.
 #[derive(Clone, Debug, serde::Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ShardOptions {
-    /// Address at which clients of the host reach it. Other nodes replicate from there too.
+    /// Address at which the host's clients reach this node. Other nodes also replicate from it.
     pub address: String,
-    /// Labels. Members of a group are put into different values of `zone`.
+    /// Node labels. A group's replicas are spread across distinct values of `zone`.
     pub labels: BTreeMap<String, String>,
-    /// Share of the load that the node can take, in thousandths of an ordinary node.
+    /// Relative capacity of this node; an ordinary node has 1000.
     pub weight: u32,
-    /// Most groups of which the node can be a member; 0 for any number.
+    /// Maximum number of groups with a replica on this node; 0 for no limit.
     pub room: u32,
-    /// Groups whose data the host has from before. They are deleted if the node is no longer a
-    /// member.
+    /// Groups for which the host already has data at startup. A group's data is deleted if the
+    /// group no longer has a replica on this node.
     pub groups: Vec<String>,
-    /// Time for which the office of a leader outlives its last renewal, ms.
+    /// TTL of a primary's lease, in ms.
     pub office_ttl_ms: u64,
-    /// Copies that run at a time, as the source and as the target.
+    /// Maximum number of concurrent shard copies out of a group, and into a group.
     pub copies: usize,
-    /// Bytes by which a copy may lag when the writes of its shards are held back.
+    /// Copy lag at or below which a cutover may start, in bytes.
     pub lag_bytes: u64,
-    /// Longest time for which the first attempt to hand shards over holds their writes back, ms.
+    /// Maximum write pause of the first cutover attempt, in ms.
     pub pause_ms: u64,
-    /// Longest time for which any attempt does, ms.
+    /// Maximum write pause of later cutover attempts, in ms.
     pub pause_max_ms: u64,
-    /// Time without progress after which a move is undone, ms.
+    /// A shard migration is aborted after this long without progress, in ms.
     pub abort_after_ms: u64,
-    /// Time for which the target of a move may not answer, ms.
+    /// A migration is aborted after its target has been unreachable for this long, in ms.
     pub unreachable_ms: u64,
-    /// Time for which writes wait for a member that does not confirm them, ms.
+    /// How long writes wait for a lagging replica before it is removed from the in-sync set, in ms.
     pub lag_ms: u64,
-    /// Longest time that the host may take to prepare for leading, ms.
+    /// Maximum time that the host may take to prepare to become primary, in ms.
     pub lead_ms: u64,
-    /// Time after which a member that is gone is replaced by another node, ms.
+    /// A node's replicas are replaced after it has had no session for this long, in ms.
     pub replace_after_ms: u64,
-    /// Parts of a shard's load.
+    /// Weights of the metrics that make up a shard's load.
     pub balance_weights: LoadWeights,
-    /// Interval at which load is measured and spread, ms.
+    /// Interval between load reports and between rebalancing rounds, in ms.
     pub balance_ms: u64,
-    /// Difference between the highest and the lowest load above which load is spread, as a part of
-    /// the mean load.
+    /// Imbalance above which load balancing starts: the difference between the highest and the
+    /// lowest load, as a fraction of the mean load.
     pub balance_begin: f64,
-    /// Difference at which it rests again.
+    /// Imbalance at which load balancing stops. Must not exceed `balance_begin`.
     pub balance_end: f64,
-    /// Most moves at a time from a node, and to a node.
+    /// Maximum number of concurrent migrations from a node, and to a node.
     pub balance_moves: u32,
-    /// Intervals for which a shard, a member or a leader rests after it has moved.
+    /// Cooldown after a shard, replica or primary role has moved, in multiples of `balance_ms`.
     pub balance_rest: u32,
-    /// Use of its processors above which a node gets no more load, 0 to 1.
+    /// CPU utilization, from 0 to 1, above which a node receives no more load.
     pub balance_cpu: f32,
 }
 
@@ -86,13 +86,12 @@ impl Default for ShardOptions {
 }
 
 impl ShardOptions {
-    /// Returns the longest time for which an attempt holds writes back, ms. It is never shorter
-    /// than the first attempt.
+    /// Returns the maximum write pause of any cutover attempt, which is at least that of the first.
     pub(super) fn longest_pause_ms(&self) -> u64 {
         self.pause_max_ms.max(self.pause_ms)
     }
 
-    /// Returns the time for which something rests after it has moved, ms.
+    /// Returns the cooldown.
     pub(super) fn rest_ms(&self) -> u64 {
         u64::from(self.balance_rest) * self.balance_ms
     }

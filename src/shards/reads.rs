@@ -1,36 +1,40 @@
-//! Reads at members that do not lead: how recent is what a member has applied?
+//! Consistent reads on replicas, using a variant of Raft's read index.
 //!
-//! A member notes the time on its own clock and asks the leader for the position of its log. All
-//! that was acknowledged before that time is at or below the position. No clocks of two machines are
-//! compared: a member without writes is up to date, and a busy one that lags is not.
+//! A replica must determine whether its data is recent enough for a read. It notes the time on its
+//! own clock and requests the primary's log position. Every write acknowledged before that time is
+//! at or below the returned position. Once the replica has applied that position, it can serve any
+//! read that requires the writes up to that time.
+//!
+//! Clocks of different machines are never compared. Staleness is not inferred from the age of the
+//! last write, so an idle replica counts as current, and a busy one that lags does not.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use crate::base::{Error, Result};
 
-/// Answers that are kept for each group. Without older ones a member that is always a little behind
-/// would never serve.
+/// Number of responses retained per group. With only the latest one, a replica that always lags
+/// slightly could never serve a read.
 const KEPT: usize = 8;
-/// Longest bound of a read, s.
+/// Maximum staleness bound, in seconds.
 const BOUND_MAX_S: f64 = 86_400.0;
 
-/// Consistency of a read.
+/// Consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadLevel {
-    /// Sees every write that was acknowledged before the read began.
+    /// Sees every write that was acknowledged before the read started.
     Strong,
-    /// Sees every write that was acknowledged this long before the read.
+    /// Sees every write that was acknowledged at least this long before the read.
     Bounded(Duration),
-    /// Sees what the member has.
+    /// Sees whatever the replica has applied.
     Eventual,
 }
 
 impl ReadLevel {
-    /// Reads `strong`, `bounded_staleness:<seconds>` or `eventual`.
+    /// Parses `strong`, `bounded_staleness:<seconds>` or `eventual`.
     ///
     /// # Errors
-    /// [`crate::base::Status::InvalidArgument`] with the value (SQLSTATE 22023).
+    /// [`crate::base::Status::InvalidArgument`], quoting the value (SQLSTATE 22023).
     pub fn parse(text: &str) -> Result<ReadLevel> {
         let bound = || {
             let seconds: f64 = text.strip_prefix("bounded_staleness:")?.trim().parse().ok()?;
@@ -47,7 +51,7 @@ impl ReadLevel {
     }
 }
 
-/// Writes the level as [`ReadLevel::parse`] reads it.
+/// Formats the level in the syntax of [`ReadLevel::parse`].
 impl std::fmt::Display for ReadLevel {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -58,40 +62,41 @@ impl std::fmt::Display for ReadLevel {
     }
 }
 
-/// Decision about a read at a member.
+/// Whether a replica may serve a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadDecision {
-    /// The member may answer now.
+    /// Serve the read now.
     Serve,
-    /// The member may answer once it has applied this position.
+    /// Serve the read after applying the log up to this position.
     Wait(u64),
-    /// No answer of the leader is recent enough: ask it, or wait for the next one.
+    /// No read-index response is recent enough. Send a request, or wait for the next response.
     Ask,
-    /// The leader has to answer.
+    /// Forward the read to the primary.
     Forward,
 }
 
-/// Position that a leader has told.
+/// A read-index response from a primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ReadPoint {
-    /// Time of the question, by this member's clock, us.
+    /// Send time of the request, on this replica's clock.
     asked_us: u64,
     position: u64,
-    /// Revision of the leader's table. The answer counts once this member's table has reached it.
+    /// Revision of the primary's routing table. The response is usable only once the local table
+    /// has reached it, because a shard may have migrated away.
     rev: u64,
 }
 
-/// Positions that the leaders of groups have told, by the groups' numbers.
+/// Recent read-index responses, by group ID.
 #[derive(Debug, Default)]
 pub struct ReadPoints {
     points: BTreeMap<u32, VecDeque<ReadPoint>>,
 }
 
 impl ReadPoints {
-    /// Takes the answer to a question that was asked at `asked_us`.
+    /// Records the primary's response to a read-index request sent at `asked_us`.
     pub fn heard(&mut self, group: u32, asked_us: u64, position: u64, rev: u64) {
         let points = self.points.entry(group).or_default();
-        // Answers can arrive in another order than their questions.
+        // Responses can arrive out of order.
         let at = points.partition_point(|point| point.asked_us < asked_us);
         points.insert(at, ReadPoint { asked_us, position, rev });
         while points.len() > KEPT {
@@ -99,9 +104,11 @@ impl ReadPoints {
         }
     }
 
-    /// Decides about a read that began at `began_us`. The member has applied its log up to
-    /// `applied`, and its table has the revision `rev`. At `gained_us` the table showed the last
-    /// shards that have come to the group: earlier answers may lack their data.
+    /// Decides whether to serve a read that started at `began_us`. The replica has applied the log
+    /// up to `applied`, and its routing table is at revision `rev`.
+    ///
+    /// `gained_us` is when the replica last saw the group gain shards. Responses to earlier
+    /// requests are ignored, because their positions may not cover the migrated data.
     pub fn decide(
         &self,
         (group, gained_us): (u32, u64),
@@ -118,7 +125,7 @@ impl ReadPoints {
         let points = self.points.get(&group).into_iter().flatten();
         let since_us = since_us.max(gained_us);
         let mut recent = points.filter(|point| point.asked_us >= since_us && point.rev <= rev);
-        // The oldest one that is recent enough has the lowest position.
+        // The oldest response that is recent enough has the lowest position.
         let Some(first) = recent.next() else { return ReadDecision::Ask };
         if applied >= first.position {
             ReadDecision::Serve

@@ -1,4 +1,4 @@
-//! Reasons for which something does not go on, as sentences for people.
+//! Human-readable explanations of what blocks a group, a node or a migration.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +7,8 @@ use crate::ledger::routes::{
     GroupRow, MoveKind, MoveRow, MoveStep, NodeState, Placement, RouteTable,
 };
 
-/// Returns why groups, nodes and moves do not go on, each with its subject. `name` is a group or a
-/// node, and empty for all of them; `id` is a move, and 0 for all of them.
+/// Returns (subject, explanation) pairs for the group or node `name` and for the migration `id`.
+/// Covers all subjects if `name` is empty and `id` is 0.
 pub fn reasons(
     table: &RouteTable,
     leaders: &BTreeMap<String, GroupLeader>,

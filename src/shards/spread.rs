@@ -1,8 +1,12 @@
-//! [`LoadSpreader`]: orders that spread the load over the nodes, and the memory for them.
+//! [`LoadSpreader`]: plans the commands that balance load across nodes.
 //!
-//! Three levels follow the same rule, see [`super::bins`]. The cheapest one comes first: leaderships
-//! among the members of groups, shards among groups, and memberships among nodes. Moves that are
-//! under way count as done.
+//! Load is balanced at three levels, cheapest first, each with the algorithm in [`super::bins`]:
+//! 1. Primary roles among the replicas of a group.
+//! 2. Shards among groups.
+//! 3. Replicas among nodes.
+//!
+//! Migrations in progress count as complete, so the same imbalance is not corrected twice. Whatever
+//! has moved stays in place for a cooldown.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -16,34 +20,34 @@ use crate::ledger::routes::{
     GroupRow, MoveKind, MoveStep, NodeRow, NodeState, Placement, RUNS_MAX, RouteOrder, ShardRun,
 };
 
-/// Memory of the loads, and of what has moved.
+/// Load estimates and cooldowns, kept between rounds.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LoadSpreader {
     loads: ShardLoads,
-    /// Response times of the nodes, us.
+    /// Smoothed 95th percentile latency of each node, in microseconds.
     latencies: BTreeMap<String, LoadEstimate>,
-    /// Nodes that get no more load, with the reasons.
+    /// Overloaded nodes, which receive no more load, each with the reason.
     stressed: BTreeMap<String, String>,
-    /// Time at which the loads were last taken, ms.
+    /// Time at which the load reports were last sampled.
     observed_ms: Option<u64>,
-    /// Times until which shards rest, ms.
+    /// Cooldown expiry of each shard, in ms.
     shard_rests: Vec<u64>,
-    /// Times until which the members of groups rest, ms.
+    /// Cooldown expiry for replica migrations, by group ID, in ms.
     member_rests: BTreeMap<u32, u64>,
-    /// Times until which the leaders of groups rest, ms.
+    /// Cooldown expiry for switchovers, by group ID, in ms.
     leader_rests: BTreeMap<u32, u64>,
-    /// Levels on which load is being spread: leaderships, shards, memberships.
+    /// Hysteresis state of each level: primary roles, shards, replicas.
     begun: [bool; 3],
-    /// Revision of the table in the round before.
+    /// Table revision in the previous round.
     rev: u64,
 }
 
-/// Group with its load, once all moves under way are done.
+/// A group and its projected load after all migrations in progress complete.
 struct LoadedGroup<'a> {
     row: &'a GroupRow,
     load: f64,
     noise: f64,
-    /// Shards that can move.
+    /// Shards that are not in cooldown.
     free: Vec<u32>,
 }
 
@@ -54,7 +58,7 @@ impl LoadedGroup<'_> {
 }
 
 impl LoadSpreader {
-    /// Takes the reports of the nodes, and notes what has moved.
+    /// Updates the load estimates from the nodes' reports, and updates the cooldowns.
     pub(super) fn observe(
         &mut self,
         options: &ShardOptions,
@@ -67,7 +71,7 @@ impl LoadSpreader {
             |(name, report)| Some((String::clone(name), self.stress(options, name, report)?));
         self.stressed = loads.iter().filter_map(stress).collect();
         self.note_rests(options, round);
-        // A plan between two rounds sees the same measurements again.
+        // An extra plan between two regular rounds would count the same samples twice.
         if self.observed_ms.is_some_and(|at_ms| now_ms < at_ms + options.balance_ms / 2) {
             return;
         }
@@ -83,7 +87,7 @@ impl LoadSpreader {
         }
     }
 
-    /// Returns the reason for which a node gets no more load.
+    /// Returns why a node is overloaded, if it is: high CPU utilization or a rise in latency.
     fn stress(&self, options: &ShardOptions, name: &str, report: &LoadReport) -> Option<String> {
         let cpu = report.cpu.map_or(0.0, |cpu| f32::from(cpu) / 1_000.0);
         if cpu > options.balance_cpu {
@@ -100,7 +104,8 @@ impl LoadSpreader {
         has_risen.then(text)
     }
 
-    /// Lets everything rest that moves or has just moved, whoever has ordered it.
+    /// Starts a cooldown for everything that is migrating or has just migrated, including
+    /// migrations started by an operator.
     fn note_rests(&mut self, options: &ShardOptions, round: &BalanceRound<'_>) {
         let (table, now_ms, rest_ms) = (round.table, round.now_ms, options.rest_ms());
         let ended = table.history.iter().filter(|ended| ended.row.rev > self.rev);
@@ -122,7 +127,7 @@ impl LoadSpreader {
         self.rev = table.rev;
     }
 
-    /// Orders what spreads the load.
+    /// Adds the load balancing commands to the plan.
     pub(super) fn spread(&mut self, options: &ShardOptions, round: &mut BalanceRound<'_>) {
         round.plan.notes.extend(self.stressed.values().cloned());
         let mut groups = self.loaded_groups(round);
@@ -132,13 +137,13 @@ impl LoadSpreader {
         self.spread_leaders(options, round, &groups);
         let orders = round.plan.orders.len();
         self.spread_shards(options, round, &mut groups);
-        // Shards that move change the loads by which memberships are spread.
+        // Shard migrations change the group loads, so move replicas only in a round without any.
         if round.plan.orders.len() == orders && !round.plan.mends {
             self.spread_members(options, round, &groups);
         }
     }
 
-    /// Returns the groups with the loads that they have once all moves under way are done.
+    /// Returns the groups with their projected loads.
     fn loaded_groups<'a>(&self, round: &BalanceRound<'a>) -> Vec<LoadedGroup<'a>> {
         let table = round.table;
         let new = |row| LoadedGroup { row, load: 0.0, noise: 0.0, free: Vec::new() };
@@ -170,7 +175,7 @@ impl LoadSpreader {
         groups
     }
 
-    /// Returns the bins of the groups. A group can take as much as its weakest member.
+    /// Returns one bin per group. A group's capacity is that of its weakest replica.
     fn group_bins(&self, round: &BalanceRound<'_>, groups: &[LoadedGroup<'_>]) -> Vec<LoadBin> {
         let bin = |group: &LoadedGroup<'_>| {
             let members = group.row.members.iter().filter_map(|member| round.node(&member.node));
@@ -191,7 +196,7 @@ impl LoadSpreader {
         groups.iter().map(bin).collect()
     }
 
-    /// Returns the bins of the nodes, which are empty. Only active nodes that are there take part.
+    /// Returns one empty bin per node. Only active nodes with a session have capacity.
     fn node_bins(&self, round: &BalanceRound<'_>) -> Vec<LoadBin> {
         let bin = |(node, row): (usize, &&NodeRow)| {
             let is_there = row.state == NodeState::Active && row.session.0 != 0;
@@ -206,11 +211,11 @@ impl LoadSpreader {
         round.rows.iter().enumerate().map(bin).collect()
     }
 
-    /// Gives shards that belong to no group to the emptiest groups. Returns whether it did.
+    /// Assigns unassigned shards to the emptiest groups. Returns whether any were assigned.
     fn give_away(&self, round: &mut BalanceRound<'_>, groups: &[LoadedGroup<'_>]) -> bool {
         let unowned = round.table.runs(0).filter(|(_, owner)| *owner == 0);
         let unowned: Vec<u32> = unowned.flat_map(|(run, _)| run.shards()).collect();
-        // Nothing is copied, so no node has a limit.
+        // No data is copied, so the per-node migration limit does not apply.
         let mut traffic = NodeTraffic::new(round.rows.len(), u32::MAX);
         let mut bins = LoadBins::new(self.group_bins(round, groups), &mut traffic);
         let mut counts = vec![0; groups.len()];
@@ -229,7 +234,7 @@ impl LoadSpreader {
         !unowned.is_empty()
     }
 
-    /// Passes leaderships to other members in sync.
+    /// Plans switchovers to other in-sync replicas.
     fn spread_leaders(
         &mut self,
         options: &ShardOptions,
@@ -239,7 +244,7 @@ impl LoadSpreader {
         let mut bins = self.node_bins(round);
         let mut led: Vec<Vec<usize>> = vec![Vec::new(); bins.len()];
         for (place, group) in groups.iter().enumerate() {
-            // A leadership that is being passed on counts as passed on.
+            // Count a pending switchover as complete.
             let successor = round.node(&group.row.successor);
             let Some(leader) = successor.or(round.leader(group.row)) else { continue };
             bins[leader].add(group.load, group.noise);
@@ -261,7 +266,7 @@ impl LoadSpreader {
             let fits = |(place, to): &(usize, usize)| {
                 *to != from && bins.fits(from, *to, groups[*place].load, least)
             };
-            // The emptiest node comes first, and then the largest load.
+            // Prefer the emptiest node, then the group with the highest load.
             let order = |a: &(usize, usize), b: &(usize, usize)| -> Ordering {
                 let gaps = bins.gap(from, a.1).total_cmp(&bins.gap(from, b.1));
                 gaps.then(groups[a.0].load.total_cmp(&groups[b.0].load))
@@ -281,7 +286,7 @@ impl LoadSpreader {
         }
     }
 
-    /// Moves shards to other groups.
+    /// Plans shard migrations between groups.
     fn spread_shards(
         &mut self,
         options: &ShardOptions,
@@ -312,7 +317,7 @@ impl LoadSpreader {
         }
     }
 
-    /// Moves memberships to other nodes.
+    /// Plans replica migrations between nodes.
     fn spread_members(
         &mut self,
         options: &ShardOptions,
@@ -320,7 +325,7 @@ impl LoadSpreader {
         groups: &[LoadedGroup<'_>],
     ) {
         let mut bins = self.node_bins(round);
-        // Groups of each node, and nodes of each group.
+        // `kept` lists the groups on each node, and `members` the nodes of each group.
         let (mut kept, mut members) = (vec![Vec::new(); bins.len()], Vec::new());
         for (place, group) in groups.iter().enumerate() {
             let change = round.changes.get(&group.row.number);
@@ -377,7 +382,7 @@ impl LoadSpreader {
     }
 }
 
-/// Orders that shards, which are in order, move to a group.
+/// Adds commands that migrate `shards`, which must be sorted, to a group.
 fn order_move(plan: &mut BalancePlan, shards: &[u32], to: &GroupRow) {
     let mut runs: Vec<ShardRun> = Vec::new();
     for shard in shards {
@@ -392,8 +397,8 @@ fn order_move(plan: &mut BalancePlan, shards: &[u32], to: &GroupRow) {
     }
 }
 
-/// Chooses shards of the free ones, which are in order: the largest one with a load of at most
-/// `most`, and further ones up to `surplus` together.
+/// Chooses shards to migrate from the sorted list `free`: the largest shard with a load of at most
+/// `most`, then more shards while the total stays within both `surplus` and `most`.
 fn choose_shards(loads: &ShardLoads, free: &[u32], most: f64, surplus: f64) -> Vec<u32> {
     let load = |shard: &u32| f64::from(loads.of(*shard).mean);
     let mut largest: Vec<u32> = free.iter().filter(|shard| load(shard) <= most).copied().collect();
@@ -412,7 +417,8 @@ fn choose_shards(loads: &ShardLoads, free: &[u32], most: f64, surplus: f64) -> V
         }
     }
     if 2.0 * left > wanted {
-        // They are too small to be moved one by one. Neighbours take less room in an order.
+        // The shards are too small to reach half the goal individually. Choose contiguous ranges
+        // instead, because a command is limited in ranges, not in shards.
         let mut runs = 0;
         (chosen, left) = (Vec::new(), wanted);
         for shard in free {

@@ -1,4 +1,4 @@
-//! Changes by the leader of a group.
+//! Operations that a group's primary proposes: migration steps and changes to the in-sync set.
 
 use super::super::component::LockHolder;
 use super::super::offices::GranterLock;
@@ -11,8 +11,8 @@ use crate::base::mutant::mutant;
 use crate::base::{SessionId, Token};
 
 impl RouteChange<'_> {
-    /// Carries out a change by the leader `name` of the group whose lock is `office`. `target`
-    /// leads the group to which the shards of the move go.
+    /// Applies an operation from `name`, the primary that holds the group lock `office`. For a
+    /// cutover, `target` is the current primary of the target group.
     pub(super) fn drive(
         &mut self,
         office: &GranterLock,
@@ -87,7 +87,8 @@ impl RouteChange<'_> {
                 Ok(self.done())
             }
             DriveOp::Admit { node, session, rev } => {
-                // The member may have been excluded since the proposal.
+                // The replica may have been excluded since the proposal, and may have missed
+                // writes.
                 if group.rev != *rev && !mutant!("late-admission-obeyed") {
                     return Err(RouteObjection::Stale);
                 }
@@ -109,13 +110,13 @@ impl RouteChange<'_> {
         self.put_move(MoveRow { progress_ms, ..row });
     }
 
-    /// Returns a move that the leader of this group drives.
+    /// Returns migration `id` if this group's primary drives it.
     fn driven(&self, id: u64, group: &GroupRow) -> Result<MoveRow, RouteObjection> {
         let row = self.table().moves.get(&id).filter(|row| row.group() == group.number);
         row.cloned().ok_or(RouteObjection::Stale)
     }
 
-    /// Returns the move whose shards may go to the target now; `None` if they have gone already.
+    /// Validates a cutover. Returns the migration, or `None` if the cutover has already happened.
     fn cuttable(
         &self,
         id: u64,
@@ -140,6 +141,7 @@ impl RouteChange<'_> {
         if self.table().fault(&row).is_some() {
             return Err(RouteObjection::SeveralGroups);
         }
+        // Only the primary with `target_epoch` has confirmed the copy. Its successor has not.
         let current = target.map_or(Token(0), |leader| leader.token);
         if current != target_epoch && !mutant!("cut-for-former-target") {
             return Err(RouteObjection::NotLeader { current });
@@ -166,7 +168,7 @@ impl RouteChange<'_> {
         Ok(self.done())
     }
 
-    /// Takes the move that has added a member further, because the member is in sync.
+    /// Advances the migration that added `member`, now that this replica is in sync.
     pub(super) fn finish_learning(&mut self, group: u32, member: &str) {
         let Some(row) = self.table().member_move(group).cloned() else { return };
         let MoveKind::Member { node, replaces, .. } = &row.kind else { return };
@@ -223,7 +225,8 @@ impl RouteChange<'_> {
         Ok(self.done())
     }
 
-    /// Lets a node go whose last membership has just ended.
+    /// Called after a node has lost a replica. If it was the last one, completes the node's
+    /// decommission, or deletes the row of an active node that has no session.
     pub(super) fn finish_leaving(&mut self, name: &str) {
         if self.table().groups_of(name).next().is_some() {
             return;

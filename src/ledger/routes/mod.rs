@@ -1,16 +1,24 @@
-//! Routes: the shards of a host's database, the groups of nodes that keep them, and their moves.
+//! The routing table: shards, the replica groups that store them, and migrations.
 //!
-//! The host owns the data and their replication. The ledger decides which group owns each shard,
-//! and which members of a group may lead it. The leader of a group holds the lock
-//! [`office_of`]; it is not stored here. It changes the rows of its group under the token of that
-//! lock, so that a former leader changes nothing.
+//! The host database stores and replicates the data. The ledger decides which group owns each shard
+//! and which replicas may become primary. As in Kafka, each group has a set of in-sync replicas,
+//! which have every acknowledged write. The other replicas are *learners*.
 //!
-//! Rules that hold after every operation:
-//! - a shard has one group, and at most one move that is not yet decided;
-//! - only members that are in sync are granted the group's lock;
-//! - a member gets in sync only by the leader's word;
-//! - between `Fence` and `Cut` or `Unfence` nobody writes a moving shard, whoever leads;
-//! - a group with shards, and a node with memberships, are not deleted.
+//! The primary is not stored in the table: it is the holder of the group's lock ([`office_of`]).
+//! The lock's fencing token is the primary's *epoch*. Every change that a primary proposes carries
+//! its epoch, so the ledger rejects changes from a deposed primary.
+//!
+//! This module is the ledger's side of failover and migration. `shards::office` and
+//! `shards::moving` describe the two protocols and implement the node's side.
+//!
+//! Invariants after every operation:
+//! - A shard has at most one owner and at most one migration that has not reached cutover.
+//! - Only an in-sync replica is granted the group's lock.
+//! - A learner joins the in-sync set only when the primary admits it, or when an operator accepts
+//!   data loss.
+//! - From `Fence` until `Cut` or `Unfence`, a migrating shard stays fenced against writes, even
+//!   across a failover.
+//! - A group that owns shards cannot be deleted, nor can a node that has replicas.
 
 mod drive;
 mod op;
@@ -37,56 +45,56 @@ pub use table::RouteTable;
 use crate::base::Key;
 use crate::base::ids::NODE_ID_MAX;
 
-/// Most shards that a table has.
+/// Maximum number of shards.
 pub const SHARDS_MAX: u32 = 1 << 20;
-/// Most groups that exist at a time.
+/// Maximum number of groups.
 pub const GROUPS_MAX: usize = 65_536;
-/// Most nodes that are registered at a time.
+/// Maximum number of registered nodes.
 pub const NODES_MAX: usize = 65_536;
-/// Most moves that are under way at a time.
+/// Maximum number of migrations in progress.
 pub const MOVES_MAX: usize = 4_096;
-/// Most bytes of a group's name. The group's gate is named `g/` and the name.
+/// Maximum length of a group name, in bytes. Leaves room for the `g/` prefix of its gate's name.
 pub const GROUP_NAME_MAX: usize = NODE_ID_MAX - 2;
-/// Most members of a group.
+/// Maximum number of replicas in a group.
 pub const MEMBERS_MAX: usize = 16;
-/// Most runs of shards in one move.
+/// Maximum number of shard ranges in one migration.
 pub const RUNS_MAX: usize = 64;
-/// Most nodes in one order.
+/// Maximum number of nodes in one command.
 pub const ORDER_NODES_MAX: usize = 1_024;
-/// Most groups that a node can name as missing on its disk.
+/// Maximum number of groups that a node can report as missing from its disk.
 pub const MISSING_MAX: usize = 1_024;
-/// Most labels of a node.
+/// Maximum number of labels on a node.
 pub const NODE_LABELS_MAX: usize = 16;
-/// Most bytes of a node's address, of a label and of its value.
+/// Maximum length of a node's address, a label name or a label value, in bytes.
 pub const NODE_TEXT_MAX: usize = 256;
-/// Most bytes of a move's note.
+/// Maximum length of a migration's note, in bytes.
 pub const NOTE_MAX: usize = 256;
-/// Ended moves that the table remembers.
+/// Number of finished migrations that the table retains.
 pub const HISTORY: usize = 256;
 
-/// Names of the groups' locks begin with this.
+/// Key prefix of the group locks.
 pub const OFFICES: &[u8] = b"tenure/group/";
-/// Key whose watches see every change of the table. Its token is the table's revision.
+/// Watch key that fires on every change to the table. Its token is the table's revision.
 pub const WATCHED: &[u8] = b"tenure/routes";
 
-/// Names of the locks whose metadata are the loads of the nodes begin with this.
+/// Key prefix of the locks whose metadata carry the nodes' load reports.
 pub const LOADS: &[u8] = b"tenure/load/";
-/// Lock whose holder plans moves.
+/// Key of the lock that elects the rebalancer.
 pub const BALANCER: &[u8] = b"tenure/balance";
 
-/// Returns whether a lock of the library's own is held by the processes that keep shards, which may
-/// be clients of the cluster.
+/// Returns whether `key` is an internal lock that shard hosts acquire. Such hosts may be clients of
+/// the cluster rather than members.
 pub fn is_lock_of_hosts(key: &Key) -> bool {
     let name = key.as_bytes();
     name.starts_with(OFFICES) || name.starts_with(LOADS) || name == BALANCER
 }
 
-/// Returns the lock whose holder leads a group; `None` for a name that no group can have.
+/// Returns the key of the lock held by a group's primary; `None` if `group` is not a valid name.
 pub fn office_of(group: &str) -> Option<Key> {
     Key::new(&[OFFICES, group.as_bytes()].concat()).ok()
 }
 
-/// Returns the group whose leader holds this lock; `None` for any other lock.
+/// Returns the name of the group that a lock belongs to; `None` if it is not a group lock.
 pub fn group_of(office: &Key) -> Option<&str> {
     office.as_bytes().strip_prefix(OFFICES).and_then(|name| std::str::from_utf8(name).ok())
 }

@@ -1,4 +1,4 @@
-//! Operations on routes, their answers, and queries.
+//! Routing table operations, queries and their results.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,12 @@ use super::row::{AbortReason, PageMark, RouteRow, ShardRun};
 use crate::base::codec::{Decode, Encode};
 use crate::base::{SessionId, Token};
 
-/// Data that a host has of the groups in which its node is in sync.
+/// Of the groups in which a node is in sync, those whose data its host still has.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum KeptData {
-    /// Of none.
+    /// No groups.
     Nothing,
-    /// Of all but the groups with these numbers, at most [`MISSING_MAX`](super::MISSING_MAX).
+    /// All groups except those with these IDs, at most [`MISSING_MAX`](super::MISSING_MAX).
     AllBut(Vec<u32>),
 }
 
@@ -23,272 +23,277 @@ impl KeptData {
     }
 }
 
-/// Operation on the table of routes.
+/// An operation on the routing table.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RouteOp {
-    /// Registers the node of the asking session, or renews its row.
+    /// Registers the calling session's node, or updates its row.
     Join {
-        /// Address at which clients of the host reach it.
+        /// Address at which the host's clients reach the node.
         address: String,
-        /// Labels.
+        /// Node labels.
         labels: BTreeMap<String, String>,
-        /// Share of the load that it can take, in thousandths of an ordinary node.
+        /// Relative capacity; an ordinary node has 1000.
         weight: u32,
-        /// Most groups of which it can be a member; 0 for any number.
+        /// Maximum number of groups with a replica on this node; 0 for no limit.
         room: u32,
-        /// Random number of the process.
+        /// Random process ID, which distinguishes a restart from a new session.
         process: u64,
-        /// Revision up to which the node knows the table. Its memberships in groups that have
-        /// changed since do not count yet: it may be about to delete data of a former membership.
+        /// Table revision that the node has seen. Its replicas in groups that changed after this
+        /// revision are not activated yet: the node may be about to delete the data of an earlier
+        /// replica of the same group.
         seen: u64,
-        /// Groups in which the node is in sync and whose data its host has. In the others a new
-        /// process returns as a learner, because its disk may have been replaced.
+        /// The groups whose data the host still has. In any other group, a restarted process
+        /// rejoins as a learner, because its disk may have been replaced.
         data: KeptData,
     },
-    /// Carries out an order of an operator or of the rebalancer.
+    /// Executes a command from an operator or the rebalancer.
     Order {
-        /// The order.
+        /// The command.
         order: RouteOrder,
-        /// Revision for which the order was made. It is refused if a row that it names has
-        /// changed since.
+        /// If set, the command is rejected if a row that it names has changed since this revision.
         expected: Option<u64>,
     },
-    /// Changes the rows of a group by the word of its leader.
+    /// Applies a change proposed by a group's primary.
     Drive {
-        /// The lock of the group, and the leader's token.
+        /// The group's lock and the primary's epoch.
         office: GranterLock,
         /// The change.
         step: DriveOp,
     },
-    /// Carries out an order of the rebalancer: to move, to abort a move, or to change a member or a
-    /// leader.
+    /// Executes a command from the elected rebalancer. Only `Move`, `Member`, `Lead` and `Abort`
+    /// are allowed.
     Rebalance {
-        /// The lock [`super::BALANCER`], and the token of its holder.
+        /// The [`super::BALANCER`] lock and its holder's token.
         office: GranterLock,
-        /// The order.
+        /// The command.
         order: RouteOrder,
-        /// Revision for which the order was made, as in [`RouteOp::Order`].
+        /// Revision on which the command is based, as in [`RouteOp::Order`].
         expected: u64,
     },
 }
 
-/// A new group.
+/// Definition of a new group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct GroupOrder {
-    /// Name of the group, of the form of a node id.
+    /// Group name, with the same syntax as a node ID.
     pub name: String,
-    /// Its first members, in the order in which they are preferred as leaders.
+    /// Nodes of the initial replicas, in order of preference for becoming primary.
     pub members: Vec<String>,
-    /// Wanted number of members; 0 for that of `members`.
+    /// Target number of replicas; 0 for the length of `members`.
     pub size: u32,
-    /// Fewest members in sync with which writes are acknowledged; 0 for half of `size`, rounded
-    /// up.
+    /// Minimum number of in-sync replicas required to acknowledge writes; 0 for half of `size`,
+    /// rounded up.
     pub min_in_sync: u32,
-    /// True if members confirm writes only once these survive a crash.
+    /// True if replicas acknowledge a write only after persisting it.
     pub durable: bool,
-    /// Shards without a group that the new group gets.
+    /// Unassigned shards to assign to the new group.
     pub runs: Vec<ShardRun>,
 }
 
-/// An order to change groups, shards or nodes.
+/// A command that changes groups, shards or nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RouteOrder {
-    /// Sets the number of shards, once.
+    /// Sets the number of shards, which cannot be changed afterwards.
     Define(u32),
-    /// Makes a group.
+    /// Creates a group.
     Group(GroupOrder),
-    /// Deletes a group without shards.
+    /// Deletes a group that owns no shards.
     Dissolve(String),
-    /// Moves shards to a group.
+    /// Migrates shards to a group.
     Move {
-        /// The shards, in order. All belong to one group, or to none.
+        /// The shards, in ascending order. All must have the same owner, or all be unassigned.
         runs: Vec<ShardRun>,
-        /// Name of the group that gets them.
+        /// Name of the target group.
         to: String,
-        /// Longest time for which the first attempt may hold writes back, ms.
+        /// Maximum write pause of the first cutover attempt, in ms; 0 for the source's `pause_ms`
+        /// option.
         budget_ms: u32,
     },
-    /// Adds, removes or replaces a member of a group.
+    /// Adds, removes or replaces a replica of a group.
     Member {
         /// Name of the group.
         group: String,
-        /// The new member; empty for none.
+        /// Node of the replica to add; empty for none.
         node: String,
-        /// The member that goes; empty for none.
+        /// Node of the replica to remove; empty for none.
         replaces: String,
     },
-    /// Passes the leadership of a group to a member in sync.
+    /// Requests a switchover to an in-sync replica.
     Lead {
         /// Name of the group.
         group: String,
-        /// Name of the member.
+        /// Node that is to become primary.
         node: String,
     },
-    /// Lets a node hand its leaderships over and get no new ones.
+    /// Drains a node: it hands over the groups that it is primary of, and becomes primary only if
+    /// no other replica can.
     Drain(String),
     /// Makes a node active again.
     Undrain(String),
-    /// Lets nodes hand over their leaderships and memberships, and go.
+    /// Decommissions nodes: their primary roles and replicas move to other nodes.
     Leave(Vec<String>),
-    /// Undoes a move.
+    /// Aborts the migration with this ID.
     Abort(u64),
-    /// Lets a group go on from a member that is not in sync, after all members in sync are lost.
+    /// Makes a learner the only in-sync replica after all in-sync replicas are lost, like Kafka's
+    /// unclean leader election. Acknowledged writes may be lost.
     AcceptLoss {
         /// Name of the group.
         group: String,
-        /// Name of the member.
+        /// Node of the learner.
         node: String,
     },
-    /// Turns the rebalancer on or off.
+    /// Enables or disables automatic load balancing.
     Balance(bool),
-    /// Gives shards to a group without a move, to correct a frozen table.
+    /// Reassigns shards without migrating data. Allowed only to correct a frozen table.
     Assign {
-        /// The shards, in order.
+        /// The shards, in ascending order.
         runs: Vec<ShardRun>,
         /// Name of the group that has their data.
         to: String,
     },
-    /// Confirms a frozen table, which then counts again.
+    /// Confirms that a frozen table is correct, and unfreezes it.
     Confirm,
 }
 
-/// Change of a group's rows by its leader.
+/// A change that a group's primary proposes.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum DriveOp {
-    /// Holds the writes of moving shards back.
+    /// Fences the migrating shards, which pauses writes to them.
     Fence {
-        /// The move.
+        /// Migration ID.
         id: u64,
-        /// Number of the attempt.
+        /// Cutover attempt number.
         attempt: u32,
     },
-    /// Lets them go on at the source.
+    /// Abandons a cutover attempt, so that writes resume at the source.
     Unfence {
-        /// The move.
+        /// Migration ID.
         id: u64,
-        /// Number of the attempt.
+        /// Cutover attempt number.
         attempt: u32,
-        /// Reason, for people.
+        /// Human-readable reason.
         note: String,
     },
-    /// Gives the shards to the target.
+    /// Cuts over: transfers ownership of the shards to the target group.
     Cut {
-        /// The move.
+        /// Migration ID.
         id: u64,
-        /// Number of the attempt.
+        /// Cutover attempt number.
         attempt: u32,
-        /// Office of the target's leader that has everything.
+        /// Epoch of the target primary that confirmed the copy.
         target_epoch: Token,
-        /// Position of the source's log up to which it has everything.
+        /// Source log position up to which the target has all writes.
         position: u64,
-        /// Time for which writes have been held back, us.
+        /// Duration of the write pause, in microseconds.
         pause_us: u64,
     },
-    /// Records the progress of a move. The time without progress begins anew.
+    /// Records the progress of a migration and resets its stall timer.
     Progress {
-        /// The move.
+        /// Migration ID.
         id: u64,
-        /// Bytes that have been copied.
+        /// Bytes copied so far.
         bytes: u64,
-        /// Bytes that are to be copied.
+        /// Total bytes to copy.
         total: u64,
-        /// Explanation for the present state, for people.
+        /// Human-readable status.
         note: String,
     },
-    /// Ends a move whose source has deleted its copy.
+    /// Completes a migration after the source has deleted its copy.
     Cleaned(u64),
-    /// Undoes a move before its cut.
+    /// Aborts a migration before its cutover.
     GiveUp {
-        /// The move.
+        /// Migration ID.
         id: u64,
-        /// Reason.
+        /// Reason for the abort.
         reason: AbortReason,
-        /// Explanation, for people.
+        /// Human-readable explanation.
         note: String,
     },
-    /// Counts a learner as a member in sync.
+    /// Admits a learner to the in-sync set.
     Admit {
-        /// Name of the node.
+        /// Node of the learner.
         node: String,
-        /// Its session.
+        /// The node's session.
         session: SessionId,
-        /// Revision of the group's row. A later change of the group voids the admission.
+        /// Revision of the group's row. The admission is rejected if the row has changed since.
         rev: u64,
     },
-    /// Counts a member as a learner, so that writes no longer wait for it.
+    /// Removes a replica from the in-sync set, so that writes no longer wait for it.
     Exclude {
-        /// Name of the node.
+        /// Node of the replica.
         node: String,
     },
-    /// Removes the member that a move replaces, or that an undone move has added.
+    /// Removes the replica that this migration replaces or, after an abort, the one that it added.
     Remove(u64),
-    /// Reports that an ordered change of the leadership is over.
+    /// Clears the group's switchover request, which has completed or been abandoned.
     Led,
 }
 
-/// Objection to an operation, which has changed nothing.
+/// Reason for rejecting an operation. A rejected operation changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RouteObjection {
-    /// A row has changed since the revision for which the order was made.
+    /// A row has changed since the revision on which the command is based.
     Changed {
-        /// Present revision of that row.
+        /// Current revision of that row.
         rev: u64,
     },
-    /// The asking session does not lead the group under this token.
+    /// The caller does not hold the required lock under this token or, for a cutover, the target
+    /// group's primary has changed.
     NotLeader {
-        /// Token of the present leader; 0 for none.
+        /// Token of the lock's current holder; 0 if none.
         current: Token,
     },
-    /// The step or the attempt of the move is another one by now, or the move is gone.
+    /// The migration is at a different step or attempt, or no longer exists.
     Stale,
-    /// An open move has the same shards or the same group.
+    /// A migration in progress involves the same shards, or changes the same group's replicas.
     Busy {
-        /// The open move.
+        /// ID of that migration.
         id: u64,
     },
-    /// The shards of the order belong to several groups.
+    /// The command's shards belong to more than one group.
     SeveralGroups,
-    /// The number of shards is defined already, or not defined yet.
+    /// The number of shards is already defined, or the requested number is out of range.
     Defined {
-        /// The number of shards.
+        /// Current number of shards; 0 if not defined.
         shards: u32,
     },
     /// No such shard.
     NoShard,
     /// No such group.
     NoGroup,
-    /// No such node is registered, or it has no living session.
+    /// The node is not registered or has no live session.
     NoNode,
     /// The node is not active.
     NotActive,
-    /// The node has no room for another group.
+    /// The node has reached its maximum number of groups.
     NoRoom,
-    /// The node has left the cluster.
+    /// The node has been decommissioned.
     NodeGone,
-    /// No such member, or one that is not in sync.
+    /// The group has no such replica, or the replica is not in sync.
     NoMember,
-    /// The node is a member already, or another group has this name.
+    /// The node already has a replica of the group, or a different group has this name.
     Exists,
-    /// The group has no leader.
+    /// The target group has no primary.
     NoLeader,
-    /// Too few members would be in sync.
+    /// The group would have fewer than `min_in_sync` in-sync replicas.
     TooFewInSync,
-    /// Too few nodes would be left for a group.
+    /// Too few nodes would remain to place the replicas of some groups.
     TooFewNodes {
-        /// Number of the first such group.
+        /// ID of the first such group.
         group: u32,
         /// Number of such groups.
         count: u32,
     },
-    /// Other nodes are leaving.
+    /// Other nodes are being decommissioned.
     OthersLeave,
-    /// The group has shards, or is the target of a move.
+    /// The group to delete has shards or a migration, the shards for a new group already have an
+    /// owner, or `AcceptLoss` names a group that has a live in-sync replica.
     InUse,
-    /// The move is past its cut.
+    /// The migration has already cut over.
     PastCut,
-    /// The member leads the group.
+    /// The replica is the group's primary.
     Leads,
-    /// A limit of the table is reached.
+    /// A size limit of the table has been reached.
     Full,
     /// The table is frozen until an operator confirms it.
     Frozen,
@@ -296,59 +301,58 @@ pub enum RouteObjection {
     NotFrozen,
 }
 
-/// Answer to an operation on routes.
+/// Result of an operation on the routing table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RouteOutcome {
-    /// It is done.
+    /// The operation is complete.
     Done {
-        /// Revision of the table.
+        /// Table revision after the operation.
         rev: u64,
     },
-    /// A move is under way.
+    /// A migration is in progress.
     Moving {
-        /// Number of the move.
+        /// Migration ID.
         id: u64,
     },
-    /// Nothing was done.
+    /// The operation was rejected and changed nothing.
     Refused(RouteObjection),
 }
 
-/// Result of an operation: what was done, or the objection to it.
 pub(super) type RouteAnswer = Result<RouteOutcome, RouteObjection>;
 
-/// Query of the table of routes.
+/// A query of the routing table.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RouteQuery {
-    /// Rows in a fixed order, after the mark; from the beginning without one.
+    /// One page of rows, in a fixed order, starting after the cursor; `None` for the first page.
     Page(Option<PageMark>),
     /// Rows that have changed after this revision.
     Changes(u64),
-    /// Groups that an order would leave without enough nodes, and the reasons, for people.
+    /// Human-readable descriptions of the groups that a command would leave with too few nodes.
     Objections(RouteOrder),
-    /// An empty page, for its revision.
+    /// An empty page, which carries the table's revision.
     Revision,
 }
 
-/// Part of the table.
+/// A set of rows read from the routing table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct RoutePage {
-    /// Revision of the table.
+    /// Table revision at which the rows were read.
     pub rev: u64,
-    /// Reading of the ledger's clock, ms.
+    /// Ledger time of the read, in ms.
     pub clock_ms: u64,
     /// The rows.
     pub rows: Vec<RouteRow>,
-    /// Mark for the next page; `None` at the end.
+    /// Cursor for the next page; `None` on the last page.
     pub next: Option<PageMark>,
 }
 
 /// Result of a [`RouteQuery`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RouteQueryResult {
-    /// A page, or all changes.
+    /// One page, or all requested changes.
     Rows(RoutePage),
-    /// The changes are too many: the table has to be read by pages.
+    /// The changes are too old or too large to return. The caller must read the whole table.
     Forgotten,
-    /// Sentences for people.
+    /// Human-readable messages.
     Texts(Vec<String>),
 }

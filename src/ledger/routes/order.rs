@@ -1,4 +1,4 @@
-//! Orders of operators and of the rebalancer.
+//! Node registration, and commands from operators and the rebalancer.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +14,8 @@ use crate::base::mutant::mutant;
 use crate::base::{NodeId, SessionId, Token};
 
 impl RouteChange<'_> {
-    /// Registers a node with its session. Its memberships in groups that have changed after `seen`
-    /// do not count yet.
+    /// Registers a node under its session. Its replicas in groups that changed after revision
+    /// `seen` are not activated yet.
     pub(super) fn join(&mut self, node: NodeRow, seen: u64, data: &KeptData) -> RouteAnswer {
         let known = self.table().nodes.get(&node.name);
         if known.is_none() && self.table().nodes.len() >= NODES_MAX {
@@ -32,7 +32,8 @@ impl RouteChange<'_> {
         for group in groups {
             let mut changed = group.clone();
             for member in changed.members.iter_mut().filter(|m| m.node == node.name) {
-                // What a process confirmed before it ended may be gone.
+                // After a restart, acknowledged writes survive only in a durable group with its
+                // data intact.
                 let has_data = same_process || group.durable && data.includes(group.number);
                 member.in_sync &= has_data || mutant!("unclean-member-in-sync");
                 if group.rev <= seen {
@@ -51,8 +52,8 @@ impl RouteChange<'_> {
         Ok(self.done())
     }
 
-    /// Carries out an order. `has_leader` says whether the group to which shards are to move has a
-    /// leader, and `number` returns the number of a new move.
+    /// Executes a command. `has_leader` is whether the target group of a shard migration has a
+    /// primary. `number` allocates a migration ID.
     pub(super) fn order(
         &mut self,
         order: &RouteOrder,
@@ -98,14 +99,14 @@ impl RouteChange<'_> {
         }
     }
 
-    /// Gives shards to the group that has their data. Moves of these shards are over: which of
-    /// their steps were taken is not known.
+    /// Assigns shards to the group that has their data, after a forced recovery. Aborts their
+    /// migrations, because the table may not show how far they really got.
     fn assign(&mut self, runs: &[ShardRun], to: &str) -> RouteAnswer {
         let group = self.named(to)?.number;
         if runs.iter().any(|run| run.last >= self.table().settings.shards) {
             return Err(RouteObjection::NoShard);
         }
-        // One that is past its cut would delete the data at the source.
+        // Include migrations past cutover: their cleanup would delete the data at the source.
         let has_these =
             |row: &&MoveRow| row.runs().iter().any(|a| runs.iter().any(|b| a.meets(*b)));
         let over: Vec<MoveRow> = self.table().moves.values().filter(has_these).cloned().collect();
@@ -118,7 +119,7 @@ impl RouteChange<'_> {
         Ok(self.done())
     }
 
-    /// Returns the latest revision of the rows that an order names; `None` if it names none.
+    /// Returns the highest revision of the rows that a command names; `None` if it names none.
     fn latest_of(&self, order: &RouteOrder) -> Option<u64> {
         let table = self.table();
         let group = |name: &str| table.group(name).map(|group| group.rev);
@@ -161,7 +162,7 @@ impl RouteChange<'_> {
         Ok(self.done())
     }
 
-    /// Returns the group of these shards; 0 for none.
+    /// Returns the ID of the group that owns all these shards; 0 if they are unassigned.
     fn owner_of(&self, runs: &[ShardRun]) -> Result<u32, RouteObjection> {
         let mut owner = None;
         for (_, group) in self.table().parts(runs) {
@@ -185,7 +186,7 @@ impl RouteChange<'_> {
             if !same {
                 return Err(RouteObjection::Exists);
             }
-            // Those that have gone to other groups since stay there.
+            // A retry: shards that have migrated to other groups in the meantime stay there.
             let number = known.number;
             let free: Vec<ShardRun> =
                 table.parts(&order.runs).filter(|(_, owner)| *owner == 0).map(|p| p.0).collect();
@@ -212,7 +213,7 @@ impl RouteChange<'_> {
             if !placement.has_room(node) {
                 return Err(RouteObjection::NoRoom);
             }
-            // The group is empty, so all its members have everything.
+            // A new group has no data, so all its replicas start in sync.
             members.push(GroupMember { node: name.clone(), session: node.session, in_sync: true });
         }
         if !order.runs.is_empty() && self.owner_of(&order.runs)? != 0 {
@@ -296,6 +297,7 @@ impl RouteChange<'_> {
         if from == to.number {
             return Ok(self.done());
         }
+        // Unassigned shards need no migration.
         if from == 0 {
             for run in runs {
                 self.set_owner(*run, to.number);
@@ -343,7 +345,7 @@ impl RouteChange<'_> {
             let id = open.id;
             return if same {
                 if open.step == MoveStep::Undo {
-                    // The order holds again, for instance because the former member is lost.
+                    // Resume the aborted replacement, for example because the old replica is lost.
                     self.put_move(MoveRow { step: MoveStep::Replace, ..open.clone() });
                 }
                 Ok(RouteOutcome::Moving { id })
@@ -388,7 +390,7 @@ impl RouteChange<'_> {
         }
         let session = new.session;
         let answer = self.new_move(kind, MoveStep::Learn, number(), 0)?;
-        // The session follows when the node knows of its membership.
+        // The replica stays inactive until its node has seen this row and sends `Join` again.
         let unseen = !mutant!("member-before-its-time");
         let session = if unseen { SessionId(0) } else { session };
         let node = node.to_owned();
@@ -416,7 +418,7 @@ impl RouteChange<'_> {
     fn set_state(&mut self, name: &str, state: NodeState) -> RouteAnswer {
         let node = self.table().nodes.get(name).cloned().ok_or(RouteObjection::NoNode)?;
         if state == NodeState::Draining && node.state != NodeState::Active {
-            // A node that leaves is drained too.
+            // Decommissioning already implies draining.
             return if node.state == NodeState::Gone {
                 Err(RouteObjection::NodeGone)
             } else {
@@ -430,7 +432,7 @@ impl RouteChange<'_> {
             && node.session.0 == 0
             && self.table().groups_of(name).next().is_none()
         {
-            // It registers anew when it starts.
+            // The node will register again when it starts.
             self.remove_node(node.name);
         } else {
             self.put_node(NodeRow { state, ..node });
@@ -483,7 +485,8 @@ impl RouteChange<'_> {
                 if node.is_empty() {
                     self.end_move(row, MoveEnd::Aborted(AbortReason::Ordered));
                 } else {
-                    // The new member may lead by now. Its leader undoes the rest.
+                    // The new replica may be primary by now, so the primary must complete the
+                    // rollback.
                     self.put_move(MoveRow { step: MoveStep::Undo, ..row });
                 }
                 Ok(self.done())
@@ -495,7 +498,8 @@ impl RouteChange<'_> {
         }
     }
 
-    /// Ends a move that has not changed an owner or a member in sync, with all that it has added.
+    /// Aborts a migration that has not yet changed a shard's owner or the in-sync set, and removes
+    /// the learner that it added, if any.
     pub(super) fn undo(&mut self, row: MoveRow, reason: AbortReason) {
         if let MoveKind::Member { group, node, .. } = &row.kind
             && let Some(mut group) = self.table().groups.get(group).cloned()
@@ -510,7 +514,7 @@ impl RouteChange<'_> {
     fn accept_loss(&mut self, group: &str, node: &str) -> RouteAnswer {
         let mut row = self.named(group)?;
         if row.members.iter().any(|member| member.in_sync && member.session.0 != 0) {
-            // A member in sync is there, and nothing is lost.
+            // An in-sync replica is alive, so there is no need to lose data.
             let done = row.member(node).is_some_and(|member| member.in_sync);
             return if done { Ok(self.done()) } else { Err(RouteObjection::InUse) };
         }
@@ -527,7 +531,7 @@ impl RouteChange<'_> {
     }
 }
 
-/// Returns the number of members in sync without this one.
+/// Returns the number of in-sync replicas other than `without`.
 pub(super) fn left_in_sync(group: &GroupRow, without: &str) -> usize {
     group.members.iter().filter(|member| member.in_sync && member.node != without).count()
 }

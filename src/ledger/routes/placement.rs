@@ -1,35 +1,35 @@
-//! [`Placement`]: the nodes on which the members of groups can be.
+//! [`Placement`]: chooses the nodes for a group's replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::row::{GroupRow, NodeRow, NodeState};
 use super::table::RouteTable;
 
-/// Change of one member of a group.
+/// Replacement of one replica of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replacement {
     /// Name of the group.
     pub group: String,
-    /// The member that goes.
+    /// Node of the replica to remove.
     pub goes: String,
-    /// The new member; empty if enough others stay.
+    /// Node of the replica to add; empty if enough other replicas remain.
     pub node: String,
 }
 
-/// Choice of nodes for the members of groups: active ones with room, and in different zones as long
-/// as there are enough zones.
+/// Replica placement policy. Chooses active nodes that are below their group limit. Places a
+/// group's replicas in distinct zones if there are enough zones.
 pub struct Placement<'a> {
     table: &'a RouteTable,
-    /// Nodes that are about to go.
+    /// Nodes whose replicas must be replaced.
     going: BTreeSet<&'a str>,
-    /// Zones of all nodes that have not left.
+    /// Zones of all nodes that have not been decommissioned.
     zones: BTreeSet<&'a str>,
-    /// Number of groups of each node, with those that were chosen here.
+    /// Number of replicas per node, including those placed by this instance.
     load: BTreeMap<&'a str, u32>,
 }
 
 impl<'a> Placement<'a> {
-    /// Prepares a choice in which the nodes `going` count as gone.
+    /// Creates a placement that treats the nodes in `going` as removed.
     pub fn new(table: &'a RouteTable, going: impl IntoIterator<Item = &'a str>) -> Placement<'a> {
         let here = table.nodes.values().filter(|node| node.state != NodeState::Gone);
         let zones = here.map(NodeRow::zone).filter(|zone| !zone.is_empty()).collect();
@@ -53,17 +53,18 @@ impl<'a> Placement<'a> {
         self.load.get(node.name.as_str()).copied().unwrap_or(0)
     }
 
-    /// Returns whether a node can become a member of one more group.
+    /// Returns whether a node can take one more replica.
     pub fn has_room(&self, node: &NodeRow) -> bool {
         node.room == 0 || self.load(node) < node.room
     }
 
-    /// Returns whether the members of a group have to be in different zones.
+    /// Returns whether the group's replicas must be in distinct zones.
     pub fn is_zoned(&self, group: &GroupRow) -> bool {
         self.zones.len() >= group.size as usize
     }
 
-    /// Returns the node that should become a member of a group, beside the members `beside`.
+    /// Returns the best node for a new replica of `group`, given that its other replicas are on the
+    /// nodes in `beside`.
     pub fn choose(&self, group: &GroupRow, beside: &[&str]) -> Option<&'a NodeRow> {
         let members = beside.iter().filter_map(|name| self.table.nodes.get(*name));
         let taken: BTreeSet<&str> =
@@ -78,25 +79,25 @@ impl<'a> Placement<'a> {
                 && !(is_zoned && taken.contains(node.zone()))
                 && self.has_room(node)
         };
-        // The node with the fewest groups for its weight; of equal ones the first by name.
+        // Choose the node with the fewest replicas relative to its weight. Ties are broken by name.
         let share = |node: &&NodeRow| {
             u64::from(self.load(node)) * 1_000_000 / u64::from(node.weight.max(1))
         };
         self.table.nodes.values().filter(fits).min_by_key(share)
     }
 
-    /// Counts a new membership of a node.
+    /// Records a new replica on a node.
     pub fn add(&mut self, node: &'a NodeRow) {
         *self.load.entry(&node.name).or_default() += 1;
     }
 
-    /// Replaces the members that go, in all groups together. Returns the changes, and the groups
-    /// for which too few nodes are left.
+    /// Plans replacements for all replicas on the removed nodes. Returns the replacements, and the
+    /// groups for which too few nodes remain.
     pub fn replace(&mut self) -> (Vec<Replacement>, Vec<&'a GroupRow>) {
         self.replace_in(self.table.groups.values())
     }
 
-    /// Replaces the members that go as [`Placement::replace`] does, in some groups.
+    /// Like [`Placement::replace`], but only for `groups`.
     pub fn replace_in(
         &mut self,
         groups: impl Iterator<Item = &'a GroupRow>,

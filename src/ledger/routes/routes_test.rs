@@ -1,4 +1,4 @@
-//! Tests of the table of routes, through the ledger.
+//! Routing table tests, run through the ledger.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::collections::BTreeMap;
@@ -10,17 +10,17 @@ use crate::ledger::{
     LogEntry, LogId, Op, Outcome, Params, Query, QueryResult, Request, Spec, Stamp,
 };
 
-/// A ledger with the sessions of some nodes.
+/// A ledger with a session for each node.
 struct Cluster {
     ledger: Ledger,
     ticks_ms: u64,
     sessions: BTreeMap<String, SessionId>,
-    /// Holder and token of each group's lock, as the events tell.
+    /// Holder and token of each group's lock, tracked from grant events.
     leaders: BTreeMap<String, (SessionId, Token)>,
 }
 
 impl Cluster {
-    /// Makes a cluster of nodes `n1`, `n2`, ... with 16 shards.
+    /// Creates a cluster with nodes `n1`, `n2`, ... and 16 shards.
     fn new(nodes: usize) -> Cluster {
         let mut cluster = Cluster {
             ledger: Ledger::new(Params::default()),
@@ -49,7 +49,7 @@ impl Cluster {
         outcomes[0]
     }
 
-    /// Opens a session for a node, and registers it.
+    /// Opens a session for a node and registers the node.
     fn start(&mut self, name: &str) {
         self.open(name);
         self.join(name);
@@ -62,12 +62,12 @@ impl Cluster {
         self.sessions.insert(name.into(), id);
     }
 
-    /// Registers a node, which knows the present table.
+    /// Registers a node that has seen the current table.
     fn join(&mut self, name: &str) {
         self.join_with(name, KeptData::AllBut(vec![]));
     }
 
-    /// As [`Cluster::join`], with the data that its disk has.
+    /// Like [`Cluster::join`], for a node whose disk holds `data`.
     fn join_with(&mut self, name: &str, data: KeptData) {
         let labels = BTreeMap::from([("zone".to_owned(), format!("z{name}"))]);
         let join = RouteOp::Join {
@@ -103,7 +103,7 @@ impl Cluster {
         }
     }
 
-    /// Makes a group whose name is `g` and its number, with shards.
+    /// Creates the group `g{number}` with the shards `first..=last`.
     fn group(&mut self, number: u32, members: &[&str], first: u32, last: u32) {
         let order = GroupOrder {
             name: format!("g{number}"),
@@ -115,7 +115,7 @@ impl Cluster {
         self.order(RouteOrder::Group(order)).unwrap();
     }
 
-    /// Asks for the lock of a group, and waits in its queue.
+    /// Requests a group's lock, and queues if it is not granted.
     fn campaign(&mut self, group: u32, node: &str) -> Outcome {
         let key = office_of(&format!("g{group}")).unwrap();
         let (spec, req) = (Spec { ttl_ms: 2_000, ..Spec::default() }, u64::from(group));
@@ -134,13 +134,13 @@ impl Cluster {
         self.sessions.iter().find(|(_, id)| Some(**id) == session).map_or("", |(name, _)| name)
     }
 
-    /// Changes the rows of a group by its present leader.
+    /// Proposes `step` as the group's current primary.
     fn drive(&mut self, group: u32, step: DriveOp) -> Result<(), RouteObjection> {
         let (leader, term) = (self.leader(group).to_owned(), self.leaders[&format!("g{group}")].1);
         self.drive_as(&leader, group, term, step)
     }
 
-    /// Counts a learner as a member in sync.
+    /// Admits a learner to the in-sync set.
     fn admit(&mut self, group: u32, node: &str) -> Result<(), RouteObjection> {
         let (session, rev) = (self.sessions[node], self.table().groups[&group].rev);
         self.drive(group, DriveOp::Admit { node: node.into(), session, rev })
@@ -168,7 +168,7 @@ impl Cluster {
         }
     }
 
-    /// Reads the whole table by pages.
+    /// Reads the whole table page by page.
     fn table(&self) -> RouteTable {
         let (mut table, mut after) = (RouteTable::default(), None);
         loop {
@@ -193,7 +193,7 @@ fn moved(to: &str, first: u32, last: u32) -> RouteOrder {
     RouteOrder::Move { runs: run(first, last), to: to.into(), budget_ms: 200 }
 }
 
-/// Two groups of two nodes, each with a leader: n1 and n3.
+/// Creates two groups of two replicas each, with primaries n1 and n3.
 fn two_groups() -> Cluster {
     let mut c = Cluster::new(5);
     c.group(1, &["n1", "n2"], 0, 7);
@@ -220,7 +220,7 @@ fn only_members_in_sync_lead_and_the_preferred_one_first() {
     assert_eq!(c.leader(1), "");
     assert!(matches!(c.campaign(1, "n2"), Outcome::Granted { .. }));
     assert!(matches!(c.campaign(1, "n1"), Outcome::Queued { .. }));
-    // The learner gets in sync, and leads once all others are gone.
+    // Once admitted, the learner becomes primary when all other replicas have stopped.
     assert_eq!(c.admit(1, "n3"), Err(RouteObjection::NoMember), "it does not know yet");
     c.join("n3");
     let (session, rev) = (c.sessions["n3"], c.table().groups[&1].rev);
@@ -292,7 +292,7 @@ fn shards_move_by_the_word_of_both_leaders() {
         [ShardRun { first: 0, last: 3 }, ShardRun { first: 8, last: 15 }]
     );
     assert_eq!(c.order(RouteOrder::Abort(id)), Err(RouteObjection::PastCut));
-    // The shards can return before the source has deleted its copy.
+    // The shards can migrate back before the source has deleted its copy.
     let back = c.order(moved("g1", 0, 3)).unwrap();
     c.drive(1, DriveOp::Cleaned(id)).unwrap();
     c.drive(1, cut(1, epoch)).unwrap();
@@ -331,7 +331,7 @@ fn an_aborted_member_leaves_no_trace() {
     assert_eq!(c.table().groups[&1].members.len(), 3);
     c.order(RouteOrder::Abort(id)).unwrap();
     assert_eq!(c.table().groups[&1].members, before.members);
-    // Past the admission the leader removes the new member.
+    // After admission, an abort requires the primary to remove the new replica.
     let id = c.order(replace()).unwrap();
     c.join("n5");
     c.admit(1, "n5").unwrap();
@@ -403,7 +403,7 @@ fn a_member_whose_disk_was_replaced_is_a_learner() {
         c.join_with("n2", data);
         let is_in_sync = |c: &Cluster| c.table().groups[&1].member("n2").unwrap().in_sync;
         assert_eq!(is_in_sync(&c), is_kept);
-        // It is the same process, which knows better by now.
+        // A second `Join` from the same process does not change its in-sync status.
         c.join_with("n2", if is_kept { KeptData::Nothing } else { all.clone() });
         assert_eq!(is_in_sync(&c), is_kept);
     }
@@ -430,8 +430,8 @@ fn page_after_the_largest_mark_does_not_overflow() {
     }
 }
 
-/// Applies random operations. A copy that follows the changes equals the table, and so does one
-/// that is read from a snapshot.
+/// Applies random operations, and checks that an incrementally updated copy always equals a full
+/// read of the table.
 #[test]
 fn copies_follow_the_table() {
     let mut rng = SeededRng::new(5);
@@ -510,7 +510,7 @@ fn a_table_that_was_recovered_is_frozen_until_it_is_confirmed() {
     c.group(1, &["n1"], 0, 7);
     c.group(2, &["n2"], 8, 15);
     assert_eq!(c.order(RouteOrder::Confirm), Err(RouteObjection::NotFrozen));
-    // A move whose source has not deleted its copy yet.
+    // Set up a migration that has cut over, but whose source has not deleted its copy yet.
     [(1, "n1"), (2, "n2")].iter().for_each(|(group, node)| _ = c.campaign(*group, node));
     let id = c.order(moved("g2", 4, 5)).unwrap();
     let (target_epoch, attempt) = (c.leaders["g2"].1, 0);
@@ -538,7 +538,7 @@ fn a_table_that_was_recovered_is_frozen_until_it_is_confirmed() {
     assert_eq!(c.order(order), Err(RouteObjection::Frozen));
     assert!(matches!(c.campaign(1, "n1"), Outcome::Queued { .. }), "nobody leads");
 
-    // The hosts say that these shards had been handed over.
+    // The hosts report that these shards had already been migrated.
     c.order(RouteOrder::Assign { runs, to: "g2".into() }).unwrap();
     let runs = vec![ShardRun { first: 4, last: 5 }];
     c.order(RouteOrder::Assign { runs, to: "g1".into() }).unwrap();

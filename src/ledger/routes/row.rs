@@ -1,4 +1,4 @@
-//! Rows of the table of routes. A snapshot, a page and a list of changes consist of the same rows.
+//! Rows of the routing table. Snapshots, pages and change lists all use these row types.
 
 use std::collections::BTreeMap;
 
@@ -7,162 +7,162 @@ use serde::Serialize;
 use crate::base::codec::{Decode, Encode};
 use crate::base::{SessionId, Token};
 
-/// Consecutive shards.
+/// An inclusive range of shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
 pub struct ShardRun {
     /// The first shard.
     pub first: u32,
-    /// The last shard, which is included.
+    /// The last shard, inclusive.
     pub last: u32,
 }
 
 impl ShardRun {
-    /// Returns the shards of the run.
+    /// Returns the shards in the range.
     pub fn shards(self) -> std::ops::RangeInclusive<u32> {
         self.first..=self.last
     }
 
-    /// Returns whether two runs have a shard in common.
+    /// Returns whether two ranges overlap.
     pub fn meets(self, other: ShardRun) -> bool {
         self.first <= other.last && other.first <= self.last
     }
 }
 
-/// Part that a node takes in the groups.
+/// Administrative state of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
-    /// It may lead, and may become a member of groups.
+    /// The node may become primary and may receive new replicas.
     #[default]
     Active,
-    /// It hands its leaderships over and gets no new ones.
+    /// The node hands over its primary roles, and becomes primary only if no other replica can.
     Draining,
-    /// As draining, and its memberships move to other nodes.
+    /// The node is being decommissioned: it is drained, and its replicas migrate to other nodes.
     Leaving,
-    /// It has left. Its name cannot register again until an operator allows it.
+    /// The node is decommissioned. Its name cannot register again until an operator undrains it.
     Gone,
 }
 
-/// A node that can be a member of groups.
+/// A node that can store replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
 pub struct NodeRow {
-    /// The node's name: that of its session.
+    /// Node name, which is the name of its session.
     pub name: String,
-    /// Session under which it keeps shards; 0 after the session has ended.
+    /// Session under which the node is registered; 0 after the session has ended.
     pub session: SessionId,
-    /// Address at which clients of the host reach it.
+    /// Address at which the host's clients reach the node.
     pub address: String,
-    /// Labels. Members of a group are put into different values of `zone`.
+    /// Node labels. A group's replicas are spread across distinct values of `zone`.
     pub labels: BTreeMap<String, String>,
-    /// Share of the load that it can take, in thousandths of an ordinary node.
+    /// Relative capacity; an ordinary node has 1000.
     pub weight: u32,
-    /// Most groups of which it can be a member; 0 for any number.
+    /// Maximum number of groups with a replica on this node; 0 for no limit.
     pub room: u32,
-    /// Random number of its process.
+    /// Random ID of the node's process.
     pub process: u64,
-    /// Part that it takes in the groups.
+    /// Administrative state.
     pub state: NodeState,
-    /// Revision of the table at which the row last changed.
+    /// Table revision at which the row last changed.
     pub rev: u64,
 }
 
 impl NodeRow {
-    /// Returns the node's zone; empty for none.
+    /// Returns the node's zone; empty if it has none.
     pub fn zone(&self) -> &str {
         self.labels.get("zone").map_or("", String::as_str)
     }
 }
 
-/// A member of a group.
+/// A replica of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
 pub struct GroupMember {
     /// Name of the node.
     pub node: String,
-    /// Session of the node for which the membership counts; 0 after it has ended, and until the
-    /// node knows of the membership.
+    /// Session under which the replica is active. 0 until the node has seen its assignment, and
+    /// after the session has ended.
     pub session: SessionId,
-    /// True if the member has every acknowledged write. Otherwise it is a learner.
+    /// True if the replica has every acknowledged write. Otherwise it is a learner.
     pub in_sync: bool,
 }
 
-/// Nodes that keep the same shards and replicate them among each other.
+/// A replica group: nodes that store the same shards and replicate them among themselves.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
 pub struct GroupRow {
-    /// Number of the group, from 1. Never used again.
+    /// Group ID. IDs start at 1 and are never reused.
     pub number: u32,
     /// Name of the group.
     pub name: String,
-    /// Members in the order in which they are preferred as leaders.
+    /// The replicas, in order of preference for becoming primary.
     pub members: Vec<GroupMember>,
-    /// Wanted number of members.
+    /// Target number of replicas.
     pub size: u32,
-    /// Fewest members in sync with which writes are acknowledged.
+    /// Minimum number of in-sync replicas required to acknowledge writes.
     pub min_in_sync: u32,
-    /// True if members confirm writes only once these survive a crash. Otherwise a member whose
-    /// process has ended returns as a learner.
+    /// True if replicas acknowledge a write only after persisting it. Otherwise a replica whose
+    /// process restarts rejoins as a learner.
     pub durable: bool,
-    /// Member that is to take the leadership over; empty for none.
+    /// Target node of a pending switchover; empty if none.
     pub successor: String,
-    /// Revision of the table at which the row last changed.
+    /// Table revision at which the row last changed.
     pub rev: u64,
 }
 
 impl GroupRow {
-    /// Returns the member of this name.
+    /// Returns the replica on `node`.
     pub fn member(&self, node: &str) -> Option<&GroupMember> {
         self.members.iter().find(|member| member.node == node)
     }
 
-    /// Returns the number of members in sync.
+    /// Returns the number of in-sync replicas.
     pub fn in_sync(&self) -> usize {
         self.members.iter().filter(|member| member.in_sync).count()
     }
 }
 
-/// Subject of a move.
+/// What a migration moves.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MoveKind {
-    /// Shards go from one group to another.
+    /// Shards move from one group to another.
     Shards {
-        /// The shards, in order.
+        /// The shards, in ascending order.
         runs: Vec<ShardRun>,
-        /// Number of the group that gives them.
+        /// ID of the source group.
         from: u32,
-        /// Number of the group that gets them.
+        /// ID of the target group.
         to: u32,
     },
-    /// A group gets a member, loses one, or replaces one by another.
+    /// A replica is added, removed or replaced.
     Member {
-        /// Number of the group.
+        /// Group ID.
         group: u32,
-        /// The new member; empty for none.
+        /// Node of the replica to add; empty for none.
         node: String,
-        /// The member that goes; empty for none.
+        /// Node of the replica to remove; empty for none.
         replaces: String,
     },
 }
 
-/// Step of a move.
+/// Current step of a migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MoveStep {
-    /// Shards: the data are copied, while the source goes on writing.
+    /// Shard migration: the data is being copied while the source still accepts writes.
     Copy,
-    /// Shards: nobody writes them until the last writes are copied too.
+    /// Shard migration: writes are paused while the remaining writes are copied.
     Fence,
-    /// Shards: the target owns them, and the source deletes its copy.
+    /// Shard migration: the target owns the shards, and the source is deleting its copy.
     Clean,
-    /// Member: the new one catches up.
+    /// Replica migration: the new replica is catching up.
     Learn,
-    /// Member: the new one is in sync, and the old one goes.
+    /// Replica migration: the new replica is in sync, and the old one is being removed.
     Replace,
-    /// Member: the move is undone, and the new one goes again.
+    /// Replica migration: aborted after admission, so the new replica is being removed.
     Undo,
 }
 
 impl MoveStep {
-    /// Returns the name of the step in events and reports.
+    /// Returns the step's name as it appears in events and reports.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             MoveStep::Copy => "copy",
@@ -175,49 +175,50 @@ impl MoveStep {
     }
 }
 
-/// A move that is under way.
+/// A migration in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
 pub struct MoveRow {
-    /// Number of the move. Later moves have larger numbers.
+    /// Migration ID. Later migrations have higher IDs.
     pub id: u64,
-    /// Subject of the move.
+    /// What is being migrated.
     pub kind: MoveKind,
-    /// Present step.
+    /// Current step.
     pub step: MoveStep,
-    /// Number of the present attempt to fence, from 0.
+    /// Number of the current cutover attempt, starting at 0.
     pub attempt: u32,
-    /// Office of the leader that changed the row last.
+    /// Epoch of the primary that last updated the row.
     pub leader: Token,
-    /// Office of the target's leader at the cut.
+    /// Epoch of the target's primary at cutover.
     pub target_epoch: Token,
-    /// Position of the source's log up to which the target has everything.
+    /// Source log position up to which the target has all writes.
     pub position: u64,
-    /// Bytes that have been copied.
+    /// Bytes copied so far.
     pub bytes: u64,
-    /// Bytes that are to be copied, as far as the host knows.
+    /// Total bytes to copy, as estimated by the host.
     pub total: u64,
-    /// Longest time for which the first attempt may hold writes back, ms.
+    /// Maximum write pause of the first cutover attempt, in ms; 0 for the source's `pause_ms`
+    /// option.
     pub budget_ms: u32,
-    /// Time for which writes were held back at the cut, us.
+    /// Duration of the write pause at cutover, in microseconds.
     pub pause_us: u64,
-    /// Time of the order, by the ledger's clock, ms.
+    /// Ledger time at which the migration started, in ms.
     pub began_ms: u64,
-    /// Time of the last progress, by the ledger's clock, ms.
+    /// Ledger time of the last progress, in ms.
     pub progress_ms: u64,
-    /// Explanation by the leader for the present state; empty for none.
+    /// Human-readable status from the primary; empty if none.
     pub note: String,
-    /// Revision of the table at which the row last changed.
+    /// Table revision at which the row last changed.
     pub rev: u64,
 }
 
 impl MoveRow {
-    /// Returns whether the order can still be undone: the group that owns the shards, or the
-    /// member that goes, is still as it was.
+    /// Returns whether the migration can still be aborted: the source still owns the shards, or the
+    /// old replica has not been removed.
     pub fn is_open(&self) -> bool {
         self.step != MoveStep::Clean
     }
 
-    /// Returns the number of the group whose leader drives the move.
+    /// Returns the ID of the group whose primary drives the migration.
     pub fn group(&self) -> u32 {
         match self.kind {
             MoveKind::Shards { from, .. } => from,
@@ -225,7 +226,7 @@ impl MoveRow {
         }
     }
 
-    /// Returns the shards that move; none for a move of a member.
+    /// Returns the migrating shards; empty for a replica migration.
     pub fn runs(&self) -> &[ShardRun] {
         match &self.kind {
             MoveKind::Shards { runs, .. } => runs,
@@ -234,60 +235,60 @@ impl MoveRow {
     }
 }
 
-/// Reason for which a move was given up.
+/// Reason for aborting a migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AbortReason {
-    /// An operator ordered it.
+    /// A command aborted the migration.
     Ordered,
-    /// Nothing has progressed for too long.
+    /// The migration made no progress for too long.
     Stalled,
-    /// The target has no leader, or does not answer.
+    /// The target is unreachable or has no primary.
     Unreachable,
-    /// The last writes could not be copied within the longest pause: the shards are written too
-    /// fast, or a write takes too long.
+    /// The remaining writes could not be copied within the maximum pause: the write rate is too
+    /// high, or a single write takes too long.
     TooHot,
-    /// The host refused.
+    /// The host rejected the copy.
     Refused,
 }
 
-/// End of a move.
+/// Outcome of a migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MoveEnd {
-    /// Everything was done.
+    /// The migration completed.
     Done,
-    /// Everything is as before the order.
+    /// The migration was aborted and rolled back.
     Aborted(AbortReason),
 }
 
-/// A move that has ended.
+/// A finished migration.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
 pub struct MoveRecord {
-    /// The move in its last state.
+    /// Final state of the migration.
     #[serde(flatten)]
     pub row: MoveRow,
-    /// End of the move.
+    /// Outcome.
     pub end: MoveEnd,
-    /// Time of the end, by the ledger's clock, ms.
+    /// Ledger time at which the migration finished, in ms.
     pub ended_ms: u64,
 }
 
-/// Values that the table has once.
+/// Table-wide settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
 pub struct RouteSettings {
-    /// Number of shards; 0 until it is defined.
+    /// Number of shards; 0 until defined.
     pub shards: u32,
-    /// True if the rebalancer orders moves by itself.
+    /// True if the rebalancer balances load automatically.
     pub balance: bool,
-    /// Number of the group that was made last.
+    /// Highest group ID issued so far.
     pub last_group: u32,
-    /// True after a forced recovery until an operator confirms the table: nobody leads a group, and
-    /// nothing is moved or deleted.
+    /// True from a forced recovery until an operator confirms the table. Meanwhile no group has a
+    /// primary, and nothing is migrated or deleted.
     pub frozen: bool,
 }
 
-/// A row, or the news that one is gone.
+/// A row, or a tombstone for a deleted row.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RouteRow {
     /// The settings.
@@ -296,32 +297,32 @@ pub enum RouteRow {
     Node(NodeRow),
     /// A group.
     Group(GroupRow),
-    /// A move under way.
+    /// A migration in progress.
     Move(MoveRow),
-    /// A move that has ended.
+    /// A finished migration.
     Ended(MoveRecord),
-    /// Shards and the number of their group; 0 for none.
+    /// A shard range and the ID of the group that owns it; 0 if unassigned.
     Shards(ShardRun, u32),
-    /// A node that is not registered any more.
+    /// Tombstone for a node that is no longer registered.
     NodeGone(String),
-    /// A group that was deleted.
+    /// Tombstone for a deleted group.
     GroupGone(u32),
-    /// A move that is not under way any more.
+    /// Tombstone for a migration that is no longer in progress.
     MoveGone(u64),
-    /// Revision of the table: the last row of a snapshot.
+    /// The table's revision. This is the last row of a snapshot.
     Revision(u64),
 }
 
-/// Place after which a page begins.
+/// Pagination cursor: the position after which a page starts.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum PageMark {
     /// After this node.
     Node(String),
     /// After this group.
     Group(u32),
-    /// After this move.
+    /// After this migration in progress.
     Move(u64),
-    /// After this ended move.
+    /// After this finished migration.
     Ended(u64),
     /// After this shard.
     Shard(u32),

@@ -1,4 +1,4 @@
-//! [`Routes`]: the table of routes as a component of the ledger.
+//! [`Routes`]: the routing table's state machine, a component of the ledger.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -25,18 +25,19 @@ use crate::base::ids::NODE_ID_MAX;
 use crate::base::mutant::mutant;
 use crate::base::{Error, Key, Result, SessionId};
 
-/// Most changes that are remembered for readers.
+/// Maximum number of entries in the change log.
 const CHANGES: usize = 4_096;
-/// Size at which a page is full, bytes. Ends within what a client receives at once.
+/// Size at which a page is closed. The row that crosses it still fits within a client's message
+/// size limit.
 const PAGE_BYTES: usize = 256 << 10;
-/// Most bytes of an answer with changes.
+/// Maximum size of a response to `RouteQuery::Changes`.
 const CHANGES_BYTES: usize = 512 << 10;
-/// Rank of members on nodes that are drained, behind all others.
+/// Added to the election rank of a replica on a drained node, so that it ranks behind all others.
 const DRAINED: u32 = 1 << 16;
-/// Number by which a recovery raises the revision: more changes than the table can lack.
+/// A forced recovery adds this to the revision. It exceeds the number of changes that the recovery
+/// can have lost, so no revision is reused.
 pub const RECOVERY_REVISIONS: u64 = 1 << 32;
 
-/// Name of a row.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum RouteKey {
     Settings,
@@ -47,25 +48,25 @@ enum RouteKey {
     Shards(ShardRun),
 }
 
-/// The table of routes, and its latest changes.
+/// The routing table and a log of its recent changes.
 #[derive(Debug, Default)]
 pub struct Routes {
     pub(super) table: RouteTable,
-    /// Names of the rows that have changed, with the revisions, in order. Only for readers.
+    /// Change log for incremental reads: the revision and key of each changed row, oldest first.
     changes: VecDeque<(u64, RouteKey)>,
-    /// Revision after which every change is in `changes`.
+    /// `changes` contains every change after this revision.
     floor: u64,
 }
 
-/// One operation on the table: what it needs to know, and what it has changed.
+/// Context of one operation on the table. Tracks the rows that the operation changes.
 pub(super) struct RouteChange<'a> {
     routes: &'a mut Routes,
-    /// The ledger's clock, ms.
+    /// Ledger time, in ms.
     pub(super) now: u64,
-    /// Revision that the table gets if anything changes.
+    /// The table's new revision if the operation changes anything.
     rev: u64,
     changed: bool,
-    /// Locks of groups whose members may have become eligible.
+    /// Group locks whose waiters may have become eligible.
     offices: BTreeSet<Key>,
 }
 
@@ -89,7 +90,7 @@ impl RouteChange<'_> {
         &mut self.routes.table.settings
     }
 
-    /// Sets the number of shards, none of which has a group yet.
+    /// Sets the number of shards. All start unassigned.
     pub(super) fn define(&mut self, shards: u32) {
         let settings = RouteSettings { shards, ..*self.settings() };
         self.routes.table.put(RouteRow::Settings(settings));
@@ -170,27 +171,28 @@ impl RouteChange<'_> {
         self.routes.table.set_owner(run, group);
     }
 
-    /// Returns the answer to an operation that is done.
+    /// Returns the result of a successful operation.
     pub(super) fn done(&self) -> RouteOutcome {
         RouteOutcome::Done { rev: if self.changed { self.rev } else { self.routes.table.rev } }
     }
 }
 
 impl Routes {
-    /// Freezes the table after a forced recovery: it may lack changes that hosts have carried out.
+    /// Freezes the table after a forced recovery, which may have lost changes that hosts have
+    /// already executed.
     pub(in crate::ledger) fn freeze(&mut self) {
         self.table.rev += RECOVERY_REVISIONS;
         self.table.settings.frozen = true;
         for node in self.table.nodes.values_mut() {
-            // A process may have deleted data since, so it has to say anew what it has.
+            // The process may have deleted data since, so treat its next `Join` as a restart.
             node.process = 0;
         }
-        // Copies of the table may have had other changes under the same revisions.
+        // Cached copies may have seen different changes at the same revisions. Force a full read.
         self.changes.clear();
         self.floor = self.table.rev;
     }
 
-    /// Returns whether an operation is refused while the table is frozen.
+    /// Returns whether an operation must be rejected because the table is frozen.
     fn is_frozen_for(&self, op: &RouteOp) -> bool {
         let may_pass = matches!(
             op,
@@ -199,7 +201,7 @@ impl Routes {
         self.table.settings.frozen && !may_pass
     }
 
-    /// Runs an operation. Returns its result and the locks whose waiters may be eligible now.
+    /// Runs an operation. Returns its result and the locks whose waiters may have become eligible.
     fn change<R>(
         &mut self,
         now: u64,
@@ -216,7 +218,8 @@ impl Routes {
         (result, offices.into_iter().collect())
     }
 
-    /// Forgets sessions that have ended, with the nodes that were registered by nothing else.
+    /// Clears the sessions that have ended, and deletes their nodes if they are active and have no
+    /// replicas.
     fn forget(&mut self, lives: &dyn Fn(SessionId) -> bool, now: u64) {
         let ended = |node: &&NodeRow| node.session.0 != 0 && !lives(node.session);
         let ended: Vec<NodeRow> = self.table.nodes.values().filter(ended).cloned().collect();
@@ -239,7 +242,7 @@ impl Routes {
         });
     }
 
-    /// Returns the rows that have changed after `since`, each in its present state.
+    /// Returns the current state of each row that changed after revision `since`.
     fn changes_after(&self, since: u64, clock_ms: u64) -> RouteQueryResult {
         if since < self.floor || since > self.table.rev {
             return RouteQueryResult::Forgotten;
@@ -284,7 +287,7 @@ impl Routes {
         }]
     }
 
-    /// Returns all rows after a mark, in a fixed order, each with the mark of its own place.
+    /// Returns all rows after the cursor, in a fixed order, each with its own cursor.
     fn rows_after(&self, after: Option<&PageMark>) -> impl Iterator<Item = (RouteRow, PageMark)> {
         let table = &self.table;
         let place = |mark: &PageMark| match mark {
@@ -322,7 +325,7 @@ impl Routes {
             let rows = table.moves.range(open..);
             rows.map(|(id, row)| (RouteRow::Move(row.clone()), PageMark::Move(*id)))
         });
-        // In the order of their end, and not of their numbers.
+        // The history is ordered by finish time, not by ID.
         let ended = match after {
             Some(PageMark::Ended(id)) => {
                 table.history.iter().position(|r| r.row.id == *id).map_or(0, |at| at + 1)
@@ -363,7 +366,7 @@ impl Routes {
         page
     }
 
-    /// Returns the groups for which an order to leave is unsafe, as sentences for people.
+    /// Describes each group that a decommission command would leave with too few nodes.
     fn objections(&self, order: &RouteOrder) -> Vec<String> {
         let RouteOrder::Leave(nodes) = order else { return Vec::new() };
         let mut placement = Placement::new(&self.table, nodes.iter().map(String::as_str));
@@ -374,7 +377,7 @@ impl Routes {
     }
 }
 
-/// Checks runs of shards: some, in order, and without a shard in common.
+/// Checks that shard ranges are within the limit, well-formed, ascending and disjoint.
 fn check_runs(runs: &[ShardRun]) -> Result<()> {
     count("shards", runs.len(), RUNS_MAX)?;
     let apart = runs.windows(2).all(|pair| pair[0].last < pair[1].first);
@@ -480,7 +483,7 @@ impl Component for Routes {
     }
 
     fn may_repeat(op: &RouteOp) -> bool {
-        // A move that has ended would begin anew.
+        // A retry would restart a migration that has finished in the meantime.
         !matches!(
             op,
             RouteOp::Order { order: RouteOrder::Move { .. } | RouteOrder::Member { .. }, .. }
@@ -489,7 +492,7 @@ impl Component for Routes {
     }
 
     fn is_new_work(op: &RouteOp) -> bool {
-        // Whatever is under way has to end, also while disk space is short.
+        // Work in progress must be able to finish even when disk space is low.
         !matches!(op, RouteOp::Drive { .. })
     }
 
@@ -592,7 +595,7 @@ impl Component for Routes {
         for row in image {
             self.table.put(row);
         }
-        // Readers have to read the whole table, because the changes are not in a snapshot.
+        // Snapshots omit the change log, so lagging readers must read the whole table.
         self.floor = self.table.rev;
     }
 
@@ -613,7 +616,7 @@ impl Component for Routes {
         Eligibility::Rank(match self.table.may_lead(member) {
             true if member.node == group.successor => 0,
             true => place,
-            // A node that is drained leads only while there is nobody else.
+            // A drained node becomes primary only if no other replica can.
             false => DRAINED + place,
         })
     }
@@ -637,11 +640,11 @@ impl Component for Routes {
 }
 
 impl RouteTable {
-    /// Returns the table that an order would leave, by the ledger's own rules. `has_leader` says
-    /// whether the group to which shards are to move has a leader.
+    /// Dry run: returns the table that would result from a command, using the ledger's own rules.
+    /// `has_leader` is whether the target group of a shard migration has a primary.
     ///
     /// # Errors
-    /// The objection to the order.
+    /// The reason for which the ledger would reject the command.
     pub fn after(
         &self,
         order: &RouteOrder,

@@ -1,5 +1,5 @@
-//! [`RouteTable`]: the rows, with what follows from them. The ledger changes its own table;
-//! nodes keep copies, which they update from rows.
+//! [`RouteTable`]: the routing rows and their indexes. The ledger owns the authoritative table.
+//! Each node keeps a copy and updates it by applying changed rows.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,31 +9,32 @@ use super::row::{
 };
 use super::{HISTORY, SHARDS_MAX};
 
-/// The table of routes.
+/// The routing table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RouteTable {
-    /// Revision of the table. Every change raises it.
+    /// Revision, incremented by every change.
     pub rev: u64,
-    /// Values that exist once.
+    /// Table-wide settings.
     pub settings: RouteSettings,
     /// The nodes, by name.
     pub nodes: BTreeMap<String, NodeRow>,
-    /// The groups, by number.
+    /// The groups, by ID.
     pub groups: BTreeMap<u32, GroupRow>,
-    /// Moves under way, by number.
+    /// Migrations in progress, by ID.
     pub moves: BTreeMap<u64, MoveRow>,
-    /// Moves that have ended, the latest last.
+    /// Recently finished migrations, oldest first.
     pub history: VecDeque<MoveRecord>,
-    /// Numbers of the groups, by name.
+    /// Group IDs, by name.
     names: BTreeMap<String, u32>,
-    /// Number of the group of each shard; 0 for none.
+    /// Owning group ID of each shard; 0 if unassigned.
     owners: Vec<u32>,
-    /// Number of shards of each group that has some.
+    /// Shard count of each group that owns at least one shard.
     owned: BTreeMap<u32, u32>,
 }
 
 impl RouteTable {
-    /// Returns the number of the group that owns a shard; 0 for none, `None` for no shard.
+    /// Returns the ID of the group that owns a shard: 0 if the shard is unassigned, `None` if it
+    /// does not exist.
     pub fn owner(&self, shard: u32) -> Option<u32> {
         self.owners.get(shard as usize).copied()
     }
@@ -43,17 +44,18 @@ impl RouteTable {
         self.owned.get(&group).copied().unwrap_or(0)
     }
 
-    /// Returns the group of this name.
+    /// Returns the group with this name.
     pub fn group(&self, name: &str) -> Option<&GroupRow> {
         self.groups.get(self.names.get(name)?)
     }
 
-    /// Returns the name of a group; a dash for one that is gone.
+    /// Returns the name of a group; `-` if the group does not exist.
     pub fn group_name(&self, number: u32) -> &str {
         self.groups.get(&number).map_or("-", |group| &group.name)
     }
 
-    /// Returns all shards in runs of the same owner, beginning with the shard `from`.
+    /// Returns the shards from `from` onwards as maximal ranges with one owner, each with that
+    /// owner.
     pub fn runs(&self, from: u32) -> impl Iterator<Item = (ShardRun, u32)> {
         self.parts_of(ShardRun { first: from, last: u32::MAX })
     }
@@ -70,17 +72,18 @@ impl RouteTable {
         })
     }
 
-    /// Returns the parts of these runs that exist, each with its owner.
+    /// Splits `runs` into ranges with one owner, each with that owner. Skips shards that do not
+    /// exist.
     pub fn parts(&self, runs: &[ShardRun]) -> impl Iterator<Item = (ShardRun, u32)> {
         runs.iter().flat_map(|run| self.parts_of(*run))
     }
 
-    /// Returns the shards of a group.
+    /// Returns the shards that a group owns.
     pub fn runs_of(&self, group: u32) -> Vec<ShardRun> {
         self.runs(0).filter(|(_, owner)| *owner == group).map(|(run, _)| run).collect()
     }
 
-    /// Gives shards to a group; 0 for none.
+    /// Assigns shards to a group; 0 unassigns them.
     pub fn set_owner(&mut self, run: ShardRun, group: u32) {
         for shard in run.shards() {
             let Some(owner) = self.owners.get_mut(shard as usize) else { return };
@@ -99,7 +102,7 @@ impl RouteTable {
         }
     }
 
-    /// Returns the open move that has one of these shards.
+    /// Returns a migration that includes any of these shards and has not cut over.
     pub fn move_of(&self, runs: &[ShardRun]) -> Option<&MoveRow> {
         let meets = |row: &&MoveRow| {
             row.is_open() && row.runs().iter().any(|a| runs.iter().any(|b| a.meets(*b)))
@@ -107,33 +110,34 @@ impl RouteTable {
         self.moves.values().find(meets)
     }
 
-    /// Returns the open move of a member of this group.
+    /// Returns the group's replica migration, if one is in progress.
     pub fn member_move(&self, group: u32) -> Option<&MoveRow> {
         let of =
             |row: &&MoveRow| matches!(row.kind, MoveKind::Member { group: g, .. } if g == group);
         self.moves.values().find(of)
     }
 
-    /// Returns the largest number of a move that the table shows; 0 for none.
+    /// Returns the highest migration ID in the table, including its history; 0 if none.
     pub fn last_move(&self) -> u64 {
         let ended = self.history.iter().map(|ended| ended.row.id).max();
         self.moves.keys().next_back().copied().max(ended).unwrap_or(0)
     }
 
-    /// Returns the groups of which a node is a member.
+    /// Returns the groups that have a replica on `node`.
     pub fn groups_of<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a GroupRow> {
         self.groups.values().filter(move |group| group.member(node).is_some())
     }
 
-    /// Returns whether a member can lead its group: it is in sync, there, and on an active node.
+    /// Returns whether a replica is a regular candidate for primary: it is in sync, has a session
+    /// and is on an active node.
     pub fn may_lead(&self, member: &GroupMember) -> bool {
         member.in_sync
             && member.session.0 != 0
             && self.nodes.get(&member.node).is_some_and(|node| node.state == NodeState::Active)
     }
 
-    /// Returns the fault of a move whose row contradicts the rest of the table, as a sentence for
-    /// people. Such a move is left alone.
+    /// Returns a human-readable description of the problem if a migration's row is inconsistent
+    /// with the rest of the table. The primary does not advance such a migration.
     pub fn fault(&self, row: &MoveRow) -> Option<String> {
         match &row.kind {
             MoveKind::Shards { runs, from, to } => {
@@ -143,7 +147,7 @@ impl RouteTable {
                         row.id
                     ));
                 }
-                // After the cut the shards are the target's, and may have moved on.
+                // After cutover the target owns the shards, and they may have migrated again.
                 let foreign = self.parts(runs).find(|(_, owner)| row.is_open() && owner != from);
                 let unknown = runs.iter().find(|run| run.last >= self.settings.shards);
                 let wrong = foreign.map(|(part, _)| part.first).or(unknown.map(|run| run.last));
@@ -156,7 +160,7 @@ impl RouteTable {
         }
     }
 
-    /// Takes a row over.
+    /// Applies a row or a tombstone.
     pub fn put(&mut self, row: RouteRow) {
         match row {
             RouteRow::Settings(settings) => {
@@ -182,7 +186,7 @@ impl RouteTable {
         }
     }
 
-    /// Adds a move to the history, which keeps the latest [`HISTORY`].
+    /// Appends a finished migration to the history, which retains the last [`HISTORY`] entries.
     pub fn remember(&mut self, record: MoveRecord) {
         self.history.retain(|known| known.row.id != record.row.id);
         self.history.push_back(record);

@@ -1,4 +1,4 @@
-//! JSON answers about groups, nodes and moves.
+//! JSON views of the routing table: shards, groups, nodes and migrations.
 
 use std::collections::BTreeMap;
 
@@ -11,21 +11,21 @@ use crate::ledger::routes::{
 };
 use crate::shards::{GroupLeader, reasons};
 
-/// The table and the leaders, as one node knows them.
+/// One node's view of the routing table and the groups' primaries.
 pub(super) struct TableView<'a> {
     pub(super) table: &'a RouteTable,
     pub(super) leaders: &'a BTreeMap<String, GroupLeader>,
     pub(super) hints: &'a LeaderHints,
 }
 
-/// Subjects of which [`TableView::answer`] knows.
+/// The valid query subjects, for error messages.
 const SUBJECTS: &str = "ranges, route, groups, nodes, moves, why, plan";
 
 impl TableView<'_> {
-    /// Answers a question about `what`.
+    /// Returns the JSON view of the subject `what`.
     ///
     /// # Errors
-    /// [`crate::base::Status::InvalidArgument`] for an unknown subject, shard or name.
+    /// [`crate::base::Status::InvalidArgument`] for an unknown subject or shard.
     pub(super) fn answer(&self, what: &str, name: &str, number: u64) -> Result<Value> {
         Ok(match what {
             "ranges" => self.table.runs(0).map(|(run, owner)| self.range(run, owner)).collect(),
@@ -134,7 +134,7 @@ impl TableView<'_> {
     }
 }
 
-/// Returns whether a node has nothing left to do for an order to drain or to leave.
+/// Returns whether a node's drain or decommission is complete.
 pub(super) fn has_settled(view: &TableView<'_>, node: &str) -> bool {
     let leads = view.leaders.values().any(|leader| leader.node == node);
     match view.table.nodes.get(node).map(|node| node.state) {

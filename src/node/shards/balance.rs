@@ -1,7 +1,13 @@
-//! Part of a node in the balance of the shards: it reports its load, and one node of the cluster
-//! gives the orders that repair groups and spread the load.
+//! Runs the rebalancer on a node. `shards::balance` describes the algorithm.
 //!
-//! The work is done in turns on the pool of the shards, since the host and the ledger may be slow.
+//! Every node publishes its load as the metadata of a lock that it holds. The nodes also compete
+//! for the rebalancer lock, whose holder reads the loads, plans, and proposes the resulting
+//! commands. Each command carries the lock's token and the table revision that the plan was based
+//! on. The ledger therefore rejects commands from a deposed rebalancer, and commands whose rows
+//! have changed since.
+//!
+//! The work runs in *turns* on the shard worker pool, because calls to the host and the ledger may
+//! block.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -23,56 +29,56 @@ use crate::node::session::Session;
 use crate::node::wake::WakeSignal;
 use crate::shards::{BalancePlan, Balancer, GroupLeader, LoadReport};
 
-/// Time for which changes of the nodes are collected before a plan, us. Other nodes look as often
-/// whether somebody plans.
+/// Debounce delay between a topology change and the next plan. Also the interval at which the other
+/// nodes try to become the rebalancer.
 const SOON_US: u64 = 2_000_000;
-/// Shortest pause between two turns, us.
+/// Minimum delay between the end of a turn and the next plan.
 const PAUSE_US: u64 = 200_000;
-/// Most reports that are read at once.
+/// Page size for reading load reports.
 const REPORTS: usize = 1_000;
 
-/// State of the shards, copied for a plan.
+/// Snapshot of the routing state, as input for a plan.
 pub(super) struct ShardsSnapshot {
     pub(super) table: RouteTable,
     pub(super) leaders: BTreeMap<String, GroupLeader>,
-    /// The ledger's clock, as far as it is known here, ms.
+    /// Local estimate of the ledger clock.
     pub(super) clock_ms: u64,
 }
 
-/// Part that a node takes in the balance.
+/// A node's load reporting and rebalancer election.
 pub(super) struct BalanceDuty {
     election: Mutex<PlannerElection<ElectedBalancer>>,
     times: Mutex<BalanceTimes>,
-    /// Lock with the report of this node's load, and the report.
+    /// Token of this node's load lock, and the last report published in it.
     report: Mutex<Option<(Token, Vec<u8>)>>,
 }
 
-/// Times of the turns, by the node's monotonic clock.
+/// Schedule of turns, on the node's monotonic clock.
 #[derive(Default)]
 struct BalanceTimes {
     is_running: bool,
     is_closed: bool,
-    /// True if this node was elected in its last turn.
+    /// True if this node was the rebalancer in its last turn.
     is_elected: bool,
-    /// Time of the next plan, or of the next attempt to be elected, us.
+    /// Time of the next plan or election attempt.
     plan_us: u64,
-    /// Time of the next report of the load, us.
+    /// Time of the next load report.
     report_us: u64,
     planned: PlannedState,
 }
 
-/// State of the table at the last plan.
+/// State of the table when the last plan was made.
 #[derive(Default)]
 struct PlannedState {
     settings: RouteSettings,
     rev: u64,
-    /// True if members had to be replaced.
+    /// True if replicas needed replacing.
     mends: bool,
 }
 
 impl PlannedState {
-    /// Returns whether something calls for a plan before the next round: a node has joined, left or
-    /// gone, a group was made, or a member was replaced and others may wait for that.
+    /// Returns whether a new plan is needed before the regular interval: the settings or a node
+    /// changed, a group was created, or a replica migration finished while repairs were pending.
     fn is_outdated(&self, table: &RouteTable) -> bool {
         let has_ended = |ended: &MoveRecord| {
             ended.row.rev > self.rev && matches!(ended.row.kind, MoveKind::Member { .. })
@@ -84,7 +90,7 @@ impl PlannedState {
     }
 }
 
-/// Turn of work. The next one can begin when it is dropped, whether it has run or not.
+/// Guard for one turn. Dropping it allows the next turn, whether or not this one ran.
 pub(super) struct BalanceTurn(Arc<ShardsCore>);
 
 impl Drop for BalanceTurn {
@@ -93,7 +99,7 @@ impl Drop for BalanceTurn {
         let is_closed = {
             let mut times = lock(&duty.times);
             times.is_running = false;
-            // What has failed is not repeated at once.
+            // Back off, so that a failed plan is not retried immediately.
             times.plan_us = times.plan_us.max(self.0.now_us() + PAUSE_US);
             times.is_closed
         };
@@ -125,7 +131,7 @@ impl BalanceDuty {
         }
     }
 
-    /// Returns a turn if one is due, and the time at which to ask again, us.
+    /// Returns a turn if one is due, and the time at which to call again, in microseconds.
     pub(super) fn turn(
         core: &Arc<ShardsCore>,
         table: &RouteTable,
@@ -147,7 +153,7 @@ impl BalanceDuty {
         (Some(BalanceTurn(core.clone())), u64::MAX)
     }
 
-    /// Gives the locks back, now or at the end of the present turn.
+    /// Releases the rebalancer and load locks, now or when the running turn finishes.
     pub(super) fn close(&self, session: &Session) {
         let is_running = {
             let mut times = lock(&self.times);
@@ -166,7 +172,7 @@ impl BalanceDuty {
         }
     }
 
-    /// Reports the load and plans, if it is time.
+    /// Reports the load and runs the rebalancer, each only if due.
     fn work(&self, core: &ShardsCore) {
         let round_us = core.options.balance_ms.saturating_mul(1_000);
         let now_us = core.now_us();
@@ -196,7 +202,7 @@ impl BalanceDuty {
         }
     }
 
-    /// Tells the load of this node to the one that plans.
+    /// Publishes this node's load for the rebalancer.
     fn report(&self, core: &ShardsCore) -> Result<()> {
         let Some(load) = core.host().map_or(Ok(None), |host| host.load())? else { return Ok(()) };
         let (session, key) = (&core.session, report_key(&core.session)?);
@@ -237,7 +243,8 @@ impl BalanceDuty {
         Ok(())
     }
 
-    /// Returns a copy of the balancer. It has no memory if another node plans.
+    /// Returns a copy of the rebalancer, or a fresh one without load history if this node is not
+    /// elected.
     fn balancer(&self, core: &ShardsCore) -> Balancer {
         let election = lock(&self.election);
         let elected = election.planner().and_then(|planner| planner.balancer.clone());
@@ -249,7 +256,7 @@ fn report_key(session: &Session) -> Result<Key> {
     Key::new(&[routes::LOADS, session.name().as_bytes()].concat())
 }
 
-/// Reads the loads that the nodes have reported.
+/// Reads all nodes' load reports.
 fn read_loads(core: &ShardsCore) -> Result<BTreeMap<String, LoadReport>> {
     let (mut loads, mut after) = (BTreeMap::new(), None);
     loop {
@@ -265,11 +272,11 @@ fn read_loads(core: &ShardsCore) -> Result<BTreeMap<String, LoadReport>> {
     }
 }
 
-/// Planner of the elected node.
+/// State of the elected rebalancer.
 struct ElectedBalancer {
-    /// Token of the lock.
+    /// Token of the rebalancer lock.
     token: Token,
-    /// Made with the first plan.
+    /// Created by the first plan.
     balancer: Option<Balancer>,
 }
 
@@ -324,7 +331,7 @@ impl ElectedPlanner for ElectedBalancer {
     }
 }
 
-/// Logs an order that was not carried out. The next plan looks at its subject again.
+/// Logs a command that failed or was rejected. It is not retried: the next plan reconsiders it.
 fn log_refusal(op: &RouteOp, answer: &Result<RouteOutcome>) {
     match answer {
         Ok(RouteOutcome::Done { .. } | RouteOutcome::Moving { .. }) => {}
@@ -334,11 +341,12 @@ fn log_refusal(op: &RouteOp, answer: &Result<RouteOutcome>) {
 }
 
 impl ShardsCore {
-    /// Returns the orders that the balancer would give now; with `order` those that would follow
-    /// from it.
+    /// Returns the plan that the rebalancer would make now, or after `order` if one is given, and
+    /// the table revision that the plan is based on.
     ///
     /// # Errors
-    /// The objection to `order` in the inner result, otherwise the errors common to all calls.
+    /// The inner error is the reason for rejecting `order`. The outer error is one of the errors
+    /// common to all calls.
     pub(super) fn dry_run(
         &self,
         order: Option<&RouteOrder>,
@@ -359,7 +367,7 @@ impl ShardsCore {
         Ok(Ok((balancer.plan(&state.table, &state.leaders, &loads, state.clock_ms), rev)))
     }
 
-    /// Spreads the load once, also while the balancer is off.
+    /// Runs the rebalancer once, even if automatic balancing is disabled.
     ///
     /// # Errors
     /// The errors common to all calls.

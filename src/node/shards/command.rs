@@ -168,7 +168,7 @@ pub(crate) fn format_runs(runs: &[ShardRun]) -> String {
     runs.iter().map(format).collect::<Vec<_>>().join(",")
 }
 
-/// Reads shards such as `0-4095,5000`, in any order.
+/// Parses shard ranges such as `0-4095,5000`, in any order. Returns them sorted and merged.
 pub(crate) fn parse_runs(text: &str) -> Result<Vec<ShardRun>> {
     let number = |part: &str| -> Result<u32> {
         let wrong = |_| Error::invalid("shards", format_args!("{part:?} is no number"));

@@ -1,8 +1,8 @@
-//! Core of a node's shards: keeps the copy of the table, publishes the words that writers read, and
-//! carries out the driver's commands.
+//! The I/O layer around [`ShardDriver`]: keeps the node's copy of the routing table current,
+//! publishes the lock-free routing entries that writers read, and executes the driver's commands.
 //!
-//! One thread, `tenure-shards`, runs [`ShardsCore::round`]. Calls that may block run on the threads
-//! `tenure-move`, and their answers wake the first one.
+//! One thread, `tenure-shards`, runs [`ShardsCore::round`]. Calls that may block run on the
+//! `tenure-move` worker pool, and wake that thread when they complete.
 
 use std::collections::{BTreeMap, HashMap};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -38,72 +38,72 @@ use crate::shards::{
     ShardDriver, ShardOptions,
 };
 
-/// Longest sleep of the thread, ms.
+/// Maximum sleep between rounds.
 const LONGEST_MS: u64 = 1_000;
-/// Time after which the table is read again although nothing seems to have changed, us.
+/// Fallback poll interval: the table is read this often even without a notification.
 const LOOK_US: u64 = 30_000_000;
-/// Most leaders that are read at once.
+/// Page size for reading the group locks.
 const LEADERS: usize = 1_000;
-/// Pause after a failed read of the table, ms.
+/// Backoff after a failed read of the table.
 const RETRY_MS: u64 = 200;
-/// Pause after an office was declined, before the gate campaigns again.
+/// Backoff before campaigning again after declining a lease.
 const DECLINED: Duration = Duration::from_secs(10);
-/// Longest time that a hand-over waits for the writes in flight.
+/// Maximum time that a switchover waits for writes in flight.
 const HANDOVER: Duration = Duration::from_secs(1);
 
-/// Input of the driver from other threads.
+/// Input for the driver, queued by other threads.
 enum DriverInput {
     Elected(String, Token),
     Answer(CallId, CallAnswer),
 }
 
-/// Gate of a group of which this node is a member.
+/// The gate of a group that has a replica on this node.
 struct GroupGate {
     gate: Gate,
-    /// Number of the gate in the words.
+    /// The gate's index in the lock-free routing entries.
     number: u32,
-    /// Office of which the driver knows.
+    /// Epoch of the lease that was last reported to the driver.
     office: Option<Token>,
 }
 
-/// State that the thread changes and others read.
+/// State written by the `tenure-shards` thread and read by callers.
 pub(super) struct ShardsState {
     driver: ShardDriver,
     hints: LeaderHints,
     publisher: Option<RoutePublisher>,
     gates: BTreeMap<String, GroupGate>,
-    /// Numbers of former gates, which no word names any more.
+    /// Indexes of closed gates. No routing entry refers to them, so they can be reused.
     free_numbers: Vec<u32>,
-    /// Groups whose gates could not be opened, each with the time of the next attempt, us.
+    /// Groups whose campaign failed to start, each with its retry time in microseconds.
     unopened: BTreeMap<String, u64>,
-    /// Revision of the table and number of the change of `gates` that the words show.
+    /// Table revision and `gate_changes` at which the routing entries were last published.
     published: Option<(u64, u64)>,
-    /// Number of changes of `gates`.
+    /// Incremented whenever a gate is added to `gates`.
     gate_changes: u64,
-    /// True once the table was read.
+    /// True once the table has been read.
     synced: bool,
-    /// True while the table has changed since it was read.
+    /// True if the table may have changed since the last read.
     stale: bool,
-    /// Time at which the table was read, us.
+    /// Time of the last read of the table.
     read_us: u64,
-    /// Time at which the table last showed that shards had come to a group, us, by its number.
+    /// Time at which this node last saw each group gain shards, by group ID.
     gained_us: BTreeMap<u32, u64>,
-    /// Time at which the whole table was last read, us.
+    /// Time of the last full read of the table.
     copied_us: u64,
-    /// True if the table may be that of another cluster, which this node does not join.
+    /// True if the table may belong to the wrong cluster. The node then does not register.
     is_apart: bool,
-    /// Failure of the last read.
+    /// Error from the last read of the table, if it failed.
     trouble: Option<Error>,
 }
 
 impl ShardsState {
-    /// Returns the table and the leaders.
     pub(super) fn view(&self) -> TableView<'_> {
         let (table, leaders) = (self.driver.table(), self.driver.leaders());
         TableView { table, leaders, hints: &self.hints }
     }
 
-    /// Returns the time at which the table last showed that shards had come to a group, us.
+    /// Returns when this node last saw a group gain shards. A full read of the table counts as a
+    /// gain for every group, because it does not show what changed.
     pub(super) fn gained_us(&self, group: u32) -> u64 {
         self.gained_us.get(&group).copied().unwrap_or(0).max(self.copied_us)
     }
@@ -118,14 +118,14 @@ pub(super) struct ShardsCore {
     pub(super) balance: BalanceDuty,
     /// Signalled after each round.
     turned: Condvar,
-    /// Members that have to confirm a write, by group.
+    /// Replicas that must acknowledge a write, by group name.
     acks: RwLock<HashMap<String, Arc<Vec<String>>>>,
     inputs: Mutex<Vec<DriverInput>>,
-    /// Random number of this process, by which the ledger tells a new session from a new process.
+    /// Random process ID, with which the ledger distinguishes a restart from a new session.
     process: u64,
-    /// Changes of the table.
+    /// Watch on the routing table.
     changes: Mutex<LockFeed>,
-    /// Changes of the groups' leaders.
+    /// Watch on the group locks.
     offices: Mutex<LockFeed>,
     pool: Arc<WorkerPool>,
     pub(super) wake: Arc<WakeSignal>,
@@ -145,7 +145,7 @@ impl ShardsCore {
             let wake = wake.clone();
             Arc::new(move || wake.raise())
         };
-        // Only a host has writers, and only their words take memory.
+        // Only a node with a host has writers, so other nodes do not allocate routing entries.
         let publisher =
             host.as_ref().map(|_| RoutePublisher::new(routes::SHARDS_MAX)).transpose()?;
         Ok(ShardsCore {
@@ -183,7 +183,7 @@ impl ShardsCore {
         })
     }
 
-    /// Loses all news of the table from now on.
+    /// Drops all further notifications from the routing table watch.
     #[cfg(test)]
     pub(super) fn lose_news(&self) -> Result<()> {
         *lock(&self.changes) = LockFeed::deaf()?;
@@ -198,10 +198,11 @@ impl ShardsCore {
         self.session.context.clock.monotonic_ns() / 1_000
     }
 
-    /// Calls `look` with the state, once the table was read.
+    /// Waits for the first read of the table, then calls `look` with the state.
     ///
     /// # Errors
-    /// The failure of reading the table; [`Status::Unavailable`] when it was not read in time.
+    /// If the table has not been read within the request timeout: the last read error, or else
+    /// [`Status::Unavailable`].
     pub(super) fn look<R>(&self, look: impl FnOnce(&ShardsState) -> R) -> Result<R> {
         self.session.context.check()?;
         let deadline = Deadline::after(self.session.request_timeout());
@@ -220,7 +221,7 @@ impl ShardsCore {
         }
     }
 
-    /// Copies the state for a plan.
+    /// Copies the state for a rebalancer plan.
     ///
     /// # Errors
     /// As [`ShardsCore::look`].
@@ -238,13 +239,13 @@ impl ShardsCore {
         lock(&self.state).driver.may_copy(id, epoch)
     }
 
-    /// Waits until the state may have changed, for at most `most`.
+    /// Waits up to `most` for the next round.
     fn wait_turn(&self, state: MutexGuard<'_, ShardsState>, most: Duration) -> Result<()> {
         drop(self.turned.wait_timeout(state, most.min(Duration::from_millis(200))));
         interrupt::check()
     }
 
-    /// Waits until `done` returns something, for at most `timeout`.
+    /// Waits up to `timeout` for `done` to return `Some`.
     ///
     /// # Errors
     /// As [`ShardsCore::look`].
@@ -273,29 +274,29 @@ impl ShardsCore {
         lock(&self.state).publisher.as_ref().map(RoutePublisher::routes)
     }
 
-    /// Returns the members that have to confirm a write to a group.
+    /// Returns the replicas that must acknowledge a write to a group.
     pub(super) fn ack_set(&self, group: &str) -> Option<Arc<Vec<String>>> {
         self.acks.read().unwrap_or_else(PoisonError::into_inner).get(group).cloned()
     }
 
-    /// Runs an operation on the table.
+    /// Executes an operation on the routing table.
     ///
     /// # Errors
-    /// Those of the engine.
+    /// Any engine error.
     pub(super) fn execute(&self, session: SessionId, op: RouteOp) -> Result<RouteOutcome> {
         outcome(self.engine().execute_op(session, op))
     }
 
-    /// Answers a query of the table.
+    /// Queries the routing table.
     ///
     /// # Errors
-    /// Those of the engine.
+    /// Any engine error.
     pub(super) fn query(&self, query: RouteQuery) -> Result<RouteQueryResult> {
         query_table(self.engine(), query)
     }
 
-    /// Runs one round: updates the copy of the table, and does what follows from it. Returns the
-    /// time until the next round is due.
+    /// Runs one round: updates the copy of the table, polls the driver and executes its commands.
+    /// Returns the time until the next round is due.
     pub(super) fn round(self: &Arc<Self>) -> Duration {
         let mut next_ms = LONGEST_MS;
         if self.follow_feeds().is_err() {
@@ -314,7 +315,7 @@ impl ShardsCore {
         if lock(&self.inputs).is_empty() { Duration::from_millis(next_ms) } else { Duration::ZERO }
     }
 
-    /// Lets the balance of the shards take its turn. Returns the time until it is asked again, ms.
+    /// Starts a rebalancer turn if one is due. Returns the time until the next call, in ms.
     fn balance(self: &Arc<Self>, now_us: u64) -> u64 {
         let (turn, next_us) = {
             let state = lock(&self.state);
@@ -331,7 +332,7 @@ impl ShardsCore {
         next_us.saturating_sub(now_us).div_ceil(1_000)
     }
 
-    /// Brings the copies of the table and of the leaders up to date.
+    /// Updates the local copies of the table and of the groups' primaries.
     fn follow_feeds(&self) -> Result<()> {
         let now_us = self.now_us();
         let take = |feed: &Mutex<LockFeed>| lock(feed).take(self.engine(), now_us);
@@ -345,7 +346,8 @@ impl ShardsCore {
                 state.driver.set_leader(group, leader);
             }
             let rev = state.driver.table().rev;
-            // News may be lost, or late at this node's member.
+            // Notifications can be lost, or delayed by a lagging member, so also use gossip and
+            // polling.
             state.stale |= changes.is_none_or(|changes| !changes.is_empty())
                 || state.hints.has_newer_table(rev)
                 || now_us.saturating_sub(state.read_us) > LOOK_US;
@@ -362,7 +364,7 @@ impl ShardsCore {
         Ok(())
     }
 
-    /// Reads what has changed in the table, and the first time the leaders too.
+    /// Reads the table's changes. The first call also reads the primaries.
     fn sync(&self) -> Result<()> {
         let first = !lock(&self.state).synced;
         let leaders = |()| if first { self.read_leaders() } else { Ok(()) };
@@ -381,9 +383,11 @@ impl ShardsCore {
         read
     }
 
-    /// Tells the driver of the groups whose data the host has from before its start. Stays apart
-    /// from a table that does not know the node, and says that others have its groups: the node
-    /// may be connected to the wrong cluster, and would delete its data.
+    /// Passes the groups that the host already has data for to the driver.
+    ///
+    /// If the table does not know this node and assigns one of those groups to other nodes, the
+    /// node may be connected to the wrong cluster. It then stays unregistered, because registering
+    /// would delete its data.
     fn keep_groups(&self, state: &mut ShardsState) {
         let (table, name) = (state.driver.table(), self.session.name());
         let is_foreign =
@@ -427,7 +431,8 @@ impl ShardsCore {
         Ok(())
     }
 
-    /// Reads the leaders of all groups. Their changes arrive by the feed, which may be late.
+    /// Reads the primaries of all groups. Subsequent changes arrive through the watch, which may
+    /// lag.
     fn read_leaders(&self) -> Result<()> {
         let (mut leaders, mut after) = (BTreeMap::new(), None);
         loop {
@@ -453,7 +458,8 @@ impl ShardsCore {
         Ok(())
     }
 
-    /// Publishes the words, and asks the driver for its commands.
+    /// Publishes the routing entries, polls the driver and publishes the acknowledgement sets.
+    /// Returns the driver's commands and its next wake-up time.
     fn poll(&self, now_us: u64) -> (Vec<DriverCommand>, u64) {
         let inputs = std::mem::take(&mut *lock(&self.inputs));
         let mut guard = lock(&self.state);
@@ -465,7 +471,7 @@ impl ShardsCore {
                         gate.office = Some(epoch);
                     }
                     state.driver.elected(&group, epoch, now_us);
-                    // The watch tells it later.
+                    // Do not wait for the watch to report this election.
                     let leader = GroupLeader { node: self.session.name().to_owned(), epoch };
                     state.driver.set_leader(&group, Some(leader));
                 }
@@ -490,7 +496,8 @@ impl ShardsCore {
         let polled = state.driver.poll(now_us);
         let groups = state.gates.keys();
         let acks = groups.filter_map(|g| Some((g.clone(), Arc::new(state.driver.ack_set(g)?))));
-        // Before any command: a write that ends after a grace has waited for the new set.
+        // Publish before any command runs: a write that finishes after a grace period must have
+        // waited for the new set.
         *self.acks.write().unwrap_or_else(PoisonError::into_inner) = acks.collect();
         polled
     }
@@ -534,7 +541,8 @@ impl ShardsCore {
                     self.with_gate(call, group, move |gate| {
                         let office = gate.office();
                         let handed = gate.hand_office_to(&to, HANDOVER);
-                        // It may have gone to another member, or back to the queue.
+                        // Any lease change completes the switchover, even if `to` did not get the
+                        // lease.
                         if gate.office() == office { handed } else { Ok(()) }
                     });
                 }
@@ -557,12 +565,13 @@ impl ShardsCore {
         self.host.as_deref()
     }
 
-    /// Returns the gate of a group of which this node is a member.
+    /// Returns the gate of a group that has a replica on this node.
     pub(super) fn gate(&self, group: &str) -> Option<Gate> {
         lock(&self.state).gates.get(group).map(|gate| gate.gate.clone())
     }
 
-    /// Opens the gate of a group, and lets it campaign for the group's lock.
+    /// Creates the group's gate if necessary and campaigns for the group's lock. Schedules a retry
+    /// on failure.
     fn campaign(self: &Arc<Self>, group: &str) {
         if let Err(error) = self.try_campaign(group) {
             tracing::error!(group, %error, "the gate of a group cannot be opened: tried again");
@@ -571,7 +580,7 @@ impl ShardsCore {
         }
     }
 
-    /// Repeats the campaigns that could not begin.
+    /// Retries the campaigns that failed to start.
     fn campaign_again(self: &Arc<Self>) {
         let now_us = self.now_us();
         let due: Vec<String> = {
@@ -591,7 +600,7 @@ impl ShardsCore {
                 let name = format!("g/{group}");
                 let gate = Gate::open(&self.registry, &self.session, &name, &Config::new())?;
                 let mut state = lock(&self.state);
-                // While no number is free, the gates have those below their count.
+                // If the free list is empty, the gates use exactly the indexes `0..gates.len()`.
                 let number = state.free_numbers.pop().unwrap_or(state.gates.len() as u32);
                 if let Some(publisher) = &mut state.publisher {
                     publisher.set_gate(number, gate.cell())?;
@@ -601,7 +610,7 @@ impl ShardsCore {
                 state.gate_changes += 1;
                 drop(state);
                 if self.closed.load(SeqCst) {
-                    // `end` may have missed it.
+                    // A concurrent `end` may have missed this gate.
                     return gate.close();
                 }
                 gate
@@ -618,8 +627,7 @@ impl ShardsCore {
         gate.campaign(key, self.options.office_ttl(), b"", Arc::new(elected))
     }
 
-    /// Tells the gates of groups that other nodes have these offices. All epochs are stored in one
-    /// commit.
+    /// Notifies gates of epochs held by other nodes. Persists all the epochs in one commit.
     fn observe(&self, observed: &[(Gate, Token, String)]) {
         if observed.is_empty() {
             return;
@@ -642,7 +650,7 @@ impl ShardsCore {
         }
     }
 
-    /// Runs `act` with the gate of a group on a thread of the pool, and answers the call.
+    /// Runs `act` on the group's gate in the worker pool, and queues the result for the driver.
     fn with_gate(
         self: &Arc<Self>,
         call: CallId,
@@ -656,7 +664,7 @@ impl ShardsCore {
         });
     }
 
-    /// Runs a job on a thread of the pool, and answers the call.
+    /// Runs a job in the worker pool, and queues the result for the driver.
     fn run(
         self: &Arc<Self>,
         call: CallId,
@@ -688,7 +696,7 @@ impl ShardsCore {
         self.submit(call, RouteOp::Drive { office: GranterLock { key, term: epoch }, step });
     }
 
-    /// Registers this node under its present session.
+    /// Registers this node under its current session.
     fn join(self: &Arc<Self>, call: CallId, seen: u64, data: KeptData) {
         let ShardOptions { address, labels, weight, room, .. } = self.options.clone();
         let process = self.process;
@@ -696,7 +704,7 @@ impl ShardsCore {
         self.submit(call, op);
     }
 
-    /// Runs an operation of this node's session on the table, and answers the call.
+    /// Submits a table operation under this node's session, and queues the result for the driver.
     fn submit(self: &Arc<Self>, call: CallId, op: RouteOp) {
         let (core, session) = (Arc::downgrade(self), self.session.id());
         let is_join = matches!(op, RouteOp::Join { .. });
@@ -731,7 +739,7 @@ impl ShardsCore {
         self.session.context.tell(Event::ShardMove { id, event, note });
     }
 
-    /// Closes the gates, and ends the calls of the host. Waits for at most `timeout`.
+    /// Closes the gates and stops the worker pool. Waits up to `timeout` for running host calls.
     pub(super) fn end(&self, timeout: Duration) {
         let gates: Vec<Gate> = {
             let state = lock(&self.state);
@@ -748,7 +756,7 @@ impl ShardsCore {
     }
 }
 
-/// Returns the answer to an operation on the table.
+/// Extracts the routing table's result from a ledger response.
 pub(super) fn outcome(answer: Result<Outcome>) -> Result<RouteOutcome> {
     match answer? {
         Outcome::Component(ComponentOutcome::Routes(outcome)) => Ok(outcome),
@@ -756,8 +764,8 @@ pub(super) fn outcome(answer: Result<Outcome>) -> Result<RouteOutcome> {
     }
 }
 
-/// Publishes the state of every shard, as the copy of the table has it. Closes the gates of groups of
-/// which the node `name` is no longer a member.
+/// Publishes every shard's routing entry from the local copy of the table. Then closes the gates of
+/// groups that no longer have a replica on node `name`.
 fn publish(state: &mut ShardsState, name: &str) {
     let Some(publisher) = &mut state.publisher else { return };
     let (table, gates) = (state.driver.table(), &mut state.gates);
@@ -796,7 +804,7 @@ fn publish(state: &mut ShardsState, name: &str) {
     });
 }
 
-/// Calls the host.
+/// Dispatches a driver request to the host.
 fn answer_of(host: &dyn ShardHost, request: HostCall) -> Result<CallAnswer> {
     match request {
         HostCall::Follow { group, leader, address, epoch } => {

@@ -1,5 +1,5 @@
-//! Hints of gossip about the leaders of groups: one that does not answer is masked until there is a
-//! successor. The ledger alone says who leads.
+//! Uses gossip to hide unreachable primaries from routing lookups until failover completes. This is
+//! only a hint: the ledger alone decides which node is primary.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -8,29 +8,29 @@ use crate::base::Token;
 use crate::node::peers::NodePeers;
 use crate::shards::GroupLeader;
 
-/// Latest office of a node, as far as this process knows.
+/// The highest epoch that a node is known to hold in any group.
 struct LatestOffice {
     epoch: Token,
-    /// Time at which this process learnt of the office; 0 if the node may have had it for long, ms.
+    /// When this process learned of the epoch; 0 if the election may have been long ago.
     since_ms: u64,
 }
 
-/// Masks of leaders that do not answer. Without gossip there are none.
+/// Masks primaries that gossip finds unreachable. Without gossip, nothing is masked.
 pub(super) struct LeaderHints {
     peers: Option<Arc<NodePeers>>,
-    /// Longest time for which a leader is masked, ms. A leader that the ledger still names then has
-    /// renewed its lease, and only its datagrams are lost.
+    /// Maximum time for which a primary is masked: twice the lease TTL. A node that is still
+    /// primary after that has renewed its lease, so only its gossip datagrams are being lost.
     limit_ms: u64,
     offices: BTreeMap<String, LatestOffice>,
 }
 
 impl LeaderHints {
-    /// Makes the masks for leaders whose leases last for `lease_ms`.
+    /// Creates the hints for primaries whose lease TTL is `lease_ms`.
     pub(super) fn new(peers: Option<Arc<NodePeers>>, lease_ms: u64) -> LeaderHints {
         LeaderHints { peers, limit_ms: lease_ms.saturating_mul(2), offices: BTreeMap::new() }
     }
 
-    /// Takes the present leaders, by group.
+    /// Records the current primaries, given by group name.
     pub(super) fn follow(&mut self, leaders: &BTreeMap<String, GroupLeader>) {
         let Some(peers) = &self.peers else { return };
         let newest = self.offices.values().map(|office| office.epoch).max();
@@ -51,7 +51,8 @@ impl LeaderHints {
         self.offices = offices;
     }
 
-    /// Returns whether a leader does not answer. It has answered the ledger when it was elected.
+    /// Returns whether a primary is masked as unreachable. An outage that started before its latest
+    /// election is ignored, because winning the election proved that it was alive.
     pub(super) fn masks(&self, node: &str) -> bool {
         let Some(peers) = &self.peers else { return false };
         let elected_ms = self.offices.get(node).map_or(0, |office| office.since_ms);
@@ -60,7 +61,7 @@ impl LeaderHints {
         })
     }
 
-    /// Returns whether peers have a newer table than the one with this revision.
+    /// Returns whether gossip reports a table revision above `rev`.
     pub(super) fn has_newer_table(&self, rev: u64) -> bool {
         self.peers.as_ref().is_some_and(|peers| peers.rev() > rev)
     }

@@ -1,4 +1,5 @@
-//! Gossip between real nodes in one process: hints about leaders, a peer that lies, and lost news.
+//! Gossip tests with real nodes in one process: hints about primaries, a lying peer, and lost
+//! notifications.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::UdpSocket;
@@ -16,17 +17,17 @@ use crate::node::table_feed::query_table;
 use crate::node::{LockOptions, Node};
 use crate::waiting::{LIMIT, scaled_ms, wait_until};
 
-/// Settings with which a peer that is paused for a second is not suspected.
+/// Settings under which a peer that stalls for a second is not suspected.
 const PATIENT: &[(&str, &str)] = &[
     ("gossip_interval_ms", "60000"),
     ("gossip_direct_ms", "29000"),
     ("gossip_suspicion_min_ms", "60000"),
 ];
-/// Settings with which peers notice soon who does not answer.
+/// Settings under which peers quickly detect an unreachable node.
 const QUICK: &[(&str, &str)] =
     &[("gossip_interval_ms", "250"), ("gossip_direct_ms", "100"), ("gossip_indirect_ms", "100")];
 
-/// Host without data.
+/// A host without data.
 struct IdleHost;
 
 impl ShardHost for IdleHost {
@@ -65,11 +66,11 @@ impl ShardHost for IdleHost {
     }
 }
 
-/// The member `m`, its client `s`, which leads the only group, and the client `r`, which looks the
-/// leader up. All take part in gossip.
+/// A cluster of one member, `m`, and two clients: `s` is the primary of the only group, and `r`
+/// looks the primary up. All three gossip.
 struct SmallCluster {
     nodes: BTreeMap<&'static str, Node>,
-    /// Shards of `s` and `r`.
+    /// The `Shards` handles of `s` and `r`.
     server: Shards,
     router: Shards,
     address: String,
@@ -78,9 +79,9 @@ struct SmallCluster {
 }
 
 impl SmallCluster {
-    /// Starts the processes. `port` has to be another one in each test.
+    /// Starts the nodes. Each test must use a different `port`.
     fn new(port: u16, gossip: &'static [(&'static str, &'static str)]) -> SmallCluster {
-        // A loopback address of this process alone, so that its ports are its own.
+        // Derive a loopback address from the PID to avoid port conflicts with other processes.
         let pid = std::process::id();
         let host = format!("127.{}.{}.{}", 80 + (pid >> 16) % 20, (pid >> 8) % 256, pid % 256);
         let address = format!("{host}:{port}");
@@ -91,7 +92,7 @@ impl SmallCluster {
         let nodes: BTreeMap<_, _> = [("m", &member[..]), ("s", &client), ("r", &client)]
             .map(|(name, own)| (name, open(name, own, gossip)))
             .into();
-        // A busy machine may stall a server for longer than an ordinary lease.
+        // A busy machine may stall a server for longer than the default lease TTL.
         let options = ShardOptions { office_ttl_ms: scaled_ms(30_000), ..ShardOptions::default() };
         let server = nodes["s"].shards(Some(Arc::new(IdleHost)), &options).unwrap();
         let router = nodes["r"].shards(None, &options).unwrap();
@@ -117,8 +118,8 @@ impl SmallCluster {
         peers.iter().find(|p| p.node == peer).map_or(("", 0), |p| (p.state, p.incarnation))
     }
 
-    /// Returns everything that gossip must not change: the term, the holders of all locks, and the
-    /// table.
+    /// Returns everything that gossip must not change: the Raft term, all lock holders and the
+    /// routing table.
     fn facts(&self) -> String {
         let engine = &self.nodes["m"].0.context.engine;
         let locks = engine.locks(b"", None, 100).unwrap().into_iter();
@@ -155,7 +156,7 @@ fn rows(node: &Node) -> Vec<RouteRow> {
     }
 }
 
-/// A listed process that has the keys, and claims what a test wants.
+/// A registered peer with valid gossip keys that sends arbitrary claims.
 struct Liar {
     node: Node,
     session: SessionId,
@@ -171,7 +172,7 @@ impl Liar {
         wait_until("the liar is listed", || {
             all.iter().all(|name| cluster.state_of(name, "liar").0 == "alive")
         });
-        // From here on only the test speaks in its name.
+        // Stop the node's own gossip, so that only the test sends messages in its name.
         node.0.core.peers.get().unwrap().close();
         let mut list = HostList::default();
         list.update(&node.0.context.engine).unwrap();
@@ -184,7 +185,7 @@ impl Liar {
         Liar { socket: UdpSocket::bind("127.0.0.1:0").unwrap(), node, session, sealer, addresses }
     }
 
-    /// Tells `to` that a peer is in this state, and that the ledger's table is newer than any.
+    /// Sends `to` a claim that `peer` is in `state` and that the table revision is `u64::MAX`.
     fn claim(&mut self, to: &str, peer: (&str, u64), state: PeerState) {
         let own = ((self.session.0 >> 24) << 20) + 1_000;
         let message = sample_claim(("liar", own), u64::MAX, peer, state);
@@ -221,7 +222,7 @@ fn a_leader_that_is_gone_for_its_peers_is_masked_until_it_is_elected_again() {
     let routes = cluster.server.routes().unwrap();
     drop(wait_until("its office, which is not concerned", || routes.enter(0).ok()));
 
-    // Another group is led by the same node: it has answered the ledger since.
+    // Winning the election of another group proves that the node can reach the ledger.
     wait_until("the order", || {
         cluster
             .router

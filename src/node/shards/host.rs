@@ -1,4 +1,4 @@
-//! Interface to the host that keeps the data of the shards, and its options.
+//! The callbacks that a host database implements to store shards, and validation of its options.
 
 use std::time::Duration;
 
@@ -7,114 +7,122 @@ use crate::ledger::routes::ShardRun;
 use crate::node::options::ttl_ms;
 use crate::shards::{CopyProgress, LoadWeights, NodeLoad, ShardCopy, ShardOptions};
 
-/// Host that keeps the data of shards and replicates them in its groups.
+/// A database that stores shards and replicates them within their groups.
 ///
-/// All calls come on threads `tenure-move`, with no lock of the library held. There is one call at a
-/// time for each move, and one for each group; [`ShardHost::position`] and [`ShardHost::acked`] may
-/// come beside them. [`crate::base::Status::Timeout`] means "not yet": the call comes again. After
-/// any other error it comes again too, and after several of them a move is given up. A call may
-/// come again after a crash, and has to do no harm then.
+/// Callbacks run on the `tenure-move` threads, with no library lock held.
+/// [`super::Shards::answer_reads`] also calls [`ShardHost::position`] on its caller's thread.
+///
+/// Calls are serialized per migration and per group, with two exceptions. [`ShardHost::position`],
+/// [`ShardHost::acked`] and [`ShardHost::drop_shards`] may run concurrently with other calls. A
+/// call that overruns its `timeout` by a second counts as failed, and the next call does not wait
+/// for it.
+///
+/// [`crate::base::Status::Timeout`] means "not yet", and the call is retried. Other errors are
+/// retried too, but repeated errors abort a migration. Callbacks must be idempotent: they may be
+/// retried after a crash.
 pub trait ShardHost: Send + Sync {
-    /// Replicates a group from its leader, and drops what the leader's log lacks. Refuses offices
-    /// below the highest one seen.
+    /// Starts replicating a group from its primary, `leader`, and discards log entries that the
+    /// primary does not have. Must reject an epoch below the highest one seen.
     ///
     /// # Errors
-    /// As the host decides.
+    /// Any error; the call is retried.
     fn follow(&self, group: &str, leader: &str, address: &str, epoch: u64) -> Result<()>;
 
-    /// Prepares to lead: applies everything that was received, and returns once all members of
-    /// [`super::Shards::acks`] have confirmed it. The gate opens then.
+    /// Prepares this replica to become primary. Applies all received log entries, and returns once
+    /// every replica in [`super::Shards::acks`] has acknowledged them. The group's gate then opens.
     ///
     /// # Errors
-    /// As the host decides. With any error but `Timeout` another member is elected.
+    /// `Timeout` if not ready yet; the call is retried. Any other error gives up the lease, so that
+    /// another replica can be elected.
     fn lead(&self, group: &str, epoch: u64, timeout: Duration) -> Result<()>;
 
-    /// Returns the last position of this leader's log. Positions never decrease.
+    /// Returns the last position in this primary's log. Positions must never decrease.
     ///
     /// # Errors
-    /// As the host decides.
+    /// Defined by the host.
     fn position(&self, group: &str) -> Result<u64>;
 
-    /// Returns the position up to which a member has confirmed this leader's log over its present
-    /// connection; 0 for a member that is not connected, or that is silent.
+    /// Returns the position up to which a replica has acknowledged this primary's log on its
+    /// current connection; 0 if the replica is disconnected or unresponsive.
     ///
     /// # Errors
-    /// As the host decides.
+    /// Any error is treated as position 0.
     fn acked(&self, group: &str, node: &str) -> Result<u64>;
 
-    /// Begins to send the shards to the target, or resumes: all data, and then what is written.
-    /// They replace what an earlier move may have left there.
+    /// Starts or resumes copying shards to the target: first the existing data, then new writes.
+    /// The copy replaces any data that an earlier migration left on the target.
     ///
     /// # Errors
-    /// As the host decides.
+    /// Defined by the host.
     fn copy_begin(&self, copy: &ShardCopy) -> Result<()>;
 
     /// Returns the progress of a copy.
     ///
     /// # Errors
-    /// As the host decides.
+    /// Defined by the host.
     fn copy_poll(&self, copy: &ShardCopy) -> Result<CopyProgress>;
 
-    /// Returns once the target has everything up to `position`, on all members that have to confirm
-    /// its writes. Nobody writes these shards meanwhile.
+    /// Waits until the target has all writes up to `position`, on every replica that must
+    /// acknowledge the target's writes. The shards are fenced during this call.
     ///
     /// # Errors
-    /// As the host decides.
+    /// Any error abandons this cutover attempt.
     fn copy_finish(&self, copy: &ShardCopy, position: u64, timeout: Duration) -> Result<()>;
 
-    /// Lets go of what a copy uses here. Called once for each copy that has begun, also after its
-    /// shards went to the target, whose data stay as they are.
+    /// Releases the source's resources for a copy. Called when a started copy is no longer needed,
+    /// including after a successful cutover, so it must not delete data on the target.
     ///
     /// # Errors
-    /// As the host decides.
+    /// Any error; the call is retried.
     fn copy_cancel(&self, copy: &ShardCopy) -> Result<()>;
 
-    /// Runs the requests again that met a frozen shard. Called at every member of the source's group. Each finds the shard open, away, or frozen
-    /// once more.
+    /// Retries the requests that were parked because these shards were frozen. Called on every
+    /// replica of the source group. A retried request may find its shard open, owned by another
+    /// group, or frozen again.
     ///
     /// # Errors
-    /// As the host decides.
+    /// Any error; the call is retried.
     fn unpark(&self, shards: &[ShardRun]) -> Result<()>;
 
-    /// Deletes the data of shards that the group does not own. What a move with a number above
-    /// `upto` has brought stays.
+    /// Deletes the data of shards that the group does not own. Must keep data copied by a migration
+    /// whose ID is above `upto`.
     ///
     /// # Errors
-    /// As the host decides.
+    /// Any error; the call is retried.
     fn drop_shards(&self, group: &str, shards: &[ShardRun], upto: u64) -> Result<()>;
 
-    /// Deletes all data of a group of which this node is no longer a member.
+    /// Deletes all data of a group that no longer has a replica on this node.
     ///
     /// # Errors
-    /// As the host decides.
+    /// Any error; the call is retried.
     fn drop_group(&self, group: &str) -> Result<()>;
 
-    /// Returns the load of this node, by which shards are spread; `None` if it is not known. Called
-    /// each [`ShardOptions::balance_ms`], beside other calls.
+    /// Returns this node's load for the rebalancer; `None` if unknown. Called every
+    /// [`ShardOptions::balance_ms`], concurrently with other calls.
     ///
     /// # Errors
-    /// As the host decides. The load reported before stays.
+    /// After any error, the previous load report remains in effect.
     fn load(&self) -> Result<Option<NodeLoad>> {
         Ok(None)
     }
 }
 
 impl ShardOptions {
-    /// Reads options from a JSON object. Missing fields have their defaults, and empty text stands
-    /// for no fields.
+    /// Parses options from a JSON object. Missing fields take their defaults, and empty input is
+    /// treated as an empty object.
     ///
     /// # Errors
-    /// [`crate::base::Status::InvalidArgument`] with the field at fault.
+    /// [`crate::base::Status::InvalidArgument`], naming the invalid field.
     pub fn from_json(text: &str) -> Result<ShardOptions> {
         let options: ShardOptions = json::parse_options("options", text)?;
         options.check()?;
         Ok(options)
     }
 
-    /// Checks the ranges of the options.
+    /// Checks that the options are in range.
     ///
     /// # Errors
-    /// [`crate::base::Status::InvalidArgument`] with the field at fault.
+    /// [`crate::base::Status::InvalidArgument`], naming the invalid field.
     pub(super) fn check(&self) -> Result<()> {
         ttl_ms(self.office_ttl()).map_err(|e| Error::invalid("office_ttl_ms", e.message()))?;
         let zero = [

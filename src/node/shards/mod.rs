@@ -1,5 +1,5 @@
-//! Shards of a node: its part in the groups that keep them, and orders to change groups, shards and
-//! nodes.
+//! The node's sharding API: hosting replicas, routing requests, and administrative commands for
+//! groups, shards and nodes.
 
 mod answers;
 mod balance;
@@ -43,26 +43,26 @@ use crate::ledger::routes::{
 };
 use crate::shards::BalancePlan;
 
-/// Duration up to which a round of the thread is short.
+/// Rounds up to this duration are not followed by a pause.
 const SHORT_ROUND: Duration = Duration::from_millis(5);
-/// Longest pause after a longer round.
+/// Maximum pause after a longer round.
 const LONGEST_REST: Duration = Duration::from_millis(20);
 
-/// Place to which requests for a shard go.
+/// The destination of requests for a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardLocation {
     /// The group that owns the shard.
     pub group: String,
-    /// Its leader.
+    /// The group's primary.
     pub node: String,
-    /// Address at which clients of the host reach the leader.
+    /// Address at which the host's clients reach the primary.
     pub address: String,
-    /// Office of the leader.
+    /// The primary's epoch.
     pub epoch: u64,
 }
 
-/// Shards of a node. Clones are the same; any thread may use it. Dropping the last clone closes it
-/// without waiting.
+/// A handle to the node's shards. Clones share the same state and may be used from any thread.
+/// Dropping the last clone closes the handle without waiting.
 #[derive(Clone)]
 pub struct Shards(Arc<OpenShards>);
 
@@ -79,12 +79,12 @@ impl std::fmt::Debug for Shards {
 }
 
 impl Node {
-    /// Opens the shards of this node. With a host it can be a member of groups, and keeps their
-    /// data; without one it only reads the table and gives orders.
+    /// Opens the node's shards. With a host, the node can store replicas. Without one, it can only
+    /// read the routing table and execute commands.
     ///
     /// # Errors
-    /// [`Status::Misuse`] while the node has a host already, and over a lock service;
-    /// [`Status::InvalidArgument`] for the options; [`Status::Io`] when the system gives no thread.
+    /// [`Status::Misuse`] if the node already has a shard host or runs on a lock service;
+    /// [`Status::InvalidArgument`] for invalid options; [`Status::Io`] if no thread can be spawned.
     pub fn shards(
         &self,
         host: Option<Arc<dyn ShardHost>>,
@@ -120,7 +120,8 @@ impl Node {
     }
 }
 
-/// Body of the thread. It holds the core only while it works.
+/// Main loop of the `tenure-shards` thread. Holds a strong reference to the core only during a
+/// round.
 fn turn(core: &Weak<ShardsCore>, wake: &WakeSignal) {
     loop {
         let (next, took) = {
@@ -132,7 +133,8 @@ fn turn(core: &Weak<ShardsCore>, wake: &WakeSignal) {
             let next = core.round();
             (next, Duration::from_micros(core.now_us().saturating_sub(begin_us)))
         };
-        // With many groups a round takes long. All that changes meanwhile is left to one round.
+        // Rounds are expensive with many groups. Pause, so that the next round batches more
+        // changes.
         std::thread::sleep(took.saturating_sub(SHORT_ROUND).min(LONGEST_REST));
         if !wake.wait(next) {
             return;
@@ -141,23 +143,23 @@ fn turn(core: &Weak<ShardsCore>, wake: &WakeSignal) {
 }
 
 impl Shards {
-    /// Returns the words by which writers find their gates. They stay readable for the life of the
-    /// process.
+    /// Returns the lock-free routing table through which writers find a shard's gate. It stays
+    /// readable for the lifetime of the process.
     ///
     /// # Errors
-    /// [`Status::Misuse`] without a host.
+    /// [`Status::Misuse`] if the shards were opened without a host.
     pub fn routes(&self) -> Result<RouteRef> {
         let none = || Error::new(Status::Misuse, "these shards were opened without a host");
         self.0.core.routes().ok_or_else(none)
     }
 
-    /// Executes a command. Returns the ID of the migration that it has started, or 0 if the command
-    /// is complete.
+    /// Executes a command. Returns the ID of the migration that it started, or 0 if the command is
+    /// complete.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for the order, [`Status::Unsafe`] with all that depends on what
-    /// would be taken away, [`Status::Held`] with the move that is in the way,
-    /// [`Status::Conflict`] if a row has changed since the order's `rev`.
+    /// [`Status::InvalidArgument`] for an invalid command; [`Status::Unsafe`] if the command would
+    /// endanger a group, with the reasons; [`Status::Held`], naming a conflicting migration;
+    /// [`Status::Conflict`] if a row has changed since the command's `revision`.
     pub fn execute(&self, command: ShardCommand) -> Result<u64> {
         check_may_block()?;
         let core = &self.0.core;
@@ -168,7 +170,7 @@ impl Shards {
         match core.execute(SessionId(0), op)? {
             RouteOutcome::Moving { id } => Ok(id),
             RouteOutcome::Done { rev } => {
-                // The caller sees its order in the next answer.
+                // Read-your-writes: wait until the local copy of the table includes the change.
                 let seen =
                     |state: &core::ShardsState| (state.view().table.rev >= rev).then_some(());
                 core.wait_for(core.session.request_timeout(), seen)?;
@@ -183,7 +185,7 @@ impl Shards {
         }
     }
 
-    /// Returns the groups that forbid an order, with the reasons.
+    /// Describes each group that a rejected command would leave with too few nodes.
     fn objections(&self, why: RouteObjection, order: RouteOrder) -> Result<Vec<String>> {
         if !matches!(why, RouteObjection::TooFewNodes { .. }) {
             return Ok(Vec::new());
@@ -224,11 +226,12 @@ impl Shards {
         Ok(ShardPlan { rejections, ..ShardPlan::default() })
     }
 
-    /// Waits until a move has ended, as this node sees it.
+    /// Waits until this node sees a migration finish.
     ///
     /// # Errors
-    /// [`Status::Cancelled`] with the reason for which it was undone; [`Status::Timeout`] with its
-    /// step; [`Status::InvalidArgument`] if there was no such move lately.
+    /// [`Status::Cancelled`] with the reason if the migration was aborted; [`Status::Timeout`] with
+    /// its current step; [`Status::InvalidArgument`] if it is neither in progress nor in the recent
+    /// history.
     pub fn wait(&self, id: u64, timeout: Duration) -> Result<()> {
         check_may_block()?;
         if id == 0 {
@@ -258,10 +261,11 @@ impl Shards {
         }
     }
 
-    /// Waits until a node that is drained leads nothing, or one that leaves has gone.
+    /// Waits until a draining node is no longer the primary of any group, or until a node's
+    /// decommission is complete.
     ///
     /// # Errors
-    /// [`Status::Timeout`] with each group that is left, and the reason.
+    /// [`Status::Timeout`], listing each remaining group and the reason.
     pub fn wait_node(&self, node: &str, timeout: Duration) -> Result<()> {
         check_may_block()?;
         let settled = |state: &core::ShardsState| has_settled(&state.view(), node).then_some(());
@@ -271,7 +275,7 @@ impl Shards {
         }
     }
 
-    /// Returns the error for something that has not ended in time, with the reasons.
+    /// Returns a timeout error that explains what the operation is waiting for.
     fn late(&self, what: &str, name: &str, id: u64) -> Result<Error> {
         let reasons = self.0.core.look(|state| {
             let view = state.view();
@@ -281,12 +285,14 @@ impl Shards {
         Ok(Error::new(Status::Timeout, format!("{what} is not done: {}", reasons.join("; "))))
     }
 
-    /// Answers a question in JSON: `ranges`, `route` (of the shard `number`), `groups`, `nodes`,
-    /// `moves`, `why` something does not go on (`name` is a group or a node, `number` a move), or the
-    /// `plan` of [`Shards::plan`] (`name` is the command in JSON, or empty).
+    /// Runs a query and returns JSON. `what` is one of:
+    /// - `ranges`, `groups`, `nodes` or `moves`: the contents of the routing table.
+    /// - `route`: the route of the shard `number`.
+    /// - `why`: what blocks the group or node `name`, or the migration `number`.
+    /// - `plan`: the result of [`Shards::plan`] for the JSON command in `name`, which may be empty.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for the question, and the errors common to all calls.
+    /// [`Status::InvalidArgument`] for an invalid query, and the errors common to all calls.
     pub fn ask(&self, what: &str, name: &str, number: u64) -> Result<String> {
         if what == "plan" {
             let command = (!name.is_empty()).then(|| ShardCommand::from_json(name)).transpose()?;
@@ -295,11 +301,12 @@ impl Shards {
         self.0.core.look(|state| state.view().answer(what, name, number))?.map(|v| v.to_string())
     }
 
-    /// Returns the place to which requests for a shard go.
+    /// Returns the destination of requests for a shard.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for the shard; [`Status::Unavailable`] while no group has it, the
-    /// group has no leader, or the leader does not answer this process by gossip.
+    /// [`Status::InvalidArgument`] if the shard does not exist; [`Status::Unavailable`] if it is
+    /// unassigned, its group has no primary, or gossip finds the primary unreachable from this
+    /// process.
     pub fn location(&self, shard: u32) -> Result<ShardLocation> {
         self.0.core.look(|state| {
             let view = state.view();
@@ -329,13 +336,14 @@ impl Shards {
         })?
     }
 
-    /// Returns the members that have to confirm a write to a group that this node leads. Read it
-    /// once the write has a position in the log, and again until all of them have confirmed it: a
-    /// member that does not answer is excluded.
+    /// Returns the replicas that must acknowledge a write to a group whose primary is this node.
+    ///
+    /// Call this after the write has a log position. Call it again while waiting for
+    /// acknowledgements, because an unresponsive replica is eventually removed from the set.
     ///
     /// # Errors
-    /// [`Status::Unavailable`] while too few members are in sync: nothing may be acknowledged. The
-    /// same if this node is no member of the group.
+    /// [`Status::Unavailable`] if too few replicas are in sync or this node has no replica of the
+    /// group. The write must not be acknowledged then.
     pub fn acks(&self, group: &str) -> Result<Arc<Vec<String>>> {
         let none = || {
             let text = format!("too few members of group {group} are in sync here");
@@ -344,29 +352,31 @@ impl Shards {
         self.0.core.ack_set(group).ok_or_else(none)
     }
 
-    /// Returns the gate of a group, for the host's own writes: those that belong to no shard which
-    /// the group owns, such as a copy that arrives or data that are deleted.
+    /// Returns a group's gate, for internal writes that do not belong to a shard that the group
+    /// owns, such as storing an incoming copy or deleting data.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] if this node is no member of the group.
+    /// [`Status::InvalidArgument`] if this node has no replica of the group.
     pub fn gate(&self, group: &str) -> Result<GateRef> {
         self.0.core.gate(group).map(|gate| gate.cell()).ok_or_else(|| no_member(group))
     }
 
-    /// Checks that data of a move may be written at the target, for the leader of the source with
-    /// the office `epoch`. Call it for each batch, under a lock that covers the write of the batch
-    /// too, and [`ShardHost::drop_shards`].
+    /// Checks, on the target of migration `id`, that data sent by the source primary with `epoch`
+    /// may be written.
+    ///
+    /// Call this for each batch of copied data. Hold one lock across both the check and the write,
+    /// and take the same lock in [`ShardHost::drop_shards`].
     ///
     /// # Errors
-    /// [`Status::Fenced`] for a former leader, and for a move that has ended or is past its cut;
-    /// [`Status::Timeout`] if this node has not seen the order yet: try again.
+    /// [`Status::Fenced`] if the sender has been deposed, or the migration has cut over or
+    /// finished; [`Status::Timeout`] if this node has not seen the migration yet, in which case
+    /// retry.
     pub fn may_copy(&self, id: u64, epoch: u64) -> Result<()> {
         self.0.core.may_copy(id, Token(epoch))
     }
 
-    /// Closes the shards: the gates of all groups close, and their offices are given back once the
-    /// last write has ended. Waits for calls of the host for at most `timeout`. Closing twice is no
-    /// error.
+    /// Closes the gates of all groups. Each lease is released once its last write in flight has
+    /// finished. Waits up to `timeout` for running host callbacks. Idempotent.
     ///
     /// # Errors
     /// [`Status::WouldDeadlock`] inside a callback.
@@ -376,7 +386,7 @@ impl Shards {
         Ok(())
     }
 
-    /// As [`Node::poison`], for the node of these shards.
+    /// Calls [`Node::poison`] on the node that owns these shards.
     pub fn poison_node(&self, why: &str) {
         self.0.core.session.poison_node(why);
     }
@@ -389,14 +399,14 @@ fn no_member(group: &str) -> Error {
 impl OpenShards {
     fn end(&self, timeout: Duration) {
         let context = &self.core.session.context;
-        // A forked child has none of the threads, and their locks may be taken for ever.
+        // A forked child has none of the threads, and their mutexes may stay locked forever.
         if context.forked() || self.core.closed.swap(true, SeqCst) {
             return;
         }
         let deadline = Deadline::after(timeout);
         self.core.wake.stop();
         let thread = lock(&self.thread).take();
-        // A thread that still waits for the ledger ends by itself.
+        // If the thread is still waiting for the ledger at the deadline, it exits on its own later.
         deadline.wait_for_thread(thread);
         self.core.end(deadline.left());
         if self.core.host().is_some() {

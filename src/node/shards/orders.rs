@@ -10,7 +10,7 @@ pub(super) fn no_group(name: &str, table: &RouteTable) -> Error {
     Error::invalid("group", format_args!("there is none called {name:?}{hint}"))
 }
 
-/// Returns the names of nodes in an order that the table does not have, or all of them if it has all.
+/// Lists the command's nodes that are not registered, or all its nodes if none is missing.
 fn missing_nodes(order: &RouteOrder, table: &RouteTable) -> String {
     let named: Vec<&str> = match order {
         RouteOrder::Group(group) => group.members.iter().map(String::as_str).collect(),
@@ -29,7 +29,7 @@ fn missing_nodes(order: &RouteOrder, table: &RouteTable) -> String {
     if missing.is_empty() { named } else { missing }.join(" or ") + &hint
 }
 
-/// Returns the name of the group that an order needs.
+/// Returns the name of the existing group that a command refers to.
 fn named_group(order: &RouteOrder) -> Option<&str> {
     match order {
         RouteOrder::Dissolve(group)
@@ -42,8 +42,8 @@ fn named_group(order: &RouteOrder) -> Option<&str> {
     }
 }
 
-/// Returns the error for an order that was refused, or for another operation. `texts` names what
-/// depends on it.
+/// Converts a rejection into an error. `order` is the rejected command, if the operation was a
+/// command. `texts` describes the groups that it would leave with too few nodes.
 pub(super) fn refused(
     why: RouteObjection,
     order: Option<&RouteOrder>,

@@ -1,5 +1,5 @@
-//! Reads at members that do not lead a group. The host carries questions and answers over its own
-//! replication links.
+//! The API for reads on replicas. `shards::reads` describes the protocol. The host carries the
+//! read-index requests and responses over its own replication connections.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,53 +13,53 @@ use crate::base::{Error, Result, Status};
 use crate::ledger::routes::MoveStep;
 use crate::shards::{ReadDecision, ReadLevel, ReadPoints};
 
-/// Most bytes of a question or an answer.
+/// Maximum size of a request or response, in bytes.
 const MESSAGE_MAX: usize = 4 << 20;
-/// Longest time that a leader waits for the writes in flight before it closes a time.
+/// Maximum time that a primary waits for writes in flight to establish a closed timestamp.
 const CLOSING: Duration = Duration::from_millis(100);
 
-/// Question of a member to a leader.
+/// Read-index request from a replica to a primary.
 #[derive(Debug, Encode, Decode)]
 struct ReadQuestion {
-    /// Time of the question, by the member's clock, us.
+    /// Send time on the replica's monotonic clock.
     asked_us: u64,
-    /// Numbers of the groups.
+    /// Group IDs.
     groups: Vec<u32>,
 }
 
-/// State of one group at its leader.
+/// The primary's log position and closed timestamp for one group.
 #[derive(Debug, Encode, Decode)]
 struct ReadState {
     group: u32,
     position: u64,
-    /// Time up to which no write is in flight, UTC ms; 0 for none.
+    /// Closed timestamp: all writes that started before it have finished. UTC ms; 0 if none.
     closed_ms: u64,
 }
 
-/// Answer of a leader.
+/// Read-index response from a primary.
 #[derive(Debug, Encode, Decode)]
 struct ReadAnswer {
-    /// As in the question.
+    /// Echoed from the request.
     asked_us: u64,
-    /// Revision of the leader's table.
+    /// Revision of the primary's copy of the routing table.
     rev: u64,
     groups: Vec<ReadState>,
 }
 
-/// Knowledge of a member about its leaders' logs.
+/// What a replica has learned from its primaries' read-index responses.
 #[derive(Debug, Default)]
 pub(super) struct FollowerReads {
     points: ReadPoints,
-    /// Closed times by group, UTC ms.
+    /// Closed timestamps by group ID, in UTC ms.
     closed_ms: BTreeMap<u32, u64>,
 }
 
-/// A read that has begun.
+/// A read in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadTicket {
-    /// Time of the beginning, by this node's clock, us.
+    /// Start time on this node's monotonic clock, in microseconds.
     pub began_us: u64,
-    /// Consistency of the read.
+    /// Consistency level.
     pub level: ReadLevel,
 }
 
@@ -68,16 +68,17 @@ impl Shards {
         self.0.core.session.context.clock.monotonic_ns() / 1_000
     }
 
-    /// Begins a read with the consistency `strong`, `bounded_staleness:<seconds>` or `eventual`.
+    /// Starts a read at the consistency level `strong`, `bounded_staleness:<seconds>` or
+    /// `eventual`.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] with any other value.
+    /// [`Status::InvalidArgument`] for any other level.
     pub fn begin_read(&self, level: &str) -> Result<ReadTicket> {
         Ok(ReadTicket { level: ReadLevel::parse(level)?, began_us: self.now_us() })
     }
 
-    /// Decides whether this member may answer a read of a shard. `applied` is the position up to
-    /// which it has applied the leader's log.
+    /// Decides whether this replica may serve a read of a shard. `applied` is the position up to
+    /// which it has applied the primary's log.
     ///
     /// # Errors
     /// The errors common to all calls.
@@ -97,9 +98,10 @@ impl Shards {
         Ok(reads.points.decide(group, read.level, times, applied, rev))
     }
 
-    /// Returns a question to the leader `peer` about the groups that this node replicates from it.
-    /// Send it each 200 ms, and once more for a strong read that has to ask. Empty if there are no
-    /// such groups.
+    /// Builds a read-index request for all groups that this node replicates from the primary
+    /// `peer`. Returns no bytes if there are no such groups.
+    ///
+    /// Send a request every 200 ms, and an extra one when a strong read gets [`ReadDecision::Ask`].
     ///
     /// # Errors
     /// The errors common to all calls.
@@ -119,11 +121,11 @@ impl Shards {
         codec::encode(EnvelopeKind::ShardReads, &ReadQuestion { asked_us, groups })
     }
 
-    /// Answers a question of [`Shards::ask_reads`] at the leader. Calls the host for the positions.
-    /// Groups that this node does not lead are left out.
+    /// On the primary, builds the response to a request from [`Shards::ask_reads`]. Calls the host
+    /// for the log positions. Omits groups whose primary is not this node.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for bytes that are no question; errors of the host.
+    /// [`Status::InvalidArgument`] for a malformed request; any error from the host.
     pub fn answer_reads(&self, question: &[u8]) -> Result<Vec<u8>> {
         let ReadQuestion { asked_us, groups } = read(question)?;
         let core = &self.0.core;
@@ -139,20 +141,21 @@ impl Shards {
             let now_ms = core.session.context.clock.realtime_ns() / NS_PER_MS;
             let closed_ms = gate.grace(CLOSING).map_or(0, |()| now_ms);
             let position = host.position(&name)?;
-            // The office was held all the time, so no other leader has acknowledged anything.
+            // The lease was held throughout, so no other primary has acknowledged a write.
             if gate.check().is_ok() {
                 states.push(ReadState { group, position, closed_ms });
             }
         }
-        // Read after the positions: a shard that was handed over before has its fence in the table.
+        // Read the revision after the positions, so that it includes the fence of any shard that
+        // migrated away before them.
         let rev = core.look(|state| state.view().table.rev)?;
         codec::encode(EnvelopeKind::ShardReads, &ReadAnswer { asked_us, rev, groups: states })
     }
 
-    /// Takes the answer of a leader.
+    /// Records a primary's read-index response.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for bytes that are no answer.
+    /// [`Status::InvalidArgument`] for a malformed response.
     pub fn hear_reads(&self, answer: &[u8]) -> Result<()> {
         let ReadAnswer { asked_us, rev, groups } = read(answer)?;
         let mut reads = lock(&self.0.reads);
@@ -164,11 +167,11 @@ impl Shards {
         Ok(())
     }
 
-    /// Returns the time up to which a group has no write in flight, UTC ms by the leader's clock, for
-    /// hosts with versioned data; 0 if none is known.
+    /// Returns a group's closed timestamp, for hosts with multi-version storage: all writes that
+    /// started before it have finished. It is in UTC ms on the primary's clock; 0 if none is known.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] if there is no such group.
+    /// [`Status::InvalidArgument`] if the group does not exist.
     pub fn closed_time(&self, group: &str) -> Result<u64> {
         let number = self.0.core.look(|state| {
             let table = state.view().table;
