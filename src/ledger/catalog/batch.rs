@@ -1,5 +1,5 @@
-//! Judgement of a batch. Its steps change the table one after the other; if one is refused, all are
-//! undone.
+//! Atomic execution of a batch. Each step is validated and applied to the table in turn. If a step
+//! is rejected, an undo log rolls back the earlier steps.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,38 +14,37 @@ use crate::base::mutant::mutant;
 
 type StepResult = Result<(), CatalogObjection>;
 
-/// A batch on its way through the table.
+/// A batch that is being executed.
 pub(super) struct BatchChange<'a> {
     pub(super) table: &'a mut CatalogTable,
-    /// Changes as they were before the batch.
+    /// The changes that had not converged before this batch.
     pub(super) unsettled: &'a UnsettledChanges,
-    /// The living hosts.
+    /// The live hosts.
     pub(super) hosts: &'a [&'a CatalogHost],
-    /// Schema version that the batch makes if it has an effect.
+    /// Schema version that the batch creates if it has any effect.
     pub(super) version: u64,
-    /// Number of the object that was created last.
+    /// Highest object ID issued so far.
     pub(super) last_id: u64,
     pub(super) effects: BatchEffects,
-    /// Judge of the orchestrator's schedules, if the batch changes some.
+    /// Validates the steps that change schedules; `None` if the batch has none.
     pub(super) schedules: Option<ScheduleJudge<'a>>,
-    /// Objects as they were, in the order of their changes.
+    /// Undo log: the ID and before-image of each modified object, in modification order.
     pub(super) undo: Vec<(u64, Option<Arc<CatalogObject>>)>,
 }
 
-/// Effects of a batch.
 #[derive(Default)]
 pub(super) struct BatchEffects {
     pub(super) objects: Vec<CatalogEffect>,
-    /// New versions of the changed families.
+    /// New version of each changed family, by family ID.
     families: BTreeMap<u64, u64>,
-    /// Names that were given up, each with the family of its object.
+    /// Names freed by a drop or rename, each with the ID of the object's family.
     pub(super) former_names: Vec<(ObjectName, u64)>,
-    /// Indexes of the steps that change schedules. They are carried out once all are judged.
+    /// Indexes of the steps that change schedules. The undo log does not cover schedules, so these
+    /// steps run only after all steps have been validated.
     pub(super) schedules: Vec<u32>,
 }
 
 impl BatchEffects {
-    /// Returns the new versions of the changed families.
     pub(super) fn families(&self) -> Vec<FamilyVersion> {
         let versions = self.families.iter();
         versions
@@ -55,10 +54,10 @@ impl BatchEffects {
 }
 
 impl<'a> BatchChange<'a> {
-    /// Carries out the step with the index `at`.
+    /// Executes the step at index `at`.
     ///
     /// # Errors
-    /// The objection to it.
+    /// The reason for rejecting the step.
     pub(super) fn step(&mut self, at: u32, step: &'a CatalogStep) -> StepResult {
         match step {
             CatalogStep::Create { name, parent, payload, if_not_exists } => {
@@ -108,7 +107,7 @@ impl<'a> BatchChange<'a> {
         }
     }
 
-    /// Undoes all steps.
+    /// Rolls back all executed steps.
     pub(super) fn undo(self) {
         for (id, before) in self.undo.into_iter().rev() {
             match before {
@@ -208,7 +207,8 @@ impl<'a> BatchChange<'a> {
         Ok(())
     }
 
-    /// Returns the number of the only object without a parent that a name can mean.
+    /// Resolves a parent name to the ID of a root object. An empty kind matches any kind, but the
+    /// match must be unique.
     fn parent(&self, name: &ObjectName) -> Result<u64, CatalogObjection> {
         if !name.kind.is_empty() {
             let parent = self.table.find(name).ok_or(CatalogObjection::NoParent)?;
@@ -226,7 +226,7 @@ impl<'a> BatchChange<'a> {
         }
     }
 
-    /// Checks that no host may still use a former object of this name.
+    /// Rejects a name whose previous object may still be in use on some host.
     fn take_name(&self, name: &ObjectName) -> StepResult {
         match self.unsettled.takes(name) {
             Some(family) if !mutant!("change-without-wait") => {
@@ -243,12 +243,13 @@ impl<'a> BatchChange<'a> {
         Ok(())
     }
 
-    /// Returns the version that an object had before the batch.
+    /// Returns the version that the object had before this batch.
     fn version_before(&self, object: &CatalogObject) -> u64 {
         object.version - u64::from(object.changed == self.version)
     }
 
-    /// Returns an object in its next version. A batch raises the version once.
+    /// Returns the object at its next version. A batch increments the version only once, however
+    /// many of its steps modify the object.
     fn next(&self, object: &CatalogObject) -> CatalogObject {
         let version = self.version_before(object) + 1;
         CatalogObject { version, changed: self.version, ..object.clone() }
@@ -265,7 +266,7 @@ impl<'a> BatchChange<'a> {
         self.undo.push((id, before));
     }
 
-    /// Raises the version of a family, unless this batch has done so.
+    /// Increments the version of a family, unless this batch already has.
     fn raise(&mut self, family: u64) {
         let Some(root) = self.table.get(family).cloned() else { return };
         if root.changed != self.version {
@@ -276,7 +277,6 @@ impl<'a> BatchChange<'a> {
     }
 }
 
-/// Returns the objection unless it is allowed.
 fn allow(is_allowed: bool, why: CatalogObjection) -> StepResult {
     if is_allowed { Ok(()) } else { Err(why) }
 }

@@ -1,4 +1,4 @@
-//! Bounds of the catalog's operations.
+//! Size and format validation of catalog operations.
 
 use super::super::bounds::{bytes, count};
 use super::super::component::Component;
@@ -25,7 +25,7 @@ fn check_name(field: &str, name: &str) -> Result<()> {
     if name.is_empty() { Err(Error::invalid(field, "empty")) } else { Ok(()) }
 }
 
-/// Checks that a step for a schedule has an operation on the schedule that it names.
+/// Checks that a schedule step defines or removes the schedule that it names.
 fn check_schedule(name: &ObjectName, op: &OrchOp) -> Result<()> {
     let id = match op {
         OrchOp::Define { schedule, .. } => &schedule.id,
@@ -67,10 +67,10 @@ fn check_step(step: &CatalogStep) -> Result<()> {
     }
 }
 
-/// Checks the fields of an operation.
+/// Validates the fields of an operation.
 ///
 /// # Errors
-/// [`crate::base::Status::InvalidArgument`] with the name of the field and its bound.
+/// [`crate::base::Status::InvalidArgument`], naming the field and its limit.
 pub(super) fn check(op: &CatalogOp) -> Result<()> {
     match op {
         CatalogOp::Open { kinds, .. } => {

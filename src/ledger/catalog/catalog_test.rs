@@ -1,4 +1,4 @@
-//! Tests of the catalog: through the ledger, and against a naive model.
+//! Catalog tests: scenarios run through the ledger, and a comparison with a naive model.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,14 +15,14 @@ use crate::ledger::{
     Outcome, Params, Query, QueryResult, Request, Restore, Stamp,
 };
 
-/// A ledger with some hosts of the catalog.
+/// A ledger with registered catalog hosts.
 struct CatalogLedger {
     ledger: Ledger,
     ticks_ms: u64,
     sessions: BTreeMap<String, SessionId>,
-    /// Registrations of the hosts.
+    /// Registration number of each host.
     opened: BTreeMap<String, u64>,
-    /// Number of the last registration or report.
+    /// Sequence number of the last registration or report.
     number: u64,
 }
 
@@ -55,7 +55,7 @@ impl CatalogLedger {
         }
     }
 
-    /// Opens a session, and registers its process as a host at this position.
+    /// Opens a session and registers a host at `position`.
     fn open(
         &mut self,
         name: &str,
@@ -75,7 +75,7 @@ impl CatalogLedger {
         )
     }
 
-    /// Opens a host that has everything.
+    /// Registers a host and reports that it is up to date.
     fn start(&mut self, name: &str, kinds: &[&str]) {
         let opened = self.open(name, kinds, None);
         let CatalogOutcome::Opened { version, reset: true } = opened else { panic!("{opened:?}") };
@@ -129,7 +129,7 @@ impl CatalogLedger {
         Some((object.version, object.payload.to_vec()))
     }
 
-    /// Restores the ledger from its snapshot.
+    /// Replaces the ledger with a copy restored from its snapshot.
     fn restore(&mut self) {
         let (mut restore, hash) = (Restore::new(), self.ledger.state_hash().unwrap());
         self.ledger.snapshot(&mut |part| restore.push(part)).unwrap();
@@ -137,7 +137,7 @@ impl CatalogLedger {
         assert_eq!(self.ledger.state_hash().unwrap(), hash);
     }
 
-    /// Lets the time of a session pass. Those of `alive` are renewed.
+    /// Advances the clock past the session TTL, renewing only the sessions in `alive`.
     fn pass(&mut self, alive: &[&str]) {
         for _ in 0..4 {
             self.ticks_ms += 2_000;
@@ -297,7 +297,7 @@ fn dropped_name_is_taken_until_settled() {
     c.commit(&[rename("collection", "a", "b")]).unwrap();
     assert_eq!(c.commit(&[old]), Err(CatalogObjection::NameTaken { family: 2 }));
     c.seen("h", 4, &[]);
-    // A batch may give a name to another object at once. It is free for the next one later.
+    // A batch may drop a name and reuse it. A later batch must wait for that change to converge.
     let replace = [discard("collection", "b"), create("collection", "b", b"new")];
     assert_eq!(c.commit(&replace), Ok(5));
     c.seen("h", 5, &[(2, 2)]);
@@ -350,7 +350,7 @@ fn a_dead_host_delays_a_change_by_its_ttl() {
     c.pass(&["a"]);
     assert!(c.waits_for(1).is_empty());
     c.commit(&steps).unwrap();
-    // A report that arrives late has no effect, and a closed host does not come back.
+    // A stale report is ignored, and a stale `Open` does not revive a closed host.
     c.seen("a", 2, &[]);
     let opened = c.opened["a"];
     let trouble = String::new();
@@ -363,7 +363,7 @@ fn a_dead_host_delays_a_change_by_its_ttl() {
         CatalogOp::Open { number: opened - 1, kinds, position: None, seed: 1, checks: false };
     let refused = CatalogOutcome::Refused { step: 0, why: CatalogObjection::NotOpen };
     assert_eq!(c.catalog("a", late), refused);
-    // The end of a host may overtake its registration.
+    // A `Close` may overtake its `Open`.
     let opened = c.number + 1;
     assert_eq!(c.catalog("a", CatalogOp::Close { opened }), CatalogOutcome::Noted);
     let kinds = vec!["collection".to_owned()];
@@ -446,7 +446,6 @@ fn a_thousand_batches_are_remembered_and_more_of_them_while_they_are_short() {
     assert!(remembers(&c, 501) && !remembers(&c, 0));
 }
 
-/// Object of the naive model.
 #[derive(Clone, Debug, PartialEq)]
 struct NaiveObject {
     id: u64,
@@ -456,7 +455,7 @@ struct NaiveObject {
     payload: Vec<u8>,
 }
 
-/// Catalog without hosts, written as plainly as possible.
+/// Reference model: the simplest possible catalog, without hosts.
 #[derive(Clone, Debug, Default)]
 struct NaiveCatalog {
     objects: Vec<NaiveObject>,
@@ -469,7 +468,7 @@ impl NaiveCatalog {
         self.objects.iter().position(|object| object.name == *name)
     }
 
-    /// Returns the catalog after a batch; `None` if it is refused.
+    /// Returns the catalog after a batch; `None` if the batch is rejected.
     fn after(&self, steps: &[CatalogStep]) -> Option<NaiveCatalog> {
         let (mut next, mut touched) = (self.clone(), BTreeSet::new());
         for step in steps {

@@ -1,4 +1,4 @@
-//! The latest batches, for hosts that missed some.
+//! Bounded log of recent batches, which lagging hosts replay to catch up.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,19 +7,18 @@ use super::object::{CatalogEffect, CatalogObject, CatalogRecord};
 use super::table::CatalogTable;
 use crate::base::codec;
 
-/// Batches and bytes that are remembered at least.
+/// A batch is evicted only when the history exceeds both `BATCHES` and `BYTES`.
 const BATCHES: usize = 1_000;
 const BYTES: usize = 16 << 20;
-/// Most bytes that are remembered, if 1 000 batches have more.
+/// Hard limit, which applies even if fewer than `BATCHES` batches remain.
 const BYTES_MAX: usize = 64 << 20;
-/// Bytes that a record and an effect take in memory beside their stored form.
+/// Memory overhead of a record and of an effect, in addition to the encoded size.
 const RECORD_BYTES: usize = 128;
 const EFFECT_BYTES: usize = 256;
 
-/// The latest batches.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CatalogHistory {
-    /// Schema version after which all batches are remembered.
+    /// The history contains every batch after this schema version.
     floor: u64,
     records: VecDeque<Arc<CatalogRecord>>,
     bytes: usize,
@@ -30,7 +29,7 @@ fn length(record: &CatalogRecord) -> usize {
 }
 
 impl CatalogHistory {
-    /// Adds the latest batch, and forgets the oldest ones for it.
+    /// Appends a batch and evicts the oldest batches that exceed the limits.
     pub(super) fn push(&mut self, record: Arc<CatalogRecord>) {
         self.bytes += length(&record);
         self.records.push_back(record);
@@ -41,7 +40,8 @@ impl CatalogHistory {
         }
     }
 
-    /// Adds a batch from a snapshot. What objects still have is shared with them.
+    /// Appends a batch from a snapshot. Objects and payloads that are still current are shared with
+    /// `table` to save memory.
     pub(super) fn load(&mut self, mut record: CatalogRecord, table: &CatalogTable) {
         for effect in &mut record.effects {
             match effect {
@@ -64,7 +64,7 @@ impl CatalogHistory {
         self.push(Arc::new(record));
     }
 
-    /// Forgets all batches up to this schema version.
+    /// Clears the history and restarts it after `version`.
     pub(super) fn begin_at(&mut self, version: u64) {
         *self = CatalogHistory { floor: version, ..CatalogHistory::default() };
     }
@@ -73,12 +73,12 @@ impl CatalogHistory {
         self.floor
     }
 
-    /// Returns the batches, the oldest first.
+    /// Returns the batches, oldest first.
     pub(super) fn records(&self) -> impl DoubleEndedIterator<Item = &Arc<CatalogRecord>> {
         self.records.iter()
     }
 
-    /// Returns the batches after a schema version; `None` if some of them are forgotten.
+    /// Returns the batches after a schema version; `None` if any of them has been evicted.
     pub(super) fn after(&self, version: u64) -> Option<impl Iterator<Item = &Arc<CatalogRecord>>> {
         let first = self.records.partition_point(|record| record.version <= version);
         (version >= self.floor).then(|| self.records.range(first..))

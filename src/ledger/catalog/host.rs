@@ -1,4 +1,4 @@
-//! Hosts of the catalog, and the changes that some of them do not follow yet.
+//! Per-host progress, and tracking of the changes that have not converged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,59 +9,60 @@ use crate::base::SessionId;
 use crate::base::codec::{Decode, Encode};
 use crate::base::mutant::mutant;
 
-/// Host of the catalog, as the ledger knows it.
+/// The ledger's record of a catalog host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CatalogHost {
     pub(super) session: SessionId,
-    /// Name of the session.
+    /// Session name.
     pub(super) name: String,
     pub(super) kinds: Vec<String>,
-    /// Number of its registration.
+    /// Registration number.
     pub(super) opened: u64,
-    /// Number of its latest report.
+    /// Sequence number of the latest report.
     pub(super) reported: u64,
-    /// True until the host ends its part. The row stays with the session, so that an operation
-    /// which arrives late does not bring the host back.
+    /// False once the host has closed. The record remains as a tombstone until the session ends, so
+    /// a delayed operation cannot revive the host.
     pub(super) is_open: bool,
-    /// Schema version at which it was registered. It gives no leases before it has applied it.
+    /// Schema version at registration. The host grants no leases until it has applied this version.
     pub(super) from: u64,
-    /// Last schema version that it has reported as applied.
+    /// Last schema version that the host has reported as applied.
     pub(super) applied: u64,
-    /// Older versions that its leases still use, by family.
+    /// Oldest superseded version that the host's leases still use, by family ID.
     pub(super) old: BTreeMap<u64, u64>,
-    /// Time since which there are some, by the ledger's clock, ms.
+    /// Ledger time at which `old` became non-empty, in ms.
     pub(super) old_since: u64,
     pub(super) trouble: String,
-    /// True if the member with its name can ask it to check changes.
+    /// True if the host checks changes and is reachable through the cluster member named `name`.
     pub(super) checks: bool,
 }
 
-/// Host of the catalog as operators see it.
+/// Status of a catalog host, for operators.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
 pub struct CatalogHostRow {
-    /// Name of its session.
+    /// Name of the host's session.
     pub node: String,
-    /// Its session.
+    /// The host's session.
     pub session: SessionId,
-    /// Last schema version that it has applied.
+    /// Last schema version that the host has applied.
     pub applied: u64,
-    /// Number of families of which its leases use older versions.
+    /// Number of families for which the host's leases use a superseded version.
     pub old_leases: u64,
-    /// Time for which there have been such leases, ms.
+    /// How long the host has continuously held such leases, in ms.
     pub oldest_ms: u64,
-    /// Error because of which it does not get on; empty for none.
+    /// The error that prevents the host from applying the next batch; empty if none.
     pub stalled: String,
 }
 
 impl CatalogHost {
-    /// Returns whether the host knows a kind of objects.
     pub(super) fn knows(&self, kind: &str) -> bool {
         self.kinds.iter().any(|known| known == kind)
     }
 
-    /// Returns whether the host has applied a change of a family, and uses no older version.
+    /// Returns whether the host has applied a change to a family and no longer uses an older
+    /// version.
     fn follows(&self, family: u64, change: &FamilyChange) -> bool {
         let uses_older = self.old.get(&family).is_some_and(|used| *used < change.version);
+        // A host grants no leases below `from`, so earlier changes need not wait for it.
         self.applied.max(self.from) >= change.since
             && (!uses_older || mutant!("old-versions-ignored"))
     }
@@ -79,21 +80,21 @@ impl CatalogHost {
     }
 }
 
-/// Last change of a family.
+/// The latest change to a family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct FamilyChange {
-    /// Version that the family got; for one that was dropped, the one after its last.
+    /// New version of the family. For a dropped family, its last version plus one.
     pub(super) version: u64,
     /// Schema version of the change.
     pub(super) since: u64,
 }
 
-/// Changes that some host does not follow yet.
+/// The changes that have not converged on all live hosts.
 #[derive(Clone, Debug, Default)]
 pub(super) struct UnsettledChanges {
-    /// The last changes, by family.
+    /// Latest change, by family ID.
     pub(super) families: BTreeMap<u64, FamilyChange>,
-    /// Former names, each with the family whose change has to settle before it is free.
+    /// Freed names, each reserved until the change to the given family converges.
     pub(super) names: BTreeSet<(ObjectName, u64)>,
 }
 
@@ -102,13 +103,13 @@ impl UnsettledChanges {
         self.families.contains_key(&family)
     }
 
-    /// Returns the family for whose sake a name is not free.
+    /// Returns the family whose change keeps `name` reserved.
     pub(super) fn takes(&self, name: &ObjectName) -> Option<u64> {
         let mut later = self.names.range((name.clone(), 0)..);
         later.next().filter(|(taken, _)| taken == name).map(|(_, family)| *family)
     }
 
-    /// Adds the changes of the batch that has made the schema version `since`.
+    /// Records the changes of the batch that created schema version `since`.
     pub(super) fn add(
         &mut self,
         families: &[FamilyVersion],
@@ -121,7 +122,7 @@ impl UnsettledChanges {
         self.names.extend(names);
     }
 
-    /// Forgets the changes that all these hosts follow. Returns whether there were some.
+    /// Removes the changes that have converged on all `hosts`. Returns whether any were removed.
     pub(super) fn settle(&mut self, hosts: &[&CatalogHost]) -> bool {
         let before = self.families.len();
         self.families
@@ -133,8 +134,8 @@ impl UnsettledChanges {
         has_settled
     }
 
-    /// Returns whether a host delays changes: those of a schema version or of all, to a family or to
-    /// all. 0 stands for all.
+    /// Returns whether `host` delays a change made at schema version `version` to `family`. For
+    /// either argument, 0 matches any change.
     pub(super) fn are_delayed_by(&self, host: &CatalogHost, version: u64, family: u64) -> bool {
         self.families.iter().any(|(of, change)| {
             (version == 0 || change.since == version)

@@ -1,20 +1,38 @@
-//! The catalog: definitions of a host's database, such as its collections and indexes.
+//! The catalog: replicated schema objects of the host database, such as collections and indexes.
 //!
-//! An object without a parent and its children are a *family*. A family has one version, and hosts
-//! lease whole families. A *batch* of steps changes families all or nothing, and raises the schema
-//! version by one.
+//! # Problem
 //!
-//! Hosts apply the batches in order, each at its own time. The ledger knows how far each host is
-//! and which older versions its transactions still use. A family is *settled* once each living host
-//! has applied its last change and uses no older version.
+//! Every host caches the schema and applies changes at its own pace. An online schema change, such
+//! as adding an index in stages, is correct only if concurrent transactions are at most one stage
+//! apart. Transactions should not pay for a network round trip to guarantee that.
 //!
-//! Rules that hold after every operation:
-//! - a batch has happened whole or not at all, and once however often it is asked for;
-//! - a family changes only while it is settled, so that living hosts use at most two versions of it,
-//!   which are neighbours;
-//! - a name that has become free stays taken until that change is settled;
-//! - no object is of a kind that a living host does not know;
-//! - versions only rise, after a forced recovery too.
+//! # Protocol
+//!
+//! A root object (one without a parent) and its children form a *family*. A family has one version,
+//! and transactions lease whole families. A *batch* of steps changes families atomically and
+//! increments the catalog's schema version.
+//!
+//! Each host registers under a session and applies the batches in order. It reports the last schema
+//! version that it has applied and the superseded family versions that its leases still use. A
+//! change has *converged* once every live host has applied it and uses no older version. The ledger
+//! rejects the next change to a family until the previous one has converged. This is the
+//! two-version rule of F1 (Rae et al., "Online, Asynchronous Schema Change in F1", VLDB 2013).
+//!
+//! # Why it is safe
+//!
+//! A host never grants a new lease on a version that it has superseded, so a converged change stays
+//! converged. A new host grants no leases until it has applied the schema version at which it
+//! registered. The ledger stops waiting for a host when the host closes or its session ends. By
+//! then the host's leases already fail: it checks its session against its local clock, which
+//! expires the session before the ledger does. `node::catalog` implements the host side.
+//!
+//! Invariants after every operation:
+//! - A batch is applied atomically, and a retry with the same ID is not applied again.
+//! - A family changes only after its previous change has converged, so live hosts use at most two
+//!   consecutive versions of it.
+//! - A name freed by a drop or rename stays reserved until that change has converged.
+//! - Every live host supports the kind of every object.
+//! - Versions only increase, even across a forced recovery.
 
 mod batch;
 mod bounds;
@@ -40,33 +58,34 @@ pub use op::{
 pub use state::CatalogState;
 pub use table::CatalogTable;
 
-/// Key whose watches see every batch, and every change that has settled. Clients that may lock it
-/// can be hosts of the catalog.
+/// Watch key that fires on every batch and whenever a change converges. A client with permission to
+/// lock this key may register as a catalog host.
 pub const WATCHED: &[u8] = b"tenure/catalog";
 
-/// Kind of the orchestrator's schedules in batches. No object has it.
+/// The kind that identifies scheduler schedules in a batch. No catalog object has this kind.
 pub const SCHEDULE: &str = "schedule";
-/// Most bytes of a kind.
+/// Maximum length of a kind, in bytes.
 pub const KIND_MAX: usize = 32;
-/// Most kinds that a host knows.
+/// Maximum number of kinds that a host supports.
 pub const HOST_KINDS_MAX: usize = 64;
-/// Most bytes of an object's name.
+/// Maximum length of an object name, in bytes.
 pub const OBJECT_NAME_MAX: usize = 255;
-/// Most bytes of an object's payload.
+/// Maximum size of an object payload, in bytes.
 pub const PAYLOAD_MAX: usize = 64 << 10;
-/// Most steps of a batch.
+/// Maximum number of steps in a batch.
 pub const STEPS_MAX: usize = 1_000;
-/// Most bytes of the names and payloads of a batch.
+/// Maximum total size of the names and payloads in a batch, in bytes.
 pub const BATCH_MAX: usize = 512 << 10;
-/// Most effects of a batch. Each object that is dropped with its parent is one.
+/// Maximum number of effects of a batch. Each child dropped by a cascade counts as one.
 pub const EFFECTS_MAX: usize = 2_000;
-/// Most hosts at a time.
+/// Maximum number of registered hosts.
 pub const HOSTS_MAX: usize = 2_048;
-/// Most families of which a host reports older versions. With more it reports later.
+/// Maximum number of superseded family versions in a host's report. A host that uses more postpones
+/// its report.
 pub const OLD_VERSIONS_MAX: usize = 16_384;
-/// Most bytes of the error with which a host reports that it does not get on.
+/// Maximum length of the error message in a host's report, in bytes.
 pub const TROUBLE_MAX: usize = 256;
-/// Most bytes of all objects, with [`OBJECT_BYTES`] for each.
+/// Maximum total size of all objects, in bytes, including [`OBJECT_BYTES`] per object.
 pub const CATALOG_MAX: u64 = 256 << 20;
-/// Bytes that an object counts beside its name and payload.
+/// Overhead charged to each object in addition to its name and payload, in bytes.
 pub const OBJECT_BYTES: u64 = 256;

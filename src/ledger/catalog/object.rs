@@ -1,4 +1,4 @@
-//! Objects of the catalog, and the records of the batches that have changed them.
+//! Catalog objects, and the records of committed batches.
 
 use std::sync::Arc;
 
@@ -6,23 +6,23 @@ use super::OBJECT_BYTES;
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Error, Result};
 
-/// Name of an object, unique in its kind.
+/// Qualified name of an object. Names are unique within a kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct ObjectName {
     /// Kind of the object, such as `collection`.
     pub kind: Box<str>,
-    /// Its name.
+    /// Name within the kind.
     pub name: String,
 }
 
 impl ObjectName {
-    /// Makes the name of an object.
+    /// Creates a qualified name.
     pub fn new(kind: &str, name: &str) -> ObjectName {
         ObjectName { kind: kind.into(), name: name.to_owned() }
     }
 }
 
-/// Formats the name as statements have it.
+/// Formats the name as it appears in SQL statements.
 impl std::fmt::Display for ObjectName {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let space = if self.kind.is_empty() { "" } else { " " };
@@ -30,69 +30,68 @@ impl std::fmt::Display for ObjectName {
     }
 }
 
-/// An object.
+/// A schema object, such as a collection or an index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CatalogObject {
-    /// Number of the object, from 1. Never used again.
+    /// Object ID. IDs start at 1 and are never reused.
     pub id: u64,
-    /// Its name.
+    /// Qualified name.
     pub name: ObjectName,
-    /// Number of its parent; 0 for none.
+    /// ID of the parent; 0 for a root object.
     pub parent: u64,
-    /// Version, from 1. It rises by one with each batch that changes the object, and that of a parent
-    /// with each batch that changes its children.
+    /// Object version, starting at 1. Incremented by each batch that changes the object or one of
+    /// its children.
     pub version: u64,
     /// Schema version at which the object last changed.
     pub changed: u64,
-    /// Definition in the form of the host.
+    /// The object's definition, in a format chosen by the host.
     pub payload: Arc<[u8]>,
 }
 
 impl CatalogObject {
-    /// Returns the number of the object without a parent to whose family this one belongs.
+    /// Returns the family ID, which is the ID of the family's root object.
     pub fn family(&self) -> u64 {
         if self.parent == 0 { self.id } else { self.parent }
     }
 
-    /// Returns the bytes that count towards [`super::CATALOG_MAX`].
+    /// Returns the size that counts towards [`super::CATALOG_MAX`].
     pub(super) fn bytes(&self) -> u64 {
         (self.name.kind.len() + self.name.name.len() + self.payload.len()) as u64 + OBJECT_BYTES
     }
 }
 
-/// Version of a family.
+/// A specific version of a family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct FamilyVersion {
-    /// Number of the family's object without a parent.
+    /// ID of the family's root object.
     pub family: u64,
-    /// The version.
+    /// Version of the root object.
     pub version: u64,
 }
 
-/// Effect of a batch on one object. A parent comes before its children when it is created, and after
-/// them when it is dropped.
+/// Effect of a batch on one object. A parent is created before its children and dropped after them.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum CatalogEffect {
     /// The object was created.
     Create(Arc<CatalogObject>),
-    /// The object has changed.
+    /// The object was modified.
     Alter {
-        /// Number of the object.
+        /// Object ID.
         id: u64,
-        /// Its name from now on.
+        /// Name after the change.
         name: ObjectName,
-        /// Its name before, in the same kind; `None` if that has not changed.
+        /// Previous name within the same kind; `None` if the object was not renamed.
         former_name: Option<String>,
-        /// Its new version.
+        /// New version.
         version: u64,
-        /// Its new payload; `None` if that has not changed.
+        /// New payload; `None` if unchanged.
         payload: Option<Arc<[u8]>>,
     },
     /// The object was dropped.
     Drop {
-        /// Number of the object.
+        /// Object ID.
         id: u64,
-        /// Its name.
+        /// Name of the dropped object.
         name: ObjectName,
     },
 }
@@ -107,37 +106,37 @@ impl CatalogEffect {
     }
 }
 
-/// Record of a batch that had an effect.
+/// Record of a committed batch that had at least one effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CatalogRecord {
-    /// Schema version that the batch has made.
+    /// Schema version that the batch created.
     pub version: u64,
-    /// Number that the committing node has given the batch.
+    /// Batch ID, chosen by the committing node.
     pub id: u128,
-    /// Name of the session that committed it; empty for none.
+    /// Name of the committing session; empty if none.
     pub by: String,
-    /// Time of the batch, by the ledger's clock, ms.
+    /// Commit time on the ledger clock, in ms.
     pub clock_ms: u64,
-    /// Effects in the order of the steps.
+    /// Effects, in step order.
     pub effects: Vec<CatalogEffect>,
-    /// New versions of the families that have changed.
+    /// New versions of the changed families.
     pub families: Vec<FamilyVersion>,
 }
 
-/// Place of a host in the history of the catalog. The host stores it with its data.
+/// A host's position in the catalog history. The host persists it atomically with its data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CatalogPosition {
-    /// Random number of the catalog. It gets another one when its cluster is recovered by force.
+    /// Incarnation: a random ID of the catalog, replaced after a forced recovery of the cluster.
     pub lineage: u128,
     /// Last schema version that the host has applied.
     pub version: u64,
 }
 
 impl CatalogPosition {
-    /// Length of the stored form, bytes.
+    /// Length of the serialized position, in bytes.
     pub const LENGTH: usize = 24;
 
-    /// Returns the stored form.
+    /// Serializes the position.
     pub fn to_bytes(self) -> [u8; CatalogPosition::LENGTH] {
         let mut bytes = [0; CatalogPosition::LENGTH];
         bytes[..16].copy_from_slice(&self.lineage.to_le_bytes());
@@ -145,10 +144,11 @@ impl CatalogPosition {
         bytes
     }
 
-    /// Reads the stored form. No bytes stand for no position.
+    /// Deserializes a position. Returns `None` for empty input.
     ///
     /// # Errors
-    /// [`crate::base::Status::InvalidArgument`] for any other length.
+    /// [`crate::base::Status::InvalidArgument`] if the input is neither empty nor
+    /// [`CatalogPosition::LENGTH`] bytes long.
     pub fn from_bytes(bytes: &[u8]) -> Result<Option<CatalogPosition>> {
         if bytes.is_empty() {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! Operations on the catalog, their answers, and queries.
+//! Catalog operations, queries and their results.
 
 use std::sync::Arc;
 
@@ -11,106 +11,107 @@ use super::object::{CatalogObject, CatalogPosition, CatalogRecord, FamilyVersion
 use crate::base::SessionId;
 use crate::base::codec::{self, Decode, Encode};
 
-/// Operation on the catalog. One that arrives late or twice has no effect.
+/// A catalog operation. Duplicate and stale operations have no effect.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum CatalogOp {
-    /// Registers the process of the asking session as a host.
+    /// Registers the calling session's process as a host.
     Open {
-        /// Number of the registration. Each one of a session has a larger number than those before.
+        /// Registration number. Must increase with each registration under the same session.
         number: u64,
-        /// Kinds of objects that the host knows.
+        /// Object kinds that the host supports.
         kinds: Vec<String>,
-        /// Position of the host's data; `None` for a host without any.
+        /// Position stored with the host's data; `None` if the host has no data.
         position: Option<CatalogPosition>,
-        /// Random number that becomes the lineage of a catalog without one.
+        /// Random value that becomes the catalog's incarnation if it has none yet.
         seed: u128,
-        /// True if the host checks changes, and the member with the session's name can ask it to.
+        /// True if the host checks changes and is reachable through the cluster member that has the
+        /// session's name.
         checks: bool,
     },
-    /// Reports how far the host is.
+    /// Reports the host's progress.
     Seen {
-        /// Number of the host's registration.
+        /// The host's registration number.
         opened: u64,
-        /// Number of the report. Each one of a registration has a larger number than those before.
+        /// Sequence number. Must increase with each report under the same registration.
         number: u64,
         /// Last schema version that the host has applied.
         applied: u64,
-        /// Older versions that its leases still use.
+        /// Superseded versions that the host's leases still use.
         old: Vec<FamilyVersion>,
-        /// Error because of which the host does not get on; empty for none.
+        /// The error that prevents the host from applying the next batch; empty if none.
         trouble: String,
     },
-    /// Ends the part of the host. Nobody waits for its leases any more.
+    /// Deregisters the host. Changes no longer wait for its leases.
     Close {
-        /// Number of the host's registration.
+        /// The host's registration number.
         opened: u64,
     },
-    /// Changes objects, all or nothing.
+    /// Commits a batch atomically.
     Commit {
-        /// Random number of the batch, by which a repetition is known.
+        /// Random batch ID, used to deduplicate retries.
         id: u128,
-        /// The steps, each judged on what those before it leave.
+        /// The steps. Each step sees the effects of the steps before it.
         steps: Vec<CatalogStep>,
         /// As in [`CatalogOp::Open`].
         seed: u128,
     },
 }
 
-/// Step of a batch.
+/// One step of a batch.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum CatalogStep {
     /// Creates an object.
     Create {
-        /// Its name.
+        /// Name of the new object.
         name: ObjectName,
-        /// Object without a parent under which it is created; `None` for none. An empty kind stands
-        /// for any.
+        /// Parent, which must be a root object; `None` to create a root object. An empty kind
+        /// matches any kind.
         parent: Option<ObjectName>,
-        /// Its payload.
+        /// The object's definition.
         payload: Arc<[u8]>,
-        /// Leaves an object of this name as it is. Without this it is an error.
+        /// If true, an existing object with this name makes the step a no-op instead of an error.
         if_not_exists: bool,
     },
-    /// Changes an object.
+    /// Modifies an object.
     Alter {
-        /// Its name.
+        /// Name of the object.
         name: ObjectName,
-        /// The change.
+        /// The modification.
         edit: ObjectEdit,
-        /// Version that the object has to have before the batch.
+        /// If set, the version that the object must have had before this batch.
         expected: Option<u64>,
-        /// Does nothing if there is no such object. Without this it is an error.
+        /// If true, a missing object makes the step a no-op instead of an error.
         if_exists: bool,
     },
     /// Drops an object.
     Drop {
-        /// Its name.
+        /// Name of the object.
         name: ObjectName,
-        /// Drops its children too. Without this they are an error.
+        /// If true, the children are dropped too. Otherwise the step fails if any exist.
         cascade: bool,
         /// As in [`CatalogStep::Alter`].
         if_exists: bool,
     },
-    /// Creates, changes or removes a schedule of the orchestrator. Hosts of the catalog do not get
-    /// it, and it raises no schema version.
+    /// Creates, alters or removes a schedule. The step is not delivered to catalog hosts and does
+    /// not increment the schema version.
     Schedule {
-        /// The kind [`SCHEDULE`], and the id of the schedule.
+        /// The kind [`SCHEDULE`] and the schedule ID.
         name: ObjectName,
-        /// Operation of the orchestrator, which defines or removes the schedule.
+        /// The scheduler operation that defines or removes the schedule.
         op: Box<OrchOp>,
-        /// True if the schedule has to exist, false if it must not.
+        /// Precondition: true if the schedule must exist, false if it must not.
         exists: bool,
-        /// Does nothing if that is otherwise. Without this it is an error.
+        /// If true, a failed `exists` precondition makes the step a no-op instead of an error.
         is_lenient: bool,
     },
 }
 
-/// Change of an object.
+/// A modification of an object.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ObjectEdit {
-    /// Gives it this payload.
+    /// Replaces the payload.
     Payload(Arc<[u8]>),
-    /// Gives it this name in its kind.
+    /// Renames the object within its kind.
     Rename(String),
 }
 
@@ -120,14 +121,15 @@ impl CatalogStep {
         CatalogStep::Schedule { name, op, exists, is_lenient }
     }
 
-    /// Makes a step that creates a schedule. `now_ms` is the wall clock of this process, UTC ms.
+    /// Returns a step that creates a schedule. `now_ms` is this process's wall clock, in UTC ms.
     pub fn create_schedule(schedule: Schedule, if_not_exists: bool, now_ms: i64) -> CatalogStep {
         let id = schedule.id.clone();
         let op = OrchOp::Define { schedule: Box::new(schedule), expected: None, now_ms };
         CatalogStep::schedule(&id, op, false, if_not_exists)
     }
 
-    /// Makes a step that changes a schedule, if it has the revision `expected` or that is `None`.
+    /// Returns a step that alters a schedule. If `expected` is set, the schedule must be at that
+    /// revision.
     pub fn alter_schedule(
         schedule: Schedule,
         expected: Option<u64>,
@@ -139,13 +141,13 @@ impl CatalogStep {
         CatalogStep::schedule(&id, op, true, if_exists)
     }
 
-    /// Makes a step that removes a schedule and cancels its runs.
+    /// Returns a step that removes a schedule and cancels its runs.
     pub fn drop_schedule(id: &str, if_exists: bool) -> CatalogStep {
         let op = OrchOp::Remove { schedule: id.to_owned(), expected: None };
         CatalogStep::schedule(id, op, true, if_exists)
     }
 
-    /// Returns the name of the object that the step creates, changes or drops.
+    /// Returns the name of the object that the step creates, alters or drops.
     pub fn name(&self) -> &ObjectName {
         match self {
             CatalogStep::Create { name, .. }
@@ -155,8 +157,8 @@ impl CatalogStep {
         }
     }
 
-    /// Returns the names for which the step needs a right: that of the object, and that of its parent
-    /// or its new one.
+    /// Returns the names on which the step requires permission: the object's name, plus its
+    /// parent's name or its new name.
     pub(in crate::ledger) fn names(&self) -> impl Iterator<Item = &str> {
         let other = match self {
             CatalogStep::Create { parent, .. } => parent.as_ref().map(|parent| &parent.name),
@@ -168,7 +170,7 @@ impl CatalogStep {
         [&self.name().name].into_iter().chain(other).map(String::as_str)
     }
 
-    /// Returns the bytes that count towards [`super::BATCH_MAX`].
+    /// Returns the size that counts towards [`super::BATCH_MAX`].
     pub(super) fn bytes(&self) -> usize {
         let name = |name: &ObjectName| name.kind.len() + name.name.len();
         let rest = match self {
@@ -184,173 +186,174 @@ impl CatalogStep {
     }
 }
 
-/// Objection to an operation, which has changed nothing.
+/// Reason for rejecting an operation. A rejected operation changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum CatalogObjection {
-    /// An object has this name.
+    /// An object with this name already exists.
     Exists,
-    /// There is no such object.
+    /// The object does not exist.
     NotFound,
-    /// There is no such parent.
+    /// The parent does not exist.
     NoParent,
-    /// Objects of several kinds have the name of the parent.
+    /// The parent name is ambiguous: it matches objects of several kinds.
     SeveralParents,
-    /// The parent has a parent itself.
+    /// The parent is not a root object.
     ParentIsChild,
-    /// The last change of the family is not settled.
+    /// The previous change to the family has not converged.
     Unsettled {
-        /// The family.
+        /// Family ID.
         family: u64,
     },
-    /// The name was that of an object whose last change is not settled.
+    /// The name was freed by a change that has not converged.
     NameTaken {
-        /// Family of that object.
+        /// Family ID of the object that had the name.
         family: u64,
     },
-    /// The object has another version.
+    /// The object is not at the expected version.
     Changed {
-        /// Its version.
+        /// Current version.
         version: u64,
     },
-    /// The object has children.
+    /// The object has children, and `cascade` is not set.
     HasChildren {
-        /// Their number.
+        /// Number of children.
         count: u64,
     },
-    /// A living host does not know the kind.
+    /// A live host does not support the kind.
     UnknownKind {
-        /// Session of the host.
+        /// Session of that host.
         host: SessionId,
     },
-    /// The host does not know a kind of which there are objects.
+    /// The catalog contains objects of a kind that the registering host does not support.
     MissingKind,
-    /// The position is not one of this catalog, or one that it has not reached.
+    /// The position belongs to another catalog, or is ahead of this one.
     Foreign,
-    /// The host is not registered under this session, or was registered anew.
+    /// The host is not registered under this session, or a newer registration has superseded it.
     NotOpen,
-    /// The catalog has as many bytes, kinds or hosts as it may have.
+    /// The limit on the catalog's size, number of kinds or number of hosts has been reached.
     Full {
         /// The limit.
         max: u64,
     },
-    /// The orchestrator cannot have the schedule.
+    /// The scheduler rejects the schedule.
     InvalidSchedule,
-    /// The batch drops too many objects with their parents.
+    /// A cascading drop would exceed the limit on effects.
     TooManyEffects {
-        /// Most effects of a batch.
+        /// Maximum number of effects of a batch.
         max: u64,
     },
 }
 
-/// Answer to an operation on the catalog.
+/// Result of a catalog operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum CatalogOutcome {
     /// The host is registered.
     Opened {
-        /// Present schema version. The host must not give leases before it has applied it: other
-        /// hosts wait for this one only from there on.
+        /// Current schema version. The host must not grant leases until it has applied this
+        /// version, because earlier changes do not wait for the host.
         version: u64,
-        /// True if the host has to replace all that it has.
+        /// True if the host must discard its schema and reload the whole catalog.
         reset: bool,
     },
-    /// The report counts, or is older than one that counts.
+    /// The report or `Close` was recorded, or was ignored because a newer one had been recorded.
     Noted,
-    /// The batch has happened, now or when it was asked for the first time.
+    /// The batch was committed, by this request or by an earlier one with the same ID.
     Committed {
-        /// Schema version with all its effects.
+        /// Schema version that includes all effects of the batch.
         version: u64,
     },
-    /// Nothing was done.
+    /// The operation was rejected and changed nothing.
     Refused {
-        /// Index of the step that is refused; 0 for an operation without steps.
+        /// Index of the rejected step; 0 for an operation without steps.
         step: u32,
-        /// The objection.
+        /// Reason for the rejection.
         why: CatalogObjection,
     },
 }
 
-/// Query of the catalog.
+/// A catalog query.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum CatalogQuery {
-    /// Batches after this schema version, in order, as many as fit into an answer.
+    /// One page of the batches after this schema version, oldest first.
     Batches(u64),
-    /// Objects with a number above this one, by number, as many as fit into an answer.
+    /// One page of the objects with an ID above this one, in ID order.
     Objects(u64),
-    /// Kinds of which there are objects.
+    /// The kinds that have at least one object.
     Kinds,
-    /// Names of the hosts for which changes are not settled, at most 256.
+    /// Names of up to 256 hosts on which the selected changes have not converged.
     WaitsFor {
-        /// Schema version of the changes; 0 for all.
+        /// Selects the changes made at this schema version; 0 for all versions.
         version: u64,
-        /// Family that they concern; 0 for all.
+        /// Selects the changes to this family; 0 for all families.
         family: u64,
     },
-    /// The hosts.
+    /// The live hosts.
     Hosts,
-    /// The latest batches, at most this many, the latest first.
+    /// Up to this many recent batches, newest first.
     Changes(u64),
-    /// Position of a host that has everything.
+    /// The position of a fully up-to-date host.
     Position,
-    /// The names of the members whose hosts check changes.
+    /// Names of the cluster members whose hosts check changes.
     Checkers,
 }
 
-/// Batches in order.
+/// A page of consecutive batches.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CatalogBatches {
-    /// Lineage of the catalog.
+    /// The catalog's incarnation.
     pub lineage: u128,
-    /// Present schema version.
+    /// Current schema version.
     pub version: u64,
-    /// The records.
+    /// The batches, oldest first.
     pub records: Vec<Arc<CatalogRecord>>,
 }
 
-/// Objects as they are at one schema version.
+/// A page of objects, read at one schema version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CatalogObjects {
-    /// The schema version.
+    /// Schema version at which the page was read.
     pub version: u64,
-    /// The objects.
+    /// The objects, in ID order.
     pub objects: Vec<Arc<CatalogObject>>,
-    /// True if no objects follow.
+    /// True if this is the last page.
     pub is_last: bool,
 }
 
-/// Batch as operators see it.
+/// Status of a committed batch, for operators.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
 pub struct CatalogChangeRow {
-    /// Schema version that the batch has made.
+    /// Schema version that the batch created.
     pub version: u64,
-    /// Number of the batch, in hexadecimal digits.
+    /// Batch ID in hexadecimal.
     pub id: String,
-    /// Name of the session that committed it; empty for none.
+    /// Name of the committing session; empty if none.
     pub by: String,
-    /// Time since then, ms.
+    /// Time since the commit, in ms.
     pub age_ms: u64,
-    /// Number of its effects.
+    /// Number of effects.
     pub steps: u64,
-    /// True once no host uses an older version of what it has changed.
+    /// True once the batch has converged: no host uses an older version of the changed families.
     pub settled: bool,
-    /// Names of the hosts that delay this, at most 16.
+    /// Names of up to 16 hosts on which the batch has not converged.
     pub waits_for: Vec<String>,
 }
 
 /// Result of a [`CatalogQuery`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum CatalogQueryResult {
-    /// Batches.
+    /// A page of batches.
     Batches(CatalogBatches),
-    /// The batches are not remembered, or of another lineage: all objects have to be read.
+    /// The requested batches are not in the history, or belong to another incarnation. The caller
+    /// must read all objects instead.
     Forgotten,
-    /// Objects.
+    /// A page of objects.
     Objects(CatalogObjects),
     /// Names of kinds or hosts.
     Names(Vec<String>),
-    /// The hosts.
+    /// The live hosts.
     Hosts(Vec<CatalogHostRow>),
-    /// Batches as operators see them.
+    /// Status of recent batches.
     Changes(Vec<CatalogChangeRow>),
-    /// The position. Its lineage is 0 before the first host or batch.
+    /// The current position. Its incarnation is 0 until the first registration or batch.
     Position(CatalogPosition),
 }

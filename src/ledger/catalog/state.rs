@@ -1,4 +1,4 @@
-//! [`CatalogState`]: the catalog as a component of the ledger.
+//! [`CatalogState`]: the catalog's state machine, a component of the ledger.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -24,23 +24,24 @@ use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Result, SessionId};
 
-/// Size at which an answer is full, bytes. One item may be longer, and still ends within what a
-/// client receives at once.
+/// Target size of a response page. A single item may exceed it, but still fits within a client's
+/// message size limit.
 const PAGE_BYTES: usize = 256 << 10;
-/// Most items in one part of a snapshot.
+/// Maximum number of items in one snapshot part.
 const PART: usize = 4_096;
-/// Batches that are known by their numbers.
+/// Size of the deduplication window, in batches.
 const ANSWERED: usize = 4_096;
-/// Former lineages that are remembered.
+/// Number of previous incarnations retained.
 const ANCESTORS: usize = 64;
-/// Most names or rows in an answer.
+/// Maximum number of names or rows in a response.
 const NAMES: usize = 256;
-/// Most names in a row of an answer.
+/// Maximum number of names in one response row.
 const ROW_NAMES: usize = 16;
-/// Number by which a recovery raises all versions: more changes than the state can lack.
+/// A forced recovery adds this to all versions and counters. It exceeds the number of changes that
+/// the recovery can have lost, so no value is reused.
 const RECOVERY_VERSIONS: u64 = 1 << 32;
 
-/// The catalog, its hosts and its latest batches.
+/// The catalog, its hosts and its recent batches.
 #[derive(Clone, Debug, Default)]
 pub struct CatalogState {
     pub(super) table: CatalogTable,
@@ -48,48 +49,49 @@ pub struct CatalogState {
     pub(super) hosts: BTreeMap<SessionId, CatalogHost>,
     unsettled: UnsettledChanges,
     history: CatalogHistory,
-    /// Numbers of the latest batches, each with the schema version that its answer had.
+    /// Deduplication window: the IDs of recent batches, each with the schema version returned for
+    /// it.
     answered: VecDeque<(u128, u64)>,
 }
 
-/// Values that the catalog has once.
+/// The catalog's incarnation and counters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CatalogHead {
-    /// Random number of the catalog; 0 until a host or a batch brings one.
+    /// Random incarnation; 0 until a registration or a batch supplies one.
     lineage: u128,
-    /// Lineages before recoveries, the latest last.
+    /// Incarnations that preceded forced recoveries, oldest first.
     ancestors: VecDeque<u128>,
     /// Schema version.
     pub(super) version: u64,
-    /// Number of the object that was created last.
+    /// Highest object ID issued so far.
     last_id: u64,
-    /// Number of the changes that watches see.
+    /// Revision reported to watches. Incremented by each batch and whenever changes converge.
     rev: u64,
 }
 
-/// Part of the state in a snapshot. Objects come before the batches, which share their payloads.
+/// One part of a snapshot. Objects precede the batches so that the batches can share their payloads
+/// when loaded.
 #[derive(Debug, Encode, Decode)]
 pub enum CatalogImage {
-    /// The values that exist once, and the schema version after which batches are remembered.
+    /// The head, and the schema version after which the history is complete.
     Head(CatalogHead, u64),
-    /// Objects, by number.
+    /// Objects, in ID order.
     Objects(Vec<Arc<CatalogObject>>),
-    /// Hosts, by session.
+    /// Hosts, in session order.
     Hosts(Vec<CatalogHost>),
-    /// Changes that are not settled, by family.
+    /// Changes that have not converged, by family ID.
     Families(Vec<(u64, FamilyChange)>),
-    /// Names that are not free yet.
+    /// Freed names that are still reserved.
     Names(Vec<(ObjectName, u64)>),
-    /// Batches in order.
+    /// Recent batches, oldest first.
     Records(Vec<CatalogRecord>),
-    /// Numbers of batches, and their answers.
+    /// The deduplication window: batch IDs and the schema versions returned for them.
     Answered(Vec<(u128, u64)>),
 }
 
-/// Answer to an operation: what was done, or the objection to it.
 type CatalogAnswer = std::result::Result<CatalogOutcome, CatalogObjection>;
 
-/// Returns the hosts that take part and whose sessions live.
+/// Returns the hosts that are open and have a live session.
 fn living<'a>(
     hosts: &'a BTreeMap<SessionId, CatalogHost>,
     lives: &dyn Fn(SessionId) -> bool,
@@ -98,8 +100,8 @@ fn living<'a>(
 }
 
 impl CatalogState {
-    /// Begins another lineage after a forced recovery: the state may lack batches that hosts have
-    /// applied. All sessions have ended.
+    /// Retires the current incarnation after a forced recovery, which may have lost batches that
+    /// hosts have already applied. All sessions have ended at this point.
     pub(in crate::ledger) fn recover(&mut self) {
         let head = &mut self.head;
         if head.lineage == 0 {
@@ -118,7 +120,8 @@ impl CatalogState {
         self.unsettled = UnsettledChanges::default();
     }
 
-    /// Gives a catalog without a lineage this one, or the next that it has not had.
+    /// Assigns an incarnation if there is none: the first nonzero value from `seed` onwards that is
+    /// not a previous incarnation.
     fn begin(&mut self, seed: u128) {
         let head = &mut self.head;
         if head.lineage == 0 {
@@ -128,7 +131,7 @@ impl CatalogState {
         }
     }
 
-    /// Forgets changes that all living hosts follow.
+    /// Removes the changes that have converged on all live hosts.
     fn settle(&mut self, lives: &dyn Fn(SessionId) -> bool) {
         let hosts = living(&self.hosts, lives);
         if !self.unsettled.families.is_empty() && self.unsettled.settle(&hosts) {
@@ -136,13 +139,13 @@ impl CatalogState {
         }
     }
 
-    /// Forgets hosts whose sessions have ended.
+    /// Removes the hosts whose sessions have ended.
     fn forget(&mut self, lives: &dyn Fn(SessionId) -> bool) {
         self.hosts.retain(|session, _| lives(*session));
         self.settle(lives);
     }
 
-    /// Returns whether a host with this position has to replace all that it has.
+    /// Returns whether a host at `position` must discard its schema and reload the whole catalog.
     fn has_to_reset(
         &self,
         position: Option<CatalogPosition>,
@@ -165,6 +168,7 @@ impl CatalogState {
         checks: bool,
     ) -> CatalogAnswer {
         let reset = self.has_to_reset(position)?;
+        // A retry of the current registration gets the same version. An older one is rejected.
         if let Some(host) = self.hosts.get(&session).filter(|host| host.opened >= number) {
             return if host.opened == number {
                 Ok(CatalogOutcome::Opened { version: host.from, reset })
@@ -198,7 +202,7 @@ impl CatalogState {
         Ok(CatalogOutcome::Opened { version, reset })
     }
 
-    /// Returns the host with this registration.
+    /// Returns the host if registration `opened` is current and open.
     fn host(
         &mut self,
         session: SessionId,
@@ -209,7 +213,7 @@ impl CatalogState {
         host.filter(is_it).ok_or(CatalogObjection::NotOpen)
     }
 
-    /// Ends the part of a host. If its registration arrives only later, it does not count.
+    /// Deregisters a host. Leaves a tombstone, so that a delayed `Open` has no effect.
     fn close(&mut self, (session, name): (SessionId, String), opened: u64) {
         let has_room = self.hosts.len() < HOSTS_MAX;
         if self.hosts.contains_key(&session) || has_room {
@@ -220,7 +224,7 @@ impl CatalogState {
         }
     }
 
-    /// Carries out the operation of a host.
+    /// Executes an `Open`, `Seen` or `Close` operation.
     fn hear(&mut self, op: &CatalogOp, asker: (SessionId, String), now: u64) -> CatalogAnswer {
         let version = self.head.version;
         match op {
@@ -247,7 +251,8 @@ impl CatalogState {
         Ok(CatalogOutcome::Noted)
     }
 
-    /// Returns the schema version that a batch has made; `None` if it has not happened.
+    /// Returns the schema version returned for batch `id`; `None` if the batch is not in the
+    /// deduplication window.
     fn answer_to(&self, id: u128) -> Option<u64> {
         self.answered.iter().rev().find(|(known, _)| *known == id).map(|(_, version)| *version)
     }
@@ -284,6 +289,8 @@ impl CatalogState {
             self.record((id, by, cx.now), effects, last_id);
             self.settle(lives);
         }
+        // Record a no-op batch too: a retried `DROP IF EXISTS` must not drop an object created
+        // since.
         self.answered.push_back((id, self.head.version));
         if self.answered.len() > ANSWERED {
             self.answered.pop_front();
@@ -291,11 +298,11 @@ impl CatalogState {
         CatalogOutcome::Committed { version: self.head.version }
     }
 
-    /// Carries out the steps of a batch. Returns their effects, and the number of the object that was
-    /// created last.
+    /// Validates the steps of a batch and applies them to the table. Returns their effects and the
+    /// highest object ID issued.
     ///
     /// # Errors
-    /// The first step that is refused, and the objection. Nothing has changed then.
+    /// The index of the first rejected step and the reason. The table is then unchanged.
     fn judge(
         &mut self,
         steps: &[CatalogStep],
@@ -330,7 +337,7 @@ impl CatalogState {
         Ok((change.effects, change.last_id))
     }
 
-    /// Records a batch that has had an effect.
+    /// Increments the schema version and records a batch that had an effect.
     fn record(
         &mut self,
         (id, by, now): (u128, &str, u64),
@@ -403,8 +410,8 @@ impl CatalogState {
     }
 }
 
-/// Returns the first items, at least one and about [`PAGE_BYTES`] bytes of them, and whether there are
-/// no more.
+/// Returns the leading items that fit in [`PAGE_BYTES`], but at least one, and whether they are all
+/// the items.
 fn page<'a, T: Encode + 'a>(items: impl Iterator<Item = &'a Arc<T>>) -> (Vec<Arc<T>>, bool) {
     let (mut page, mut length) = (Vec::new(), 0);
     for item in items {
@@ -494,7 +501,7 @@ impl Component for CatalogState {
     }
 
     fn image(&self, out: &mut dyn FnMut(CatalogImage) -> Result<()>) -> Result<()> {
-        // A `Close` that overtakes the first `Open` leaves a host, but no lineage.
+        // A `Close` that overtakes the first `Open` leaves a tombstone, but no incarnation.
         if self.head == CatalogHead::default() && self.hosts.is_empty() {
             return Ok(());
         }

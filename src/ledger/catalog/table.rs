@@ -1,5 +1,5 @@
-//! [`CatalogTable`]: the objects, with what follows from them. The ledger changes its own table;
-//! hosts keep copies, which they update from the records of the batches.
+//! [`CatalogTable`]: the catalog objects and their indexes. The ledger owns the authoritative
+//! table. Each host keeps a copy and updates it by replaying batch records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher;
@@ -15,11 +15,12 @@ use super::object::{CatalogEffect, CatalogObject, CatalogRecord, ObjectName};
 #[derive(Clone, Debug, Default)]
 pub struct CatalogTable {
     objects: BTreeMap<u64, Arc<CatalogObject>>,
-    /// The same objects by kind, each kind with a table of its names. No other copy of a name is kept.
+    /// Name index, with one hash table per kind. It points to the objects, so names are not
+    /// duplicated.
     names: BTreeMap<Box<str>, HashTable<Arc<CatalogObject>>>,
-    /// Random for each table. Nothing follows from the order of a hash table.
+    /// Randomly seeded per table, so no result may depend on hash table iteration order.
     hasher: DefaultHashBuilder,
-    /// Objects with a parent, each after the number of the parent.
+    /// Child index: (parent ID, child ID).
     children: BTreeSet<(u64, u64)>,
     bytes: u64,
 }
@@ -31,17 +32,17 @@ impl PartialEq for CatalogTable {
 }
 
 impl CatalogTable {
-    /// Returns the object with this number.
+    /// Returns the object with this ID.
     pub fn get(&self, id: u64) -> Option<&Arc<CatalogObject>> {
         self.objects.get(&id)
     }
 
-    /// Returns the object of this name.
+    /// Returns the object with this name.
     pub fn find(&self, name: &ObjectName) -> Option<&Arc<CatalogObject>> {
         self.find_in_kind(self.names.get(&name.kind)?, &name.name)
     }
 
-    /// Returns the objects of this name in all kinds.
+    /// Returns the objects of any kind that have this name.
     pub fn find_in_all_kinds<'a>(
         &'a self,
         name: &'a str,
@@ -57,18 +58,18 @@ impl CatalogTable {
         names.find(self.hasher.hash_one(name), |object| object.name.name == name)
     }
 
-    /// Returns the children of an object, by number.
+    /// Returns the children of an object, in ID order.
     pub fn children(&self, id: u64) -> impl Iterator<Item = &Arc<CatalogObject>> {
         let numbers = self.children.range((id, 0)..=(id, u64::MAX));
         numbers.filter_map(|(_, child)| self.get(*child))
     }
 
-    /// Returns the objects with a number above `id`, by number.
+    /// Returns the objects with an ID above `id`, in ID order.
     pub fn after(&self, id: u64) -> impl Iterator<Item = &Arc<CatalogObject>> {
         self.objects.range((Excluded(id), Unbounded)).map(|(_, object)| object)
     }
 
-    /// Returns the kinds of which there are objects.
+    /// Returns the kinds that have at least one object.
     pub fn kinds(&self) -> impl Iterator<Item = &str> {
         self.names.keys().map(|kind| &**kind)
     }
@@ -83,19 +84,19 @@ impl CatalogTable {
         self.objects.is_empty()
     }
 
-    /// Returns the bytes that count towards [`super::CATALOG_MAX`].
+    /// Returns the size that counts towards [`super::CATALOG_MAX`].
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Creates or replaces an object. Returns the one before.
+    /// Inserts or replaces an object. Returns the previous object with the same ID.
     pub fn put(&mut self, object: Arc<CatalogObject>) -> Option<Arc<CatalogObject>> {
         let before = self.remove(object.id);
         let ObjectName { kind, name } = &object.name;
         let hash = |name: &str| self.hasher.hash_one(name);
         let names = self.names.entry(kind.clone()).or_default();
         match names.entry(hash(name), |o| o.name.name == *name, |o| hash(&o.name.name)) {
-            // In a copy that is read by parts, the former object of this name is still there.
+            // A copy that is being read page by page may still hold the name's previous owner.
             Entry::Occupied(mut former) => former.get_mut().clone_from(&object),
             Entry::Vacant(free) => drop(free.insert(object.clone())),
         }
@@ -107,11 +108,11 @@ impl CatalogTable {
         before
     }
 
-    /// Removes an object, and returns it.
+    /// Removes and returns an object.
     pub fn remove(&mut self, id: u64) -> Option<Arc<CatalogObject>> {
         let object = self.objects.remove(&id)?;
         let ObjectName { kind, name } = &object.name;
-        // In a copy that is read by parts, another object may have the name by now.
+        // In a copy that is being read page by page, the name may already belong to another object.
         if let Some(names) = self.names.get_mut(kind)
             && let Ok(entry) = names.find_entry(self.hasher.hash_one(name.as_str()), |o| o.id == id)
         {
@@ -125,13 +126,13 @@ impl CatalogTable {
         Some(object)
     }
 
-    /// Takes the effects of a batch over.
+    /// Applies the effects of a committed batch.
     pub fn apply(&mut self, record: &CatalogRecord) {
         for effect in &record.effects {
             match effect {
                 CatalogEffect::Create(object) => drop(self.put(object.clone())),
                 CatalogEffect::Alter { id, name, version, payload, .. } => {
-                    // In a copy that is read by parts, the object may be gone already.
+                    // A copy that was read page by page may already reflect a later drop.
                     let Some(object) = self.get(*id) else { continue };
                     let payload = payload.as_ref().unwrap_or(&object.payload).clone();
                     let (name, version, changed) = (name.clone(), *version, record.version);
@@ -144,7 +145,7 @@ impl CatalogTable {
         }
         for changed in &record.families {
             let (version, since) = (changed.version, record.version);
-            // An effect on the object itself has brought its version.
+            // Skip a root whose version was already set by one of the effects.
             if let Some(root) = self.get(changed.family)
                 && (root.version, root.changed) != (version, since)
             {
@@ -154,7 +155,6 @@ impl CatalogTable {
         }
     }
 
-    /// Raises the versions of all objects.
     pub(super) fn raise_versions(&mut self, by: u64) {
         for object in std::mem::take(self).objects.into_values() {
             let version = object.version + by;

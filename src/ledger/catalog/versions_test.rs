@@ -1,4 +1,5 @@
-//! Versions in use by two hosts, in all orders of events up to a number of steps.
+//! Bounded model check of the two-version rule: explores every interleaving of events on two hosts,
+//! up to a fixed depth.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
@@ -12,7 +13,7 @@ use crate::ledger::component::{Component, ComponentContext, LedgerAccess};
 use crate::ledger::schedules::OrchestratorState;
 use crate::ledger::{ClientUsage, Params};
 
-/// Sessions that live, as the whole ledger that a catalog sees.
+/// Stub ledger that only knows which sessions are live.
 struct LivingSessions(Params, [Option<SessionId>; 2], Mutex<OrchestratorState>);
 
 impl LedgerAccess for LivingSessions {
@@ -36,16 +37,16 @@ impl LedgerAccess for LivingSessions {
     }
 }
 
-/// Host of the only family, as the rules ask for it.
+/// Model of a correct host, for a catalog with a single family.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct ModelHost {
-    /// True while the host believes in its session.
+    /// True while the host considers its session valid.
     is_valid: bool,
-    /// Version from which it gives leases.
+    /// Version that the host must apply before it grants leases.
     ready: u64,
     applied: u64,
     leases: BTreeSet<u64>,
-    /// Reports on their way.
+    /// Reports in flight.
     reports: VecDeque<(u64, BTreeSet<u64>)>,
 }
 
@@ -118,7 +119,7 @@ impl Story {
         }
     }
 
-    /// Returns everything by which the further story differs.
+    /// Returns the state that determines future behavior, used to prune duplicate states.
     fn key(&self) -> impl Eq + std::hash::Hash + use<> {
         let known = self.sessions.map(|session| {
             let host = self.catalog.hosts.get(&session?)?;
@@ -128,7 +129,7 @@ impl Story {
         (self.catalog.head.version, known, self.hosts.clone())
     }
 
-    /// Returns all that can happen next, and whether a change has to wait.
+    /// Returns all successor states, and whether a change was blocked.
     fn next(&self, last: u64) -> (Vec<Story>, bool) {
         let (version, mut next, mut waits) = (self.catalog.head.version, Vec::new(), false);
         if version < last {
@@ -175,7 +176,7 @@ impl Story {
                 });
             }
             if host.is_valid {
-                // The host's own clock is always the first.
+                // A session always expires on the host's clock before it expires in the ledger.
                 with(&|story| {
                     story.hosts[at].is_valid = false;
                     story.hosts[at].reports.clear();
@@ -190,7 +191,7 @@ impl Story {
     }
 }
 
-// K4. Each mistake that `scripts/mutants.py` plants into the rules shows within eight steps.
+// K4. Every mutant of these rules in `scripts/mutants.py` is detected within eight steps.
 #[test]
 fn two_neighbouring_versions_at_most() {
     const STEPS: usize = 9;

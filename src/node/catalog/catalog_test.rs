@@ -1,4 +1,4 @@
-//! Hosts of the catalog on one node, and on three members of a cluster.
+//! Tests of catalog hosts, on a single node and in a three-member cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::SeqCst};
@@ -14,7 +14,7 @@ use crate::ledger::{ComponentOp, Op, Outcome, Request};
 use crate::node::Env;
 use crate::waiting::{LIMIT, scaled_ms, wait_until};
 
-/// Data that a host has made durable.
+/// The state that a host has persisted.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct StoredSchema {
     position: Option<CatalogPosition>,
@@ -47,18 +47,18 @@ impl StoredSchema {
     }
 }
 
-/// Moment at which the process of a host ends.
+/// The point at which a host's process crashes.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum CrashPoint {
     BeforeCommit,
     AfterCommit,
 }
 
-/// Host with a database in memory.
+/// A host with an in-memory database.
 #[derive(Default)]
 pub(super) struct SchemaStore {
     data: Mutex<StoredSchema>,
-    /// Schema versions in the order in which they came; resets as 0.
+    /// Schema versions in delivery order; 0 marks a reset.
     batches: Mutex<Vec<u64>>,
     crash: Mutex<Option<CrashPoint>>,
     has_crashed: AtomicBool,
@@ -110,7 +110,7 @@ pub(super) fn options(position: Option<CatalogPosition>) -> CatalogOptions {
     CatalogOptions { position, kinds: vec!["collection".into(), "index".into()] }
 }
 
-/// Opens a host under a session of its own.
+/// Opens a host under its own session.
 fn host(node: &Node, name: &str) -> (Catalog, Arc<SchemaStore>) {
     let (session, store) = (node.open_session(name, *LIMIT).unwrap(), Arc::default());
     let store: Arc<SchemaStore> = store;
@@ -136,7 +136,7 @@ pub(super) fn commit(
     change.commit(wait)
 }
 
-/// Commits, again if the cluster gives no answer, which has no second effect.
+/// Commits a change, retrying while the cluster is unavailable. Retries are idempotent.
 fn commit_surely(mut change: CatalogChange, step: CatalogStep) -> Result<CommittedChange> {
     change.add(step)?;
     wait_until("a response to the commit", || match change.commit(*LIMIT) {
@@ -145,7 +145,7 @@ fn commit_surely(mut change: CatalogChange, step: CatalogStep) -> Result<Committ
     })
 }
 
-/// Commits by a process that is no host.
+/// Commits a change from a process that is not a host.
 fn change(node: &Node, steps: impl IntoIterator<Item = CatalogStep>) -> CommittedChange {
     commit(node.catalog_change().unwrap(), steps, Duration::ZERO).unwrap()
 }
@@ -258,7 +258,7 @@ fn foreign_position_is_refused() {
     node.catalog_open(&options(None), Arc::new(SchemaStore::default())).unwrap();
 }
 
-// K7. Nobody renews the session of a host that was killed.
+// K7. Simulates a killed host with a session that is never renewed.
 #[test]
 fn killed_holder_delays_by_its_ttl() {
     let node = node_with(&[]);
@@ -274,7 +274,7 @@ fn killed_holder_delays_by_its_ttl() {
     let opened = outcome(engine.execute(&Request { session, seq: 0, op })).unwrap();
     assert!(matches!(opened, CatalogOutcome::Opened { .. }), "{opened:?}");
     commit(catalog.change(), [create("a", b"")], Duration::ZERO).unwrap();
-    // Its death lets the next change go on.
+    // The next change proceeds once the dead host's session expires.
     let done = commit(catalog.change(), [alter("a", b"1")], *LIMIT).unwrap();
     assert!(done.settled && done.waits_for.is_empty());
     assert!(node.catalog_hosts().unwrap().iter().all(|host| host.node != "dead"));
@@ -352,17 +352,17 @@ fn a_lease_ends_with_its_session_on_the_clock_of_its_host() {
     clock.advance(9_000_000_000);
     first.get("collection", "a").unwrap();
     first.finish().unwrap();
-    // The ledger's own count ends later.
+    // The session expires locally before it expires in the ledger.
     clock.advance(850_000_000);
     assert_eq!(second.get("collection", "a").unwrap_err().status(), Status::Expired);
     assert_eq!(second.finish().unwrap_err().status(), Status::Expired);
     assert_eq!(node.0.context.engine.sessions().unwrap().len(), 1);
 }
 
-/// Versions that transactions believe in, with the number of these.
+/// Number of running transactions per leased version.
 type VersionsInUse = Mutex<BTreeMap<u64, u32>>;
 
-/// Leases an object and uses it, until it is told to stop, and at least once.
+/// Runs transactions that lease one object until `stop` is set. Runs at least one.
 fn read_until(catalog: &Catalog, in_use: &VersionsInUse, stop: &AtomicBool) {
     let mut transactions = 0;
     while !stop.load(SeqCst) || transactions == 0 {
@@ -390,7 +390,7 @@ fn read_until(catalog: &Catalog, in_use: &VersionsInUse, stop: &AtomicBool) {
     }
 }
 
-/// Changes an object often while transactions of all hosts use it.
+/// Alters an object repeatedly while transactions on all hosts use it.
 fn change_under_load(catalogs: &[Catalog], changes: u32) {
     commit_surely(catalogs[0].change(), create("x", b"")).unwrap();
     let (in_use, stop) = (VersionsInUse::default(), AtomicBool::new(false));
@@ -432,7 +432,7 @@ pub(super) struct CatalogCluster {
 
 impl CatalogCluster {
     pub(super) fn start() -> CatalogCluster {
-        // Loopback addresses of this process alone, so that its ports are its own.
+        // Derive a loopback address from the PID to avoid port conflicts with other processes.
         let pid = std::process::id();
         let host = format!("127.{}.{}.{}", 120 + (pid >> 16) % 20, (pid >> 8) % 256, pid % 256);
         let names = ["a", "b", "c"];

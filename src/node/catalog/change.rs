@@ -1,4 +1,4 @@
-//! Changes of the catalog: steps that are committed together.
+//! Catalog changes: building a batch of steps and committing it atomically.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,42 +17,42 @@ use crate::node::delivery::check_may_block;
 use crate::node::session::Session;
 use crate::node::wake::Deadline;
 
-/// Interval at which a process without a catalog asks whether a change has settled.
+/// Convergence poll interval in a process that has no open catalog, and so no watch.
 const LOOK: Duration = Duration::from_millis(50);
-/// Longest time until a process with a catalog asks again although it has heard of nothing.
+/// Fallback poll interval in a process with an open catalog, in case no notification arrives.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
-/// A change that has been committed.
+/// A committed change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CommittedChange {
     /// Position of a host that has applied the change.
     pub position: CatalogPosition,
-    /// True once all hosts have applied it, and no transaction uses a version before it.
+    /// True if the change has converged: all hosts have applied it, and no transaction uses an
+    /// earlier version.
     pub settled: bool,
-    /// Names of the hosts for which it has not settled, as far as they are known.
+    /// Names of the hosts on which the change has not converged, if known.
     pub waits_for: Vec<String>,
 }
 
-/// Stage of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ChangeStage {
     /// Steps can be added.
     Open,
-    /// It was sent, and perhaps committed. Only the same steps can be committed again.
+    /// Sent and possibly committed. Only the same steps may be retried.
     Sent,
 }
 
-/// Steps that are committed together, all or none. One thread at a time uses it. Dropping a change
-/// that was not committed rolls it back.
+/// A batch of steps that is committed atomically. Use it from one thread at a time. Dropping an
+/// uncommitted change discards it.
 pub struct CatalogChange {
     session: Session,
-    /// The catalog of this process, if it has one.
+    /// This process's open catalog, if any.
     core: Option<Arc<CatalogCore>>,
-    /// Random number by which the ledger knows a repetition.
+    /// Random batch ID, with which the ledger deduplicates retries.
     id: u128,
     steps: Vec<CatalogStep>,
     stage: ChangeStage,
-    /// True if the host has checked the steps for the next commit.
+    /// True if the local host has already checked the steps for the next commit.
     is_checked: bool,
 }
 
@@ -74,11 +74,12 @@ impl CatalogChange {
         }
     }
 
-    /// Adds a step. It is judged with the whole change, on what the steps before it leave.
+    /// Adds a step. It is validated against the catalog at commit, and sees the effects of the
+    /// steps before it.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for a name, kind or payload that no object can have;
-    /// [`Status::Misuse`] once the change was sent.
+    /// [`Status::InvalidArgument`] for an invalid name, kind or payload; [`Status::Misuse`] if the
+    /// change has already been sent.
     pub fn add(&mut self, step: CatalogStep) -> Result<()> {
         if self.stage != ChangeStage::Open {
             let text = "the change was sent already, and may have happened: begin another one";
@@ -104,12 +105,12 @@ impl CatalogChange {
         self.steps.iter().any(|step| matches!(step, CatalogStep::Create { .. }))
     }
 
-    /// Returns whether the change was sent and may have happened.
+    /// Returns whether the change has been sent and may have been committed.
     pub fn may_have_happened(&self) -> bool {
         self.stage == ChangeStage::Sent
     }
 
-    /// Forgets all steps but the first `len`. Has no effect once the change was sent.
+    /// Keeps only the first `len` steps. Has no effect once the change has been sent.
     pub fn truncate(&mut self, len: usize) {
         if self.stage == ChangeStage::Open {
             self.steps.truncate(len);
@@ -122,27 +123,34 @@ impl CatalogChange {
         Request { session: self.session.id(), seq: 0, op }
     }
 
-    /// Commits the change, and waits for at most `wait` until it has settled. Before that, it waits
-    /// for earlier changes of the same objects to settle.
+    /// Commits the change and waits for it to converge. If an earlier change to the same objects
+    /// has not converged, waits for that first. `wait` limits the total time spent waiting for
+    /// convergence.
     ///
-    /// Returns without an error once the change is committed, settled or not. A host of this process
-    /// has applied it then, unless it has not done so in time.
+    /// Returns `Ok` once the change is committed, even if it has not converged. For a change
+    /// created by [`super::Catalog::change`], the local host has applied it by then, unless `wait`
+    /// has elapsed.
     ///
     /// # Errors
-    /// Nothing has happened after [`Status::Exists`], [`Status::NotFound`], [`Status::Conflict`]
-    /// (another version than expected), [`Status::Unsafe`] (children would be dropped),
-    /// [`Status::Unsettled`] with the nodes that earlier changes wait for, [`Status::Unsupported`]
-    /// with the node that does not know a kind, [`Status::InvalidArgument`], [`Status::Limit`],
-    /// [`Status::Forbidden`], and errors of [`super::SchemaHost::check_batch`].
-    /// After [`Status::Unavailable`] the change may have happened: commit it again, which has no second
-    /// effect. It may have happened too after [`Status::Closed`] and [`Status::Poisoned`].
-    /// [`Status::WouldDeadlock`] inside a callback.
+    /// These errors mean that the change was not committed:
+    /// - [`Status::Exists`], [`Status::NotFound`], [`Status::InvalidArgument`], [`Status::Limit`]
+    ///   or [`Status::Forbidden`].
+    /// - [`Status::Conflict`]: an object is not at the expected version.
+    /// - [`Status::Unsafe`]: an object to drop has children.
+    /// - [`Status::Unsettled`]: an earlier change has not converged. Names the lagging nodes.
+    /// - [`Status::Unsupported`]: a host does not support a kind. Names that node.
+    /// - An error from [`super::SchemaHost::check_batch`].
+    /// - [`Status::WouldDeadlock`]: called inside a callback.
+    ///
+    /// The outcome is unknown after [`Status::Unavailable`], [`Status::Closed`] and
+    /// [`Status::Poisoned`]. After `Unavailable`, call `commit` again: retries are idempotent.
     pub fn commit(&mut self, wait: Duration) -> Result<CommittedChange> {
         check_may_block()?;
         self.session.ready()?;
         let deadline = Deadline::after(wait);
         let is_checked = std::mem::take(&mut self.is_checked);
-        // A host may object to what the first attempt has done.
+        // Skip the check on a retry: if the first attempt committed, the host might reject a
+        // repeat.
         if !self.may_have_happened() {
             self.check(is_checked)?;
         }
@@ -172,13 +180,14 @@ impl CatalogChange {
         Ok(self.wait_settled(version, &deadline))
     }
 
-    /// Notes that the host of this process has checked the steps. The next commit does not ask it
-    /// again.
+    /// Records that the local host has already checked the steps, so the next commit does not call
+    /// its check again.
     pub fn note_checked(&mut self) {
         self.is_checked = true;
     }
 
-    /// Has a host check the steps: that of this catalog, or another one.
+    /// Submits the steps to a host's check: the local host's if it has one, otherwise a remote
+    /// host's.
     fn check(&self, is_checked: bool) -> Result<()> {
         let request = self.request(self.steps.clone());
         let Some((_, steps)) = validation::checked_steps(&request) else { return Ok(()) };
@@ -187,7 +196,7 @@ impl CatalogChange {
             checks::call(&*core.host, steps)?;
         }
         let context = &self.session.context;
-        // The host of a client cannot vouch for the hosts of the members.
+        // A check by a client's host does not replace the check by a member's host.
         if (is_checked || own.is_some()) && !context.engine.is_client() {
             return Ok(());
         }
@@ -195,7 +204,7 @@ impl CatalogChange {
         validation::check(context, &request, context.request_timeout())
     }
 
-    /// As [`crate::node::Node::poison`], for the node of this change.
+    /// Calls [`crate::node::Node::poison`] on the node that owns this change.
     pub fn poison_node(&self, why: &str) {
         self.session.poison_node(why);
     }
@@ -207,7 +216,7 @@ impl CatalogChange {
         let answer = outcome(self.session.context.engine.execute(&request));
         match &answer {
             Ok(CatalogOutcome::Refused { .. }) => self.stage = ChangeStage::Open,
-            // Such as a missing permission.
+            // This attempt was definitely not applied, for example for lack of permission.
             Err(error) if !error.status().is(MAYBE_APPLIED) && !error.status().is(FATAL) => {
                 self.stage = before;
             }
@@ -216,7 +225,7 @@ impl CatalogChange {
         answer
     }
 
-    /// Waits until a committed change has settled.
+    /// Waits until a committed change has converged or the deadline has passed.
     fn wait_settled(&self, version: u64, deadline: &Deadline) -> CommittedChange {
         let engine = &self.session.context.engine;
         let known = self.core.as_ref().and_then(|core| core.position());
@@ -235,8 +244,8 @@ impl CatalogChange {
         }
     }
 
-    /// Waits until the last change of a family has settled, or the deadline is over. Only reads: each
-    /// proposal would be another entry in the log.
+    /// Waits until the family's last change has converged or the deadline has passed. Polls with
+    /// reads, because each retried proposal would append a log entry.
     fn wait_for_family(&self, family: u64, mut news: u64, deadline: &Deadline) -> Result<()> {
         loop {
             self.wait_for_news(news, deadline);

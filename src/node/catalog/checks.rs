@@ -1,5 +1,5 @@
-//! Checks of changes that were not begun with the catalog of this process: those of clients,
-//! statements and other members.
+//! Runs the local host's check for changes that were not created through this process's catalog:
+//! changes from clients, SQL statements and other members.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -12,21 +12,21 @@ use crate::ledger::catalog::CatalogStep;
 use crate::node::delivery::run_callback;
 use crate::node::wake::Deadline;
 
-/// Most checks at once. One that hangs keeps its thread.
+/// Maximum number of concurrent checks. A hung check occupies its thread.
 const THREADS: usize = 16;
-/// Most changes that the host has to check, and most callers that wait for one of them.
+/// Maximum number of pending checks, and of callers waiting for any one check.
 const WAITING_MAX: usize = 64;
 
-/// Receives the host's verdict, once, on a thread of the pool.
+/// Receives the host's verdict. Called at most once, on a pool thread.
 type CheckCallback = Box<dyn FnOnce(Result<()>) + Send>;
 
-/// Change that a host has to check.
+/// A queued or running check.
 struct OpenCheck {
     id: u128,
     steps: Vec<CatalogStep>,
-    /// Callers that wait for the result. One that got none in time asks again.
+    /// Callers waiting for the verdict. A caller that times out and retries joins the same check.
     callers: Vec<CheckCallback>,
-    /// Time from which the check hangs; `None` before it has begun.
+    /// Deadline after which the check counts as hung; `None` until it starts.
     due: Option<Deadline>,
 }
 
@@ -40,25 +40,25 @@ impl OpenCheck {
     }
 }
 
-/// Threads on which a host checks changes. One that does not return holds up no other work.
+/// A dedicated thread pool for the host's checks, so that a hung check blocks no other work.
 pub(super) struct HostChecks {
     pool: Arc<WorkerPool>,
     open: Arc<Mutex<Vec<OpenCheck>>>,
-    /// Time after which a check hangs.
+    /// Time after which a running check counts as hung.
     limit: Duration,
 }
 
-/// Has a host check steps, on this thread.
+/// Runs the host's check on the calling thread.
 ///
 /// # Errors
-/// The host's objection; [`Status::ServiceFailed`] if it panicked.
+/// The host's rejection; [`Status::ServiceFailed`] if the check panics.
 pub(super) fn call(host: &dyn SchemaHost, steps: &[CatalogStep]) -> Result<()> {
     run_callback(|| host.check_batch(steps)).unwrap_or_else(|_| {
         Err(Error::new(Status::ServiceFailed, "the callback that checks changes panicked"))
     })
 }
 
-/// Ends a check. Returns the callers that wait for it.
+/// Removes a check and returns the callers waiting for it.
 fn end(open: &Mutex<Vec<OpenCheck>>, change: (u128, &[CatalogStep])) -> Vec<CheckCallback> {
     let mut open = lock(open);
     let at = open.iter().position(|check| check.is_of(change));
@@ -66,18 +66,17 @@ fn end(open: &Mutex<Vec<OpenCheck>>, change: (u128, &[CatalogStep])) -> Vec<Chec
 }
 
 impl HostChecks {
-    /// Prepares checks that hang if they take longer than `limit`.
+    /// Creates the pool. A check that runs longer than `limit` counts as hung.
     pub fn new(limit: Duration) -> HostChecks {
         HostChecks { pool: WorkerPool::new("tenure-check", THREADS), open: Arc::default(), limit }
     }
 
-    /// Has the host check a change on another thread: its number and its steps. If that is being
-    /// checked already, the caller gets the same result.
+    /// Runs the host's check of `change` (batch ID and steps) on a pool thread. If the same change
+    /// is already being checked, `done` receives that check's verdict.
     ///
     /// # Errors
-    /// [`Status::Unavailable`] if too many changes wait, if all threads have checks that hang, or if
-    /// the check of the same steps in another change hangs; [`Status::Io`] if the system provides no
-    /// thread.
+    /// [`Status::Unavailable`] if too many checks are pending, all threads are hung, or a check of
+    /// identical steps under another batch ID is hung; [`Status::Io`] if no thread can be spawned.
     pub fn submit(
         &self,
         host: &Arc<dyn SchemaHost>,
@@ -121,21 +120,21 @@ impl HostChecks {
         self.pool.submit(check).inspect_err(|_| drop(end(&self.open, change)))
     }
 
-    /// Returns the names of the first objects in changes whose checks hang.
+    /// Returns the name of the first object in each change whose check is hung.
     pub fn hanging(&self) -> Vec<String> {
         let open = lock(&self.open);
         let hanging = open.iter().filter(|check| check.hangs());
         hanging.filter_map(|check| Some(check.steps.first()?.name().to_string())).collect()
     }
 
-    /// Begins no more checks, and forgets all callers.
+    /// Stops starting checks, and drops the callbacks of all waiting callers.
     pub fn stop(&self) {
         self.pool.stop();
         let forgotten = std::mem::take(&mut *lock(&self.open));
         drop(forgotten);
     }
 
-    /// Waits at most `timeout` for checks to end.
+    /// Waits up to `timeout` for running checks to finish.
     pub fn wait(&self, timeout: Duration) {
         self.pool.wait(timeout);
     }

@@ -1,4 +1,4 @@
-//! Checks of changes by hosts, wherever the changes begin.
+//! Tests that a host checks every change, wherever the change originates.
 
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::sync::{Arc, mpsc};
@@ -13,7 +13,7 @@ use crate::ledger::Request;
 use crate::ledger::catalog::CatalogOp;
 use crate::waiting::{LIMIT, scaled_ms, wait_until};
 
-/// Host that objects to objects called `bad`, and does not return from the check of `slow`.
+/// A host whose check rejects objects named `bad` and hangs on objects named `slow`.
 #[derive(Default)]
 struct CheckingHost {
     store: SchemaStore,
@@ -34,7 +34,7 @@ impl SchemaHost for CheckingHost {
         match steps[0].name().name.as_str() {
             "bad" => Err(Error::new(Status::Conflict, "größer als erlaubt: 5 > 4")),
             "slow" => {
-                // Nobody sends anything.
+                // Blocks, because nothing is ever sent.
                 let (_tell, told) = mpsc::channel::<()>();
                 let _ = told.recv_timeout(*LIMIT * 10);
                 Ok(())
@@ -69,7 +69,7 @@ fn one_host_checks_the_changes_of_all_members_and_clients() {
     [&catalogs[0], &catalogs[3], &checking].iter().for_each(|catalog| refuse(catalog.change()));
     assert!(stored(&nodes[0]).objects.is_empty());
 
-    // A repetition of what has happened gets its answer again, and is not checked.
+    // A retry of a committed change returns the same result and is not checked again.
     for node in nodes {
         let mut change = node.catalog_change().unwrap();
         change.add(create(node.id().as_str(), b"")).unwrap();
@@ -89,7 +89,7 @@ fn a_check_that_hangs_holds_up_nobody_else() {
     let catalog = node.catalog_open(&options(None), host.clone()).unwrap();
     let late = commit(node.catalog_change().unwrap(), [create("slow", b"")], *LIMIT).unwrap_err();
     assert_eq!(late.status(), Status::Unavailable, "{late}");
-    // The other changes have threads that are free.
+    // Other changes are checked on the remaining threads.
     wait_until("another change", || {
         commit(node.catalog_change().unwrap(), [create("quick", b"")], *LIMIT).ok()
     });
@@ -99,7 +99,7 @@ fn a_check_that_hangs_holds_up_nobody_else() {
     });
     let is_reported = || node.report().hanging_checks == ["collection \"slow\""];
     wait_until("only the slow check hangs", is_reported);
-    // The same change is not checked a second time, which would keep another thread.
+    // The hung change is not checked again, because that would occupy another thread.
     let checks = host.checks.load(SeqCst);
     let again = commit(node.catalog_change().unwrap(), [create("slow", b"")], *LIMIT).unwrap_err();
     assert!(again.message().contains("an earlier check of the same change hangs"), "{again}");

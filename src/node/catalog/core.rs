@@ -1,9 +1,10 @@
-//! Follows the catalog for a host: applies its batches in order, publishes what leases see, and reports
-//! to the ledger how far the host is.
+//! The catalog follower: delivers batches to the host in order, publishes the new versions to
+//! leases, and reports the host's progress to the ledger.
 //!
-//! One thread, `tenure-catalog`, runs [`CatalogFollower::round`]. A change of the ledger, and the end of
-//! the last lease on a replaced version, wake it. A member reads the batches from its own copy of the
-//! ledger: between a change and the report of a host is no message but that of the change.
+//! One thread, `tenure-catalog`, runs [`CatalogFollower::round`]. It wakes when the ledger's
+//! catalog changes and when the last lease on a superseded version is released. A cluster member
+//! reads batches from its local copy of the ledger, so it needs no extra round trip between a
+//! change and its report.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -31,31 +32,31 @@ use crate::node::session::Session;
 use crate::node::table_feed::LockFeed;
 use crate::node::wake::{Deadline, WakeSignal};
 
-/// Longest sleep of the thread. It looks for a new session that often.
+/// Maximum sleep between rounds, which is also the poll interval for detecting a new session.
 const LONGEST: Duration = Duration::from_millis(250);
-/// Pause after an error of the ledger.
+/// Backoff after a ledger error.
 const RETRY: Duration = Duration::from_millis(200);
-/// Shortest and longest pause before a batch that the host did not apply comes again, us.
+/// Initial and maximum backoff before redelivering a batch that the host failed to apply.
 const AGAIN_US: (u64, u64) = (100_000, 10_000_000);
-/// Time after which the ledger is read again although nothing seems to have changed, us.
+/// Fallback poll interval: the ledger is read this often even without a notification.
 const LOOK_US: u64 = 30_000_000;
 
-/// Number of the last registration or report of any host in this process.
+/// Process-wide sequence number for registrations and reports.
 static NUMBER: AtomicU64 = AtomicU64::new(0);
 
 fn next_number() -> u64 {
     NUMBER.fetch_add(1, SeqCst) + 1
 }
 
-/// Progress of the host, for callers that wait.
+/// The host's progress, on which callers can wait.
 #[derive(Clone, Debug, Default)]
 struct CatalogProgress {
     position: Option<CatalogPosition>,
-    /// Number of times that the catalog may have changed.
+    /// Notification counter, incremented whenever the catalog may have changed.
     news: u64,
 }
 
-/// [`CatalogProgress`], with a signal for each change of it.
+/// [`CatalogProgress`] with a condition variable that signals each update.
 #[derive(Default)]
 struct ProgressSignal {
     progress: Mutex<CatalogProgress>,
@@ -68,13 +69,13 @@ impl ProgressSignal {
         self.turned.notify_all();
     }
 
-    /// Wakes all callers that wait.
+    /// Increments the notification counter and wakes all waiters.
     fn add_news(&self) {
         self.change(|progress| progress.news += 1);
     }
 }
 
-/// State that a host's thread shares with callers.
+/// State shared between the follower thread and callers.
 pub(super) struct CatalogCore {
     pub(super) session: Session,
     pub(super) host: Arc<dyn SchemaHost>,
@@ -84,7 +85,7 @@ pub(super) struct CatalogCore {
     progress: Arc<ProgressSignal>,
     pub(super) wake: Arc<WakeSignal>,
     pub(super) is_closed: AtomicBool,
-    /// Session and number of the last registration.
+    /// Session and registration number of the latest `Open`.
     registration: Mutex<(SessionId, u64)>,
 }
 
@@ -99,7 +100,7 @@ impl CatalogCore {
         CatalogCore {
             session: session.clone(),
             host,
-            // Callers have given up when all of it is over.
+            // Half the request timeout, so a check counts as hung before its callers time out.
             checks: HostChecks::new(session.request_timeout() / 2),
             kinds: options.kinds.clone(),
             leases: LeaseTable::new(session, &wake),
@@ -114,8 +115,8 @@ impl CatalogCore {
         &self.session.context.engine
     }
 
-    /// Returns whether other members can ask the host to check changes. They find it by the name of
-    /// its member.
+    /// Returns whether other members can send changes to this host for checking. They address it by
+    /// session name, which must therefore be the member's node ID.
     fn is_asked(&self) -> bool {
         let context = &self.session.context;
         self.host.has_check()
@@ -127,7 +128,6 @@ impl CatalogCore {
         self.session.context.clock.monotonic_ns() / 1_000
     }
 
-    /// Runs an operation of the host.
     fn execute(&self, session: SessionId, op: CatalogOp) -> Result<CatalogOutcome> {
         let op = Op::Component(ComponentOp::Catalog(op));
         let request = Request { session, seq: 0, op };
@@ -135,7 +135,7 @@ impl CatalogCore {
         outcome(self.engine().execute(&request))
     }
 
-    /// Ends the part of the host without waiting for an answer.
+    /// Deregisters the host without waiting for the response.
     pub(super) fn leave(&self) {
         let (session, opened) = *lock(&self.registration);
         if opened != 0 {
@@ -144,17 +144,17 @@ impl CatalogCore {
         }
     }
 
-    /// Returns the position of the host; `None` before it has applied anything.
+    /// Returns the host's position; `None` if it has not applied anything yet.
     pub(super) fn position(&self) -> Option<CatalogPosition> {
         lock(&self.progress.progress).position
     }
 
-    /// Returns the number of times that the catalog may have changed.
+    /// Returns the notification counter.
     pub(super) fn news(&self) -> u64 {
         lock(&self.progress.progress).news
     }
 
-    /// Waits until the progress is as wanted, for at most `timeout`. Returns whether it is.
+    /// Waits up to `timeout` for `is_wanted` to hold. Returns whether it holds.
     fn wait(&self, timeout: Duration, is_wanted: impl Fn(&CatalogProgress) -> bool) -> bool {
         let ProgressSignal { progress, turned } = &*self.progress;
         let progress = lock(progress);
@@ -165,7 +165,7 @@ impl CatalogCore {
         is_wanted(&progress)
     }
 
-    /// Waits until the catalog may have changed since it had this number of news.
+    /// Waits until the notification counter differs from `news`.
     pub(super) fn wait_for_news(&self, news: u64, timeout: Duration) {
         self.wait(timeout, |progress| progress.news != news);
     }
@@ -175,7 +175,7 @@ impl CatalogCore {
         let has_applied = |progress: &CatalogProgress| {
             progress.position.is_some_and(|position| position.version >= version)
         };
-        // The end of the node signals nothing.
+        // Closing the node does not signal the condition variable, so wait in slices.
         while !self.wait(deadline.left().min(LONGEST), has_applied) {
             let is_over = deadline.left().is_zero() || self.is_closed.load(SeqCst);
             if is_over || is_interrupted() || self.session.context.check().is_err() {
@@ -184,7 +184,7 @@ impl CatalogCore {
         }
     }
 
-    /// Waits until the host gives leases, and opens one.
+    /// Waits until the host can grant leases, then opens one.
     #[cold]
     pub(super) fn wait_lease(&self) -> Result<CatalogLease> {
         let deadline = Deadline::after(if in_callback() {
@@ -210,13 +210,12 @@ impl CatalogCore {
         }
     }
 
-    /// Wakes all callers that wait.
     pub(super) fn wake_callers(&self) {
         self.progress.add_news();
     }
 }
 
-/// Returns the answer to an operation on the catalog.
+/// Extracts the catalog's result from a ledger response.
 pub(super) fn outcome(answer: Result<Outcome>) -> Result<CatalogOutcome> {
     match answer? {
         Outcome::Component(ComponentOutcome::Catalog(outcome)) => Ok(outcome),
@@ -224,14 +223,14 @@ pub(super) fn outcome(answer: Result<Outcome>) -> Result<CatalogOutcome> {
     }
 }
 
-/// Batch on its way to the host.
+/// A batch awaiting delivery to the host.
 struct PendingBatch {
     batch: CatalogBatch,
-    /// Families that it has changed.
+    /// IDs of the families that the batch changed.
     families: Vec<u64>,
 }
 
-/// Report to the ledger.
+/// A progress report for the ledger.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct HostReport {
     applied: u64,
@@ -239,41 +238,42 @@ struct HostReport {
     trouble: String,
 }
 
-/// State of the thread.
+/// State owned by the follower thread.
 pub(super) struct CatalogFollower {
-    /// The objects, and their schema version. It is that of the host or ahead of it.
+    /// Local copy of the objects, at `table_version`. It is never behind the host's position.
     table: CatalogTable,
     table_version: u64,
     position: Option<CatalogPosition>,
-    /// Session under which the host is registered, and the schema version from which it gives leases.
+    /// Session under which the host is registered, and the schema version that the host must apply
+    /// before it grants leases.
     registered: Option<(SessionId, u64)>,
-    /// True if the host has to replace all that it has.
+    /// True if the host must discard its schema and reload the whole catalog.
     must_reset: bool,
     records: VecDeque<Arc<CatalogRecord>>,
     pending: Option<PendingBatch>,
     publisher: LeasePublisher,
     changes: LockFeed,
-    /// True while there may be batches that were not read.
+    /// True if the ledger may have unread batches.
     is_stale: bool,
-    /// Time at which the ledger was read, us.
+    /// Time of the last read from the ledger.
     read_us: u64,
-    /// Time from which the pending batch may come again, and the pause after that, us.
+    /// Earliest time to redeliver the pending batch, and the backoff after another failure.
     again_us: (u64, u64),
-    /// Error with which the host has left the pending batch; empty for none.
+    /// The host's last error for the pending batch; empty if none.
     trouble: String,
     reported: Option<HostReport>,
 }
 
 impl CatalogFollower {
-    /// Registers the host, and prepares to follow the catalog from its position.
+    /// Registers the host and prepares to follow the catalog from the host's position.
     ///
     /// # Errors
-    /// [`Status::DataForeign`] for a position of another catalog, [`Status::Unsupported`] if there are
-    /// objects of kinds that the host does not know, and those of the engine.
+    /// [`Status::DataForeign`] if the position belongs to another catalog; [`Status::Unsupported`]
+    /// if the catalog contains kinds that the host does not support; any engine error.
     pub(super) fn new(core: &CatalogCore) -> Result<CatalogFollower> {
         let (wake, progress) = (core.wake.clone(), core.progress.clone());
-        // A caller that waits for a change to settle need not wait for the thread of the catalog, which
-        // may be busy with the host or with a report.
+        // Wake waiters directly: a caller waiting for convergence should not depend on the follower
+        // thread, which may be blocked in the host or in a report.
         let ready = Arc::new(move || {
             wake.raise();
             progress.add_news();
@@ -349,7 +349,7 @@ impl CatalogFollower {
             if !self.deliver(core) {
                 break;
             }
-            // Others may wait for each version.
+            // Report after each batch, because a committer may be waiting for this version.
             self.report(core)?;
         }
         self.offer(core);
@@ -363,7 +363,7 @@ impl CatalogFollower {
         })
     }
 
-    /// Learns whether the catalog has changed.
+    /// Checks the watch for catalog changes.
     fn listen(&mut self, core: &CatalogCore) {
         let now_us = core.now_us();
         let changes = self.changes.take(core.engine(), now_us);
@@ -374,7 +374,7 @@ impl CatalogFollower {
         self.is_stale |= now_us.saturating_sub(self.read_us) > LOOK_US;
     }
 
-    /// Prepares the next batch for the host. Returns false if there is none.
+    /// Prepares the next batch for delivery. Returns false if there is none.
     fn prepare(&mut self, core: &CatalogCore) -> Result<bool> {
         if self.must_reset {
             self.prepare_reset(core)?;
@@ -397,7 +397,8 @@ impl CatalogFollower {
         let is_strange =
             |effect: &CatalogEffect| !core.kinds.iter().any(|kind| **kind == *effect.name().kind);
         if record.effects.iter().any(is_strange) {
-            // Objects of a kind that the host does not know came and went.
+            // The host cannot replay this batch: objects of an unsupported kind were created and
+            // later dropped while it was not registered.
             self.must_reset = true;
             return self.prepare(core);
         }
@@ -427,7 +428,7 @@ impl CatalogFollower {
         Ok(())
     }
 
-    /// Gives the pending batch to the host. Returns false if it has to come again.
+    /// Delivers the pending batch to the host. Returns false if it must be redelivered later.
     fn deliver(&mut self, core: &CatalogCore) -> bool {
         let Some(pending) = &self.pending else { return true };
         if core.now_us() < self.again_us.0 {
@@ -462,14 +463,15 @@ impl CatalogFollower {
         true
     }
 
-    /// Returns whether the host has applied the schema version from which it gives leases.
+    /// Returns whether the host has caught up with both its registration version and the local
+    /// table, and so may grant leases.
     fn is_ready(&self) -> bool {
         let from = self.registered.map_or(u64::MAX, |(_, from)| from).max(self.table_version);
         self.position.is_some_and(|position| position.version >= from)
             || mutant!("newcomer-leases-early")
     }
 
-    /// Gives leases under the present session, once the host is ready.
+    /// Starts granting leases under the current session once the host is ready.
     fn offer(&mut self, core: &CatalogCore) {
         let Some((session, _)) = self.registered.filter(|_| self.is_ready()) else { return };
         if self.publisher.session() != session {
@@ -478,7 +480,7 @@ impl CatalogFollower {
         }
     }
 
-    /// Reports to the ledger how far the host is, if that has changed.
+    /// Reports the host's progress to the ledger if it has changed.
     fn report(&mut self, core: &CatalogCore) -> Result<()> {
         let Some((session, _)) = self.registered else { return Ok(()) };
         let report = HostReport {
@@ -486,6 +488,7 @@ impl CatalogFollower {
             old: self.publisher.old_versions(),
             trouble: self.trouble.clone(),
         };
+        // Never truncate `old`: the ledger would treat the omitted versions as unused.
         if report.old.len() > OLD_VERSIONS_MAX || self.reported.as_ref() == Some(&report) {
             return Ok(());
         }
@@ -495,7 +498,7 @@ impl CatalogFollower {
         if core.execute(session, op)? == CatalogOutcome::Noted {
             self.reported = Some(report);
         } else if !core.is_closed.swap(true, SeqCst) {
-            // Nobody waits for its leases any more.
+            // Changes no longer wait for this host, so its leases must fail.
             core.leases.close();
             tracing::error!(host = core.session.name(), "the ledger does not know this host");
         }

@@ -1,64 +1,72 @@
-//! Interface to the host that keeps data by the definitions of the catalog, and its options.
+//! The callbacks and options of a catalog host: a database that applies the catalog's schema.
 
 use std::sync::Arc;
 
 use crate::base::Result;
 use crate::ledger::catalog::{CatalogEffect, CatalogObject, CatalogPosition, CatalogStep};
 
-/// Batch as a host applies it.
+/// A committed batch for the host to apply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CatalogBatch {
-    /// Position of the host after the batch. It stores [`CatalogPosition::to_bytes`] with its data.
+    /// The host's position after this batch. Store [`CatalogPosition::to_bytes`] with the data.
     pub position: CatalogPosition,
-    /// True if the batch creates all objects that there are. The host drops what it has before.
+    /// True if the batch recreates the whole catalog. The host must discard its existing objects
+    /// first.
     pub is_reset: bool,
     /// The effects, in order.
     pub effects: Vec<CatalogEffect>,
 }
 
-/// Host that keeps data by the definitions of the catalog. All calls but
-/// [`SchemaHost::check_batch`] come on the thread `tenure-catalog`, one at a time. Calls of the
-/// library that wait fail in them with [`crate::base::Status::WouldDeadlock`].
+/// A database that applies the catalog's schema to its data.
+///
+/// [`SchemaHost::apply_batch`] and [`SchemaHost::replaced`] run on the thread `tenure-catalog`, one
+/// call at a time. Inside them, blocking library calls fail with
+/// [`crate::base::Status::WouldDeadlock`].
 pub trait SchemaHost: Send + Sync {
-    /// Applies a batch. Returns once the change and [`CatalogBatch::position`] are durable, both or
-    /// neither. The batch is decided and cannot be refused: after an error it comes again, in 0.1 s
-    /// at first and up to 10 s later, and operators see the error. It also comes again after a crash.
+    /// Applies a batch. Must persist the effects and [`CatalogBatch::position`] atomically before
+    /// returning.
+    ///
+    /// The batch is already committed and cannot be rejected. It is redelivered after an error, and
+    /// after a crash that precedes persisting the position.
     ///
     /// # Errors
-    /// As the host decides.
+    /// Any error. It is shown to operators, and the batch is retried with exponential backoff from
+    /// 0.1 s to 10 s.
     fn apply_batch(&self, batch: &CatalogBatch) -> Result<()>;
 
-    /// Returns whether the host checks changes. Called often, and always with the same result.
+    /// Returns whether the host implements [`SchemaHost::check_batch`]. Called often, and must
+    /// always return the same value.
     fn has_check(&self) -> bool {
         false
     }
 
-    /// Checks a change before it is sent, if [`SchemaHost::has_check`]. Each change that hosts have to
-    /// apply is checked by one of them: by the host of the process that begins it or takes it from a
-    /// client, else by that of another member.
+    /// Validates a change before it is proposed. Called only if [`SchemaHost::has_check`] is true.
     ///
-    /// Called on the thread of [`super::CatalogChange::commit`] for changes that were begun with this
-    /// catalog, and on threads of the library for others, several at once and perhaps twice for one
-    /// change.
+    /// Every change that hosts must apply is checked by a host: the host in the process that
+    /// creates the change or receives it from a client, or else the host of another member.
+    ///
+    /// For a change created through this catalog, the check runs on the thread that calls
+    /// [`super::CatalogChange::commit`]. Other changes are checked on library threads, concurrently
+    /// and possibly more than once.
     ///
     /// # Errors
-    /// As the host decides. Then nothing is committed, and the caller gets the error.
+    /// Any error rejects the change: nothing is committed, and the committer receives the error.
     fn check_batch(&self, _steps: &[CatalogStep]) -> Result<()> {
         Ok(())
     }
 
-    /// Called when `leases` leases use a version of a family that has been replaced. Other nodes wait
-    /// for them before the next change, so that long transactions may want to end. `object` is the
-    /// family's object without a parent, in the version that they use.
+    /// Called when a batch supersedes a family version that `leases` leases still use. They block
+    /// the next change to the family, so the host may want to abort long transactions. `object` is
+    /// the family's root object at the superseded version.
     fn replaced(&self, _object: &Arc<CatalogObject>, _leases: u64) {}
 }
 
-/// Options of a host of the catalog.
+/// Options of a catalog host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CatalogOptions {
-    /// Position that the host has stored; `None` for a host without data.
+    /// The position that the host has persisted; `None` if the host has no data.
     pub position: Option<CatalogPosition>,
-    /// Kinds of objects that the host knows, such as `collection`: at most 64, of the letters a to z
-    /// and `_`. No other kinds can be created while it runs.
+    /// Object kinds that the host supports, such as `collection`: at most 64, each consisting of
+    /// `a` to `z` and `_`. Objects of other kinds cannot be created while the host is open.
     pub kinds: Vec<String>,
 }

@@ -1,8 +1,19 @@
-//! Leases of families, as one host gives them. A lease takes no lock of the ledger and sends
-//! nothing: it counts itself as a user of the versions that it reads.
+//! Catalog leases: the host's side of the two-version rule described in `ledger::catalog`.
 //!
-//! After a batch the new versions are published, and then those that they replace are marked.
-//! Nobody begins to use a marked version. Its last user wakes the thread that reports to the ledger.
+//! The ledger must not accept the next change to a family while a transaction still uses the
+//! version before the current one. To keep transactions cheap, leases are tracked locally: a lease
+//! takes no ledger lock and sends no message. It pins a snapshot of the catalog and increments a
+//! reference count on each family version that it reads.
+//!
+//! After a batch, the follower thread publishes the new versions and then marks the old ones as
+//! superseded. It reports the superseded versions that are still referenced to the ledger.
+//! Releasing the last reference wakes the thread to report again.
+//!
+//! This is safe for two reasons:
+//! - The mark and the reference count share one atomic word. A lease either increments the count
+//!   before the mark is set, and is reported, or sees the mark and fails.
+//! - The ledger waits for a host only while its session is live. `get` and `finish` therefore check
+//!   the session against the local clock, which expires it before the ledger does.
 
 use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -16,26 +27,26 @@ use crate::ledger::catalog::{CatalogObject, CatalogTable, FamilyVersion, ObjectN
 use crate::node::session::Session;
 use crate::node::wake::WakeSignal;
 
-/// Bit of a version that was replaced, above the number of its users.
+/// Flag in `LeasedFamily::users` that marks a superseded version. The lower bits count references.
 const REPLACED: u64 = 1 << 63;
-/// Parts of the table of names. A batch copies those that it changes.
+/// Number of partitions of the copy-on-write name index. A batch copies only those that it changes.
 const PARTS: usize = 256;
-/// Time for which one clock is enough after both were read, ns. It is too short for them to drift
-/// apart.
+/// After checking both clocks, checking only `CLOCK_BOOTTIME` suffices for this long. The clocks
+/// cannot drift apart significantly in so short a time.
 const ONE_CLOCK_NS: u64 = 1_000_000;
 
-/// One version of a family, and the number of leases that use it.
+/// One version of a family, with a count of the leases that use it.
 #[derive(Debug)]
 pub struct LeasedFamily {
-    /// The object without a parent. Its version is that of the family.
+    /// The root object. Its version is the family's version.
     root: Arc<CatalogObject>,
-    /// Its children, by number.
+    /// The children, in ID order.
     children: Box<[Arc<CatalogObject>]>,
     users: AtomicU64,
 }
 
 impl LeasedFamily {
-    /// Makes the present version of a family; `None` if it was dropped.
+    /// Captures the current version of a family; `None` if it has been dropped.
     fn of(table: &CatalogTable, family: u64) -> Option<Arc<LeasedFamily>> {
         let (root, children) = (table.get(family)?.clone(), table.children(family).cloned());
         let children = children.collect();
@@ -46,12 +57,12 @@ impl LeasedFamily {
         FamilyVersion { family: self.root.id, version: self.root.version }
     }
 
-    /// Returns the object without a parent, and then its children.
+    /// Returns the root object, followed by its children.
     fn objects(&self) -> impl Iterator<Item = &Arc<CatalogObject>> {
         [&self.root].into_iter().chain(&self.children)
     }
 
-    /// Counts a user. Returns false, and counts nobody, if the version was replaced.
+    /// Acquires a reference. Returns false, holding no reference, if the version is superseded.
     #[inline]
     fn enter(&self, wake: &WakeSignal) -> bool {
         let before = self.users.fetch_add(1, SeqCst);
@@ -62,7 +73,7 @@ impl LeasedFamily {
         false
     }
 
-    /// Ends the use of a lease. The last one of a version that was replaced raises `wake`.
+    /// Releases a reference. Releasing the last reference to a superseded version raises `wake`.
     #[inline]
     fn leave(&self, wake: &WakeSignal) {
         if self.users.fetch_sub(1, SeqCst) == REPLACED | 1 {
@@ -70,7 +81,7 @@ impl LeasedFamily {
         }
     }
 
-    /// Marks the version as replaced.
+    /// Marks the version as superseded.
     fn replace(&self) {
         self.users.fetch_or(REPLACED, SeqCst);
     }
@@ -81,7 +92,7 @@ impl LeasedFamily {
     }
 }
 
-/// Object as a lease sees it.
+/// An object at the version pinned by a lease.
 #[derive(Clone, Debug)]
 pub struct LeasedObject {
     object: Arc<CatalogObject>,
@@ -89,29 +100,29 @@ pub struct LeasedObject {
 }
 
 impl LeasedObject {
-    /// The object.
+    /// Returns the object.
     pub fn object(&self) -> &Arc<CatalogObject> {
         &self.object
     }
 
-    /// Returns the children of the object, by number.
+    /// Returns the children of the object, in ID order.
     pub fn children(&self) -> impl Iterator<Item = &Arc<CatalogObject>> {
         self.family.children.iter().filter(|object| object.parent == self.object.id)
     }
 }
 
-/// State of a host that all its leases share.
+/// Host state shared by all leases.
 struct LeaseHost {
     session: Session,
     is_closed: AtomicBool,
-    /// Time until which the present session lives in any case, by CLOCK_BOOTTIME.
+    /// `CLOCK_BOOTTIME` instant until which the current session is known to be live.
     lives_until_ns: AtomicU64,
-    /// Signal that wakes the thread of the catalog.
+    /// Wakes the follower thread.
     wake: Arc<WakeSignal>,
 }
 
 impl LeaseHost {
-    /// Checks that the ledger still waits for leases that were opened under a session.
+    /// Checks that the ledger still waits for leases opened under `session`.
     #[inline]
     fn check(&self, session: SessionId) -> Result<()> {
         self.session.context.check()?;
@@ -146,13 +157,13 @@ impl LeaseHost {
     }
 }
 
-/// All objects at one schema version, by name.
+/// Immutable snapshot of all objects at one schema version, indexed by name.
 #[derive(Clone)]
 struct LeasedCatalog {
     host: Arc<LeaseHost>,
-    /// Table that has the present objects.
+    /// The table that holds the latest snapshot.
     table: Weak<LeaseTable>,
-    /// Session under which leases are given; 0 while none are.
+    /// Session under which leases are granted; 0 while none are granted.
     session: SessionId,
     hasher: DefaultHashBuilder,
     parts: Vec<Arc<HashTable<LeasedObject>>>,
@@ -208,11 +219,11 @@ fn hash_of(hasher: &DefaultHashBuilder, object: &CatalogObject) -> u64 {
 }
 
 fn part_of(hash: u64) -> usize {
-    // The table itself uses the lowest and the highest bits.
+    // Use the middle bits: hashbrown uses the lowest and the highest bits itself.
     (hash >> 32) as usize % PARTS
 }
 
-/// Leases of one host, for any thread.
+/// Holds a host's latest snapshot, from which any thread can open leases.
 pub(super) struct LeaseTable {
     host: Arc<LeaseHost>,
     present: RwLock<Arc<LeasedCatalog>>,
@@ -237,7 +248,7 @@ impl LeaseTable {
         self.present.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Opens a lease; `None` while the host is behind.
+    /// Opens a lease; `None` while the host is catching up.
     #[inline]
     pub(super) fn open(&self) -> Option<CatalogLease> {
         let catalog = self.present();
@@ -245,22 +256,23 @@ impl LeaseTable {
         is_open.then(|| CatalogLease { catalog, first: None, others: Vec::new() })
     }
 
-    /// Lets all leases fail from now on.
+    /// Invalidates all existing and future leases.
     pub(super) fn close(&self) {
         self.host.is_closed.store(true, SeqCst);
     }
 
-    /// Returns the object of this name and its children, as the next lease would see them.
+    /// Looks up an object in the latest snapshot without leasing it.
     pub(super) fn look(&self, name: &ObjectName) -> Option<LeasedObject> {
         self.present().find(name.kind.as_bytes(), name.name.as_bytes()).cloned()
     }
 }
 
-/// Lease of a transaction: the versions of the objects that it reads stay in use until it ends.
-/// Dropping it ends it without a result.
+/// A transaction's lease on the catalog. It pins the version of each object that it reads until it
+/// is finished or dropped. Dropping it skips the validity check of [`CatalogLease::finish`].
 pub struct CatalogLease {
     catalog: Arc<LeasedCatalog>,
-    /// First family in use. Most transactions use no other, and so allocate nothing.
+    /// The first family in use, stored inline: most transactions use only one, and so do not
+    /// allocate.
     first: Option<Arc<LeasedFamily>>,
     others: Vec<Arc<LeasedFamily>>,
 }
@@ -272,12 +284,13 @@ impl std::fmt::Debug for CatalogLease {
 }
 
 impl CatalogLease {
-    /// Returns an object as it was when the lease was opened. It stays readable until the lease ends.
+    /// Returns an object as of the time the lease was opened. The object stays readable until the
+    /// lease is released.
     ///
     /// # Errors
-    /// [`Status::NotFound`]; [`Status::Replaced`] if the object has changed since, so that the
-    /// transaction has to begin anew; [`Status::Expired`] once the session has ended;
-    /// [`Status::InvalidArgument`] for names that are no UTF-8.
+    /// [`Status::NotFound`]; [`Status::Replaced`] if the object changed between opening the lease
+    /// and first reading it, in which case the transaction must restart; [`Status::Expired`] if the
+    /// session has ended; [`Status::InvalidArgument`] if `kind` or `name` is not UTF-8.
     #[inline]
     pub fn get(&mut self, kind: impl AsRef<[u8]>, name: impl AsRef<[u8]>) -> Result<&LeasedObject> {
         let (kind, name) = (kind.as_ref(), name.as_ref());
@@ -300,7 +313,6 @@ impl CatalogLease {
         Ok(found)
     }
 
-    /// Returns the families in use.
     #[inline]
     fn used(&self) -> impl Iterator<Item = &Arc<LeasedFamily>> {
         self.first.iter().chain(&self.others)
@@ -319,24 +331,24 @@ impl CatalogLease {
         }
     }
 
-    /// Returns whether an object that the lease uses has changed since. The lease stays valid, and the
-    /// next change waits for it.
+    /// Returns whether an object that this lease uses has been superseded. The lease remains valid,
+    /// and blocks the next change to that object.
     pub fn is_replaced(&self) -> bool {
         self.used().any(|family| family.users.load(SeqCst) & REPLACED != 0)
     }
 
-    /// As [`crate::node::Node::poison`], for the node of this lease.
+    /// Calls [`crate::node::Node::poison`] on the node that owns this lease.
     pub fn poison_node(&self, why: &str) {
         self.catalog.host.session.poison_node(why);
     }
 
-    /// Ends the lease. To be called after the effect of the transaction, and before it is
-    /// acknowledged.
+    /// Releases the lease and checks that it was still valid. Call this after the transaction has
+    /// taken effect and before acknowledging it.
     ///
     /// # Errors
-    /// [`Status::Expired`] if the session has ended: other nodes may have changed the objects twice.
-    /// The transaction must not be acknowledged. The same for [`Status::Closed`],
-    /// [`Status::Poisoned`] and [`Status::Forked`].
+    /// [`Status::Expired`] if the session has ended, because the leased objects may now be two or
+    /// more versions behind; also [`Status::Closed`], [`Status::Poisoned`] and [`Status::Forked`].
+    /// After any error, the transaction must not be acknowledged.
     #[inline]
     pub fn finish(self) -> Result<()> {
         self.catalog.host.check(self.catalog.session)
@@ -355,13 +367,13 @@ fn replaced(name: &ObjectName) -> Error {
     Error::new(Status::Replaced, text)
 }
 
-/// Publisher of the versions that leases use. Only the thread of the catalog has it.
+/// Publishes new snapshots. Owned by the follower thread.
 pub(super) struct LeasePublisher {
     table: Arc<LeaseTable>,
-    /// The present versions, by the hashes of their families' numbers.
+    /// Current version of each family, keyed by family ID.
     families: HashTable<Arc<LeasedFamily>>,
     hasher: DefaultHashBuilder,
-    /// Versions that were replaced while leases used them.
+    /// Superseded versions that may still be referenced.
     former: Vec<Arc<LeasedFamily>>,
 }
 
@@ -386,13 +398,13 @@ impl LeasePublisher {
         Some(entry.remove().0)
     }
 
-    /// Returns the session under which leases are given; 0 for none.
+    /// Returns the session under which leases are granted; 0 if none.
     pub(super) fn session(&self) -> SessionId {
         self.table.present().session
     }
 
-    /// Publishes all objects of a table for leases under a session. Those of an earlier session have
-    /// ended.
+    /// Publishes a full snapshot for leases under `session`. Leases from an earlier session have
+    /// expired, so their versions are no longer tracked.
     pub(super) fn publish_all(&mut self, session: SessionId, table: &CatalogTable) {
         if self.session() != session {
             self.families.clear();
@@ -408,8 +420,8 @@ impl LeasePublisher {
         self.show(next, before);
     }
 
-    /// Publishes the present versions of families that have changed. Returns those before, if leases
-    /// use them.
+    /// Publishes the current versions of the `changed` families. Returns the root object and lease
+    /// count of each superseded version that is still in use.
     pub(super) fn publish(
         &mut self,
         table: &CatalogTable,
@@ -434,20 +446,22 @@ impl LeasePublisher {
         used.map(|old| (old.root.clone(), old.users())).collect()
     }
 
-    /// Lets new leases see other versions, and ends the beginning of leases on those before.
+    /// Installs the snapshot `next`, then marks the versions in `before` as superseded.
     fn show(&mut self, next: LeasedCatalog, before: Vec<Arc<LeasedFamily>>) {
+        // Install first, so that a transaction that restarts because of the mark sees the new
+        // versions.
         *self.table.present.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
         before.iter().for_each(|old| old.replace());
         self.former.extend(before);
         self.former.retain(|old| old.users() > 0);
     }
 
-    /// Returns the replaced versions that leases still use.
+    /// Returns the superseded versions that leases still use.
     pub(super) fn old_versions(&mut self) -> Vec<FamilyVersion> {
         self.former.retain(|old| old.users() > 0);
         let mut old: Vec<_> = self.former.iter().map(|old| old.version()).collect();
         old.sort_unstable_by_key(|old| (old.family, old.version));
-        // Of two versions the older one counts.
+        // Keep only the oldest version of each family.
         old.dedup_by_key(|old| old.family);
         old
     }

@@ -1,5 +1,5 @@
-//! The catalog of a node: a host that keeps data by the definitions of the cluster, leases of these
-//! definitions for its transactions, and changes of them.
+//! The node's catalog API: registering a host, leasing schema objects for transactions, and
+//! committing schema changes. `ledger::catalog` describes the protocol.
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]
@@ -43,8 +43,8 @@ use crate::base::sync::lock;
 use crate::base::{Error, Result, Status, process};
 use crate::ledger::catalog::{CatalogQuery, CatalogQueryResult};
 
-/// The catalog as a host uses it. Clones are the same; any thread may use it. Dropping the last clone
-/// closes it without waiting.
+/// A host's handle to the catalog. Clones share the same state and may be used from any thread.
+/// Dropping the last clone closes the catalog without waiting.
 #[derive(Clone)]
 pub struct Catalog(Arc<OpenCatalog>);
 
@@ -65,15 +65,16 @@ fn check_engine(context: &NodeContext) -> Result<()> {
 }
 
 impl Node {
-    /// Makes this process a host of the cluster's catalog. It is then waited for: a change of an object
-    /// goes on only once this host has applied the change before, and its leases on older versions have
-    /// ended, or its session has.
+    /// Registers this process as a host of the cluster's catalog.
+    ///
+    /// From then on, a change to an object waits until this host has applied the previous change
+    /// and released its leases on older versions, or until the host's session ends.
     ///
     /// # Errors
-    /// [`Status::DataForeign`] for a position of another catalog, or a later one than this catalog has
-    /// reached; [`Status::Unsupported`] if there are objects of kinds that the host does not know;
-    /// [`Status::InvalidArgument`] for the kinds; [`Status::Misuse`] while the node has a host of the
-    /// catalog already, and over a lock service; [`Status::Io`] when the system gives no thread;
+    /// [`Status::DataForeign`] if the position belongs to another catalog or is ahead of this one;
+    /// [`Status::Unsupported`] if the catalog contains kinds that the host does not support;
+    /// [`Status::InvalidArgument`] for invalid kinds; [`Status::Misuse`] if the node already has a
+    /// catalog host or runs on a lock service; [`Status::Io`] if no thread can be spawned;
     /// [`Status::WouldDeadlock`] inside a callback.
     pub fn catalog_open(
         &self,
@@ -83,25 +84,26 @@ impl Node {
         self.session().catalog(options, host)
     }
 
-    /// Begins a change of the catalog in a process that need not be a host of it.
+    /// Starts a catalog change. The process need not be a catalog host.
     ///
     /// # Errors
-    /// [`Status::Misuse`] over a lock service, and the errors common to all calls.
+    /// [`Status::Misuse`] if the node runs on a lock service, and the errors common to all calls.
     pub fn catalog_change(&self) -> Result<CatalogChange> {
         check_engine(&self.0.context)?;
         Ok(CatalogChange::new(&self.session(), None))
     }
 
-    /// Returns all objects, and the position that belongs to them.
+    /// Returns a consistent snapshot of all objects, and its position.
     ///
     /// # Errors
-    /// As [`Node::catalog_change`]; [`Status::Unavailable`] if they change faster than they are read.
+    /// As [`Node::catalog_change`]; [`Status::Unavailable`] if the catalog changes faster than it
+    /// can be read.
     pub fn catalog_objects(&self) -> Result<(CatalogTable, CatalogPosition)> {
         check_engine(&self.0.context)?;
         read_catalog(&self.0.context.engine)
     }
 
-    /// Returns the position of a host that has applied everything.
+    /// Returns the position of a fully up-to-date host.
     ///
     /// # Errors
     /// As [`Node::catalog_change`].
@@ -110,7 +112,7 @@ impl Node {
         reads::read_position(&self.0.context.engine)
     }
 
-    /// Returns the hosts of the catalog.
+    /// Returns the live catalog hosts.
     ///
     /// # Errors
     /// As [`Node::catalog_change`].
@@ -119,12 +121,12 @@ impl Node {
         read_hosts(&self.0.context.engine)
     }
 
-    /// Names hosts that a change waits for, with the errors of those that cannot apply it.
+    /// Formats a list of lagging hosts, adding the error of each host that cannot apply a change.
     pub fn describe_late_hosts(&self, late: &[String]) -> String {
         reads::with_troubles(&self.0.context.engine, late)
     }
 
-    /// Returns the latest changes, the latest first: at most `limit`, and at most 256.
+    /// Returns up to `limit` recent changes, newest first. `limit` is capped at 256.
     ///
     /// # Errors
     /// As [`Node::catalog_change`].
@@ -138,7 +140,7 @@ impl Node {
 }
 
 impl Session {
-    /// As [`Node::catalog_open`], under this session.
+    /// Like [`Node::catalog_open`], but registers the host under this session.
     ///
     /// # Errors
     /// As [`Node::catalog_open`].
@@ -156,12 +158,12 @@ impl Session {
             let state = self.state.clone();
             process::spawn("tenure-catalog", move || {
                 follow(&weak, &wake, follower);
-                // Another host may begin only once this one is not called any more.
+                // Allow a new host only after the last callback to this one has returned.
                 state.has_catalog.store(false, SeqCst);
             })
         });
         let thread = opened.inspect_err(|_| {
-            // It may be registered, and nobody would report for it.
+            // The `Open` may have committed. A host that never reports would block changes.
             core.leave();
             has_catalog.store(false, SeqCst);
         })?;
@@ -172,7 +174,7 @@ impl Session {
     }
 }
 
-/// Body of the thread. It holds the core only while it works.
+/// Main loop of the follower thread. Holds a strong reference to the core only during a round.
 fn follow(core: &Weak<CatalogCore>, wake: &WakeSignal, mut follower: CatalogFollower) {
     loop {
         let next = {
@@ -190,12 +192,12 @@ fn follow(core: &Weak<CatalogCore>, wake: &WakeSignal, mut follower: CatalogFoll
 }
 
 impl Catalog {
-    /// Opens a lease for a transaction. It takes no lock of the ledger and sends nothing, and waits only
-    /// while the host is behind: after its start, or after its session has ended.
+    /// Opens a lease for a transaction. Takes no ledger lock and sends no message. Blocks only
+    /// while the host is catching up: after startup, or after its session has ended.
     ///
     /// # Errors
-    /// [`Status::Unavailable`] if the host is still behind after the setting `request_timeout_ms`, at
-    /// once inside a callback; [`Status::Closed`], and the errors common to all calls.
+    /// [`Status::Unavailable`] if the host has not caught up within `request_timeout_ms`, or
+    /// immediately inside a callback; [`Status::Closed`], and the errors common to all calls.
     #[inline]
     pub fn lease(&self) -> Result<CatalogLease> {
         match self.0.core.leases.open() {
@@ -204,25 +206,27 @@ impl Catalog {
         }
     }
 
-    /// Opens a lease like [`Catalog::lease`], but never waits. Returns `None` while the host is behind.
+    /// Like [`Catalog::lease`], but never blocks. Returns `None` while the host is catching up.
     pub fn try_lease(&self) -> Option<CatalogLease> {
         self.0.core.leases.open()
     }
 
-    /// Begins a change.
+    /// Starts a change.
     pub fn change(&self) -> CatalogChange {
         CatalogChange::new(&self.0.core.session, Some(self.0.core.clone()))
     }
 
-    /// Returns the position of the host, as [`SchemaHost::apply_batch`] had it last; `None` before it has
-    /// applied anything.
+    /// Returns the position of the last batch applied by [`SchemaHost::apply_batch`]; `None` if the
+    /// host has not applied anything yet.
     pub fn position(&self) -> Option<CatalogPosition> {
         self.0.core.position()
     }
 
-    /// Closes the catalog. Nobody waits for its leases any more, so that they fail when they finish.
-    /// Waits for a call of the host for at most `timeout`; until it has returned, no other catalog can be
-    /// opened under this session. Closing twice is no error.
+    /// Closes the catalog. Changes no longer wait for this host, so its outstanding leases fail
+    /// when they finish. Idempotent.
+    ///
+    /// Waits up to `timeout` for a running host callback. Until that callback returns, no other
+    /// catalog can be opened under this session.
     ///
     /// # Errors
     /// [`Status::WouldDeadlock`] inside a callback.
@@ -232,7 +236,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// As [`Node::poison`], for the node of this catalog.
+    /// Calls [`Node::poison`] on the node that owns this catalog.
     pub fn poison_node(&self, why: &str) {
         self.0.core.session.poison_node(why);
     }
@@ -242,18 +246,20 @@ impl OpenCatalog {
     fn end(&self, timeout: Duration) {
         let core = &self.core;
         let context = &core.session.context;
-        // A forked child has none of the threads, and their locks may be taken for ever.
+        // A forked child has none of the threads, and their mutexes may stay locked forever.
         if context.forked() || core.is_closed.swap(true, SeqCst) {
             return;
         }
-        // First, so that no lease is believed in once the ledger does not wait for it.
+        // Invalidate the leases before deregistering, after which the ledger no longer waits for
+        // them.
         core.leases.close();
         let deadline = Deadline::after(timeout);
         core.checks.stop();
         core.wake.stop();
         core.wake_callers();
         let thread = lock(&self.thread).take();
-        // A thread that still waits for the host ends after its call.
+        // If the thread is still in a host callback at the deadline, it exits when the callback
+        // returns.
         deadline.wait_for_thread(thread);
         core.checks.wait(deadline.left());
         if context.check().is_ok() {

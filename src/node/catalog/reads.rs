@@ -1,4 +1,4 @@
-//! Reads of the ledger's catalog, and errors for what it refuses.
+//! Catalog queries, and conversion of the ledger's rejections into errors.
 
 use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Result, Status};
@@ -9,18 +9,18 @@ use crate::ledger::catalog::{
 };
 use crate::ledger::{ComponentQuery, ComponentResult, Query, QueryResult};
 
-/// Most children that an error names.
+/// Maximum number of children listed in an error message.
 const NAMES: usize = 10;
 
-/// Returns the node's own copy of the ledger. A client has none.
+/// Returns the node's local copy of the ledger; `None` on a client.
 fn own_copy(engine: &Engine) -> Option<LocalLedger<'_>> {
     (!engine.is_client()).then_some(LocalLedger(engine))
 }
 
-/// Answers a query of the catalog.
+/// Runs a catalog query.
 ///
 /// # Errors
-/// Those of the engine.
+/// Any engine error.
 pub(super) fn query_catalog(
     ledger: &impl LedgerReader,
     query: CatalogQuery,
@@ -35,10 +35,10 @@ fn unexpected_result(result: &CatalogQueryResult) -> Error {
     Error::new(Status::Internal, format!("another part of the catalog: {result:?}"))
 }
 
-/// Returns the position of a host that has everything.
+/// Returns the position of a fully up-to-date host.
 ///
 /// # Errors
-/// Those of the engine.
+/// Any engine error.
 pub(super) fn read_position(ledger: &impl LedgerReader) -> Result<CatalogPosition> {
     match query_catalog(ledger, CatalogQuery::Position)? {
         CatalogQueryResult::Position(position) => Ok(position),
@@ -46,10 +46,10 @@ pub(super) fn read_position(ledger: &impl LedgerReader) -> Result<CatalogPositio
     }
 }
 
-/// Returns the hosts.
+/// Returns the live hosts.
 ///
 /// # Errors
-/// Those of the engine.
+/// Any engine error.
 pub(in crate::node) fn read_hosts(ledger: &impl LedgerReader) -> Result<Vec<CatalogHostRow>> {
     match query_catalog(ledger, CatalogQuery::Hosts)? {
         CatalogQueryResult::Hosts(hosts) => Ok(hosts),
@@ -65,11 +65,11 @@ pub(super) fn read_checkers(ledger: &impl LedgerReader) -> Result<Vec<String>> {
     }
 }
 
-/// Returns the names of the hosts that a change waits for. 0 stands for all schema versions, and for
-/// all families.
+/// Returns the names of the hosts on which the selected changes have not converged. For `version`
+/// and `family`, 0 matches any change.
 ///
 /// # Errors
-/// Those of the engine.
+/// Any engine error.
 pub(super) fn read_waits(
     ledger: &impl LedgerReader,
     version: u64,
@@ -81,11 +81,11 @@ pub(super) fn read_waits(
     }
 }
 
-/// Returns the names of the hosts that a committed change waits for. Once there are none, there will
-/// never be any.
+/// Returns the names of the hosts on which a committed change has not converged. Convergence is
+/// permanent, so a stale local copy is safe to read once it contains the change.
 ///
 /// # Errors
-/// Those of the engine.
+/// Any engine error.
 pub(super) fn read_late_hosts(engine: &Engine, version: u64) -> Result<Vec<String>> {
     let has_change = |copy: &LocalLedger<'_>| {
         read_position(copy).is_ok_and(|position| position.version >= version)
@@ -96,11 +96,12 @@ pub(super) fn read_late_hosts(engine: &Engine, version: u64) -> Result<Vec<Strin
     }
 }
 
-/// Reads the batches after a position, as many as fit into an answer, and perhaps not the latest ones,
-/// which a watch of the catalog shows later. `None` if the host has to begin anew.
+/// Reads one page of the batches after `position`. The read may be stale, in which case the catalog
+/// watch announces the missing batches later. Returns `None` if the host must reload the whole
+/// catalog.
 ///
 /// # Errors
-/// Those of the engine.
+/// Any engine error.
 pub(super) fn read_batches(
     engine: &Engine,
     position: CatalogPosition,
@@ -115,14 +116,14 @@ pub(super) fn read_batches(
     {
         return Ok(Some(batches));
     }
-    // The copy may be older than the data of the host.
+    // The local copy may be behind the host's data, so only a linearizable read may force a reload.
     Ok(later(query_catalog(engine, query)?))
 }
 
-/// Reads all objects, and the position that belongs to them.
+/// Reads a consistent snapshot of all objects, and its position.
 ///
 /// # Errors
-/// Those of the engine; [`Status::Unavailable`] if the catalog changes faster than it is read.
+/// Any engine error; [`Status::Unavailable`] if the catalog changes faster than it can be read.
 pub(super) fn read_catalog(ledger: &impl LedgerReader) -> Result<(CatalogTable, CatalogPosition)> {
     let (mut table, mut first, mut after) = (CatalogTable::default(), None, 0);
     loop {
@@ -137,7 +138,8 @@ pub(super) fn read_catalog(ledger: &impl LedgerReader) -> Result<(CatalogTable, 
             break;
         }
     }
-    // The pages show different moments. The batches since the first one make them one.
+    // The pages were read at different versions. Replaying all batches since the first page makes
+    // the table consistent.
     let mut version = first.unwrap_or(0);
     loop {
         let CatalogQueryResult::Batches(later) =
@@ -156,16 +158,16 @@ pub(super) fn read_catalog(ledger: &impl LedgerReader) -> Result<(CatalogTable, 
     }
 }
 
-/// Call that the ledger has refused.
+/// The call that the ledger rejected.
 pub(super) enum RefusedCall<'a> {
-    /// Registration of a host that knows these kinds.
+    /// Registration of a host that supports these kinds.
     Open(&'a [String]),
-    /// Batch with this step, which has this number in it, from 1.
+    /// A commit, with the rejected step and its 1-based position in the batch.
     Commit { step: &'a CatalogStep, number: usize },
 }
 
 impl RefusedCall<'_> {
-    /// Returns the name that the call concerns.
+    /// Describes the call's subject for an error message.
     fn name(&self) -> String {
         let step = match self {
             RefusedCall::Open(_) => return "the catalog".to_owned(),
@@ -179,7 +181,7 @@ impl RefusedCall<'_> {
         }
     }
 
-    /// Returns the parent that the call names.
+    /// Describes the call's parent object for an error message.
     fn parent(&self) -> String {
         match self {
             RefusedCall::Commit {
@@ -191,7 +193,7 @@ impl RefusedCall<'_> {
     }
 }
 
-/// Returns the names of the first children of an object, for an error.
+/// Returns the names of an object's first [`NAMES`] children, for an error message.
 fn child_names(engine: &Engine, name: &ObjectName) -> Vec<String> {
     let Ok((table, _)) = read_catalog(engine) else { return Vec::new() };
     let parent = table.find(name).map(|object| object.id);
@@ -199,7 +201,7 @@ fn child_names(engine: &Engine, name: &ObjectName) -> Vec<String> {
     children.take(NAMES).map(|child| child.name.to_string()).collect()
 }
 
-/// Returns a hint at an object whose name is similar to the one that a call has not found.
+/// Returns a "did you mean" hint for an object that was not found.
 fn similar(engine: &Engine, call: &RefusedCall<'_>) -> String {
     let RefusedCall::Commit { step, .. } = call else { return String::new() };
     let wanted = step.name();
@@ -212,8 +214,8 @@ fn similar(engine: &Engine, call: &RefusedCall<'_>) -> String {
     did_you_mean(&wanted.name, of_kind.map(|name| name.name.as_str()))
 }
 
-/// Names hosts that are late, with the errors of those that cannot apply a change. Such a host delays
-/// everything until it is stopped or mended.
+/// Formats a list of lagging hosts, adding the error of each host that cannot apply a change. Such
+/// a host blocks further changes until it is stopped or repaired.
 pub(super) fn with_troubles(engine: &Engine, late: &[String]) -> String {
     let hosts = read_hosts(engine).unwrap_or_default();
     let trouble = |name: &String| {
@@ -226,7 +228,7 @@ pub(super) fn with_troubles(engine: &Engine, late: &[String]) -> String {
     late.iter().map(trouble).collect::<Vec<_>>().join(", ")
 }
 
-/// Returns the error for a call that was refused. Asks the ledger for the names in it.
+/// Converts a rejection into an error. Queries the ledger for the names to include in the message.
 pub(super) fn refused(engine: &Engine, why: CatalogObjection, call: RefusedCall<'_>) -> Error {
     let name = call.name();
     let waits_for = |family| match read_waits(engine, 0, family) {

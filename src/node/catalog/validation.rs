@@ -1,9 +1,9 @@
-//! Finds a host that validates a catalog change before it is proposed.
+//! Finds a host to validate a catalog change before it is proposed.
 //!
-//! A committed change cannot be rejected any more, so one host with a `check` callback sees it
-//! first. A client calls a member. That member, like one that starts a change itself, tries its own
-//! host and then the hosts of the other members. A member that is called by another member tries
-//! only its own host, so calls never form a cycle.
+//! A committed change cannot be rejected, so one host with a `check` callback must see it first. A
+//! client sends the change to a member. That member, like a member that starts a change itself,
+//! tries its own host and then the hosts of the other members. A member called by another member
+//! tries only its own host, so calls never form a cycle.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc;
@@ -40,12 +40,12 @@ pub(super) fn checked_steps(request: &Request) -> Option<(u128, &[CatalogStep])>
     steps.iter().any(is_for_hosts).then_some((*id, steps))
 }
 
-/// Has a member's host check a change that starts in this process.
+/// Submits a change from this process to the check of a member's host.
 ///
 /// # Errors
 /// The host's rejection; [`Status::Unavailable`] if no host responds within `timeout`.
 pub(super) fn check(context: &NodeContext, change: &Request, timeout: Duration) -> Result<()> {
-    // The client needs the rest of the time to learn why no host responded.
+    // Reserve a quarter of the timeout, so a client still receives the member's error.
     let verdict = match context.engine.call_cluster(payload(change, timeout * 3 / 4)?) {
         Some(response) => calls::decode(&response?)?,
         None => ask_any_host(context, change, timeout)?,
@@ -69,7 +69,7 @@ pub(in crate::node) fn handle_check(
         CallOrigin::Member => ask_own_host(context, change, timeout)?,
         CallOrigin::Client { name, rights } => {
             rights.check_request(name.as_deref(), change)?;
-            // Whatever has failed here, the client should try another member.
+            // Report every failure as `Unavailable`, so that the client tries another member.
             ask_any_host(context, change, timeout)
                 .map_err(|error| unavailable(error.message().to_owned()))?
         }
@@ -111,7 +111,7 @@ fn ask_any_host(
     let mut members = read_checkers(&context.engine)?;
     members.retain(|member| member != own);
     for (asked, member) in members.iter().enumerate() {
-        // Equal shares, so that one host that hangs leaves time for the others.
+        // Split the remaining time evenly, so that a hung host leaves time for the others.
         let share = deadline.left() / (members.len() - asked) as u32;
         match ask_member(context, member, change, share) {
             Ok(CheckVerdict::NoChecker) => {}
