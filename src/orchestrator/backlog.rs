@@ -1,8 +1,11 @@
-//! Starts that wait for a missing resource: a worker, a budget, or a permitted start.
+//! Backlog of starts that are blocked on a worker, a budget or the start rate limit.
 //!
-//! The ledger would refuse these starts, so they are not proposed. They wait here, the most
-//! important first, until the planner's copy shows that the missing resource is there. No timer
-//! repeats them, so a plan in which nothing has become free costs nothing.
+//! The planner queues these starts in rank order instead of proposing them, and retries them when
+//! its cached state shows that the resource is free. There is no retry timer, so blocked starts
+//! cause no ledger traffic.
+//!
+//! Any start that fits may overtake a blocked one. To prevent starvation, a start that has waited
+//! for `PASSED_MS` reserves its budgets against all lower-ranked starts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,37 +15,33 @@ use crate::ledger::schedules::{OrchOp, RunBudget, Schedule, Worker};
 use super::place::place;
 use super::proposals::RunProposal;
 
-/// Time after which no later start may overtake a waiting one that needs the same budget, ms. By
-/// then the wait has raised its rank above every priority. Until then every start that fits goes
-/// ahead.
+/// Wait after which a start can no longer be overtaken by later starts that need the same budget,
+/// ms. At one priority level per second, it then outranks any new start (priority 255 at most).
 const PASSED_MS: i64 = 256_000;
 
-/// Resource that a proposal lacks.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum MissingResource {
-    /// A worker that can do the run and has room.
+    /// An eligible worker with free capacity.
     Room,
-    /// A permitted start: a node that has just begun to give out work starts a limited number of
-    /// runs.
+    /// Start quota: a newly elected driver limits its start rate during ramp-up.
     Start,
-    /// A sufficient part of this budget.
+    /// Enough free units of the named budget.
     Budget(String),
 }
 
-/// Order of the waiting proposals: by rank, then by schedule. The number tells the proposals of
-/// one schedule apart.
+/// Sort key: rank, schedule ID, and a sequence number within the schedule.
 type BacklogRank = (i64, String, u32);
 
-/// Free resources: those of the planner's copy, less what has been given out since.
+/// Free resources according to the planner's cached state, minus assignments made since.
 #[derive(Debug, Default)]
 pub(super) struct AvailableCapacity {
     pub workers: Vec<Worker>,
-    /// Number of further runs that each worker can take.
+    /// Free run slots per worker; `u32::MAX` for unlimited.
     room: Vec<u32>,
-    /// Number of runs that each worker has.
+    /// Assigned runs per worker.
     load: Vec<u32>,
     budgets: BTreeMap<String, RunBudget>,
-    /// Number of further starts that are permitted.
+    /// Remaining start quota.
     starts: usize,
 }
 
@@ -60,7 +59,7 @@ impl AvailableCapacity {
         AvailableCapacity { workers, room, load, budgets, starts }
     }
 
-    /// Takes what a run needs: room at its worker, and its budgets.
+    /// Deducts a run's worker slot and budgets.
     pub fn take(&mut self, definition: &Schedule, worker: SessionId) {
         if let Some(at) = self.workers.iter().position(|w| w.session == worker) {
             self.room[at] = take_one(self.room[at]);
@@ -73,13 +72,13 @@ impl AvailableCapacity {
         }
     }
 
-    /// Returns whether any worker can do the run, with or without room.
+    /// Returns whether any worker is eligible for the run, ignoring capacity.
     fn can(&self, wish: &RunProposal) -> bool {
         let ask = wish.placement_request();
         self.workers.iter().any(|worker| ask.suits(worker))
     }
 
-    /// Returns the worker for a run, among those that have room.
+    /// Chooses a worker with a free slot in `room` and returns its index.
     fn place(&self, wish: &RunProposal, room: &[u32]) -> Option<usize> {
         place(&self.workers, &wish.placement_request(), |at| {
             (room[at] > 0).then_some(self.load[at])
@@ -99,17 +98,17 @@ fn take_one(room: u32) -> u32 {
     if room == u32::MAX { room } else { room.saturating_sub(1) }
 }
 
-/// Proposals that wait for a missing resource.
+/// Blocked proposals, indexed by the resource that they wait for.
 #[derive(Debug, Default)]
 pub(super) struct ProposalBacklog {
     by_lack: BTreeMap<MissingResource, BTreeMap<BacklogRank, RunProposal>>,
     of: BTreeMap<String, Vec<(MissingResource, BacklogRank)>>,
-    /// Waiting proposals by each budget that they need, even if they lack something else.
+    /// Blocked proposals by every budget that they need, even if they wait for another resource.
     by_need: BTreeMap<String, BTreeMap<BacklogRank, MissingResource>>,
 }
 
 impl ProposalBacklog {
-    /// Removes the waiting proposals of a schedule, so that they can be worked out again.
+    /// Removes a schedule's blocked proposals so that they can be recomputed.
     pub fn forget(&mut self, id: &str) {
         for (lack, rank) in self.of.remove(id).unwrap_or_default() {
             let Some(wish) = without(&mut self.by_lack, &lack, &rank) else { continue };
@@ -119,13 +118,12 @@ impl ProposalBacklog {
         }
     }
 
-    /// Returns whether a proposal waits for a permitted start. Only this resource comes back by
-    /// time alone.
+    /// Returns whether a proposal waits for start quota, the only resource that refills with time.
     pub fn for_starts(&self) -> bool {
         self.by_lack.contains_key(&MissingResource::Start)
     }
 
-    /// Returns the number of waiting proposals by missing resource.
+    /// Returns the number of blocked proposals per resource.
     pub fn counts(&self) -> BTreeMap<String, usize> {
         let word = |lack: &MissingResource| match lack {
             MissingResource::Room => "room".to_owned(),
@@ -145,7 +143,8 @@ impl ProposalBacklog {
         self.by_lack.entry(lack).or_default().insert(rank, wish);
     }
 
-    /// Returns the operation with a worker if nothing is missing. Otherwise the proposal waits.
+    /// Allocates resources and returns the operation with its worker set. If a resource is
+    /// unavailable, queues the proposal and returns `None`.
     pub fn allot(
         &mut self,
         wish: RunProposal,
@@ -178,16 +177,17 @@ impl ProposalBacklog {
         Some(wish.given_to(worker))
     }
 
-    /// Returns the first proposal that needs this budget and may no longer be overtaken. It may
-    /// lack this budget, another one or a worker. A proposal that needs several resources thus
-    /// keeps the free ones reserved until all of them are free.
+    /// Returns the best-ranked starving proposal that needs this budget, whichever resource it is
+    /// blocked on. A proposal that needs several resources thus reserves the free ones until all
+    /// are available.
     fn first_owed(
         &self,
         name: &str,
         stock: &AvailableCapacity,
         now_ms: i64,
     ) -> Option<&BacklogRank> {
-        // The rank of a proposal is never later than the instant from which it has waited.
+        // A rank never exceeds the time at which the wait started, so this range includes every
+        // proposal that has waited for `PASSED_MS`.
         let before = (now_ms.saturating_sub(PASSED_MS).saturating_add(1), String::new(), 0);
         let mut oldest = self.by_need.get(name)?.range(..before);
         let owed = |(rank, lack): &(&BacklogRank, &MissingResource)| {
@@ -199,8 +199,7 @@ impl ProposalBacklog {
         oldest.find(owed).map(|(rank, _)| rank)
     }
 
-    /// Returns whether a budget is reserved for a more important proposal that may no longer be
-    /// overtaken.
+    /// Returns whether a budget is reserved for a starving proposal that outranks `wish`.
     fn reserved(
         &self,
         name: &str,
@@ -212,8 +211,8 @@ impl ProposalBacklog {
             .is_some_and(|first| *first < (wish.rank, wish.definition.id.clone(), 0))
     }
 
-    /// Returns the schedules of waiting proposals that can start now, the most important first,
-    /// without those in `seen`.
+    /// Returns, in rank order, the schedules whose blocked proposals can now start. Excludes the
+    /// schedules in `seen`.
     pub fn ready(
         &self,
         stock: &AvailableCapacity,
@@ -260,8 +259,8 @@ impl ProposalBacklog {
 }
 
 impl RunProposal {
-    /// Returns whether the proposal may no longer be overtaken: it has waited long enough, and
-    /// everything that it needs can become free.
+    /// Returns whether the proposal is starving and may reserve budgets. It must also be
+    /// satisfiable, or its reservation would block other runs forever.
     fn is_owed(&self, stock: &AvailableCapacity, now_ms: i64) -> bool {
         now_ms.saturating_sub(self.at_ms) >= PASSED_MS
             && self.definition.budgets.iter().all(|(name, amount)| *amount <= stock.limit(name))

@@ -1,27 +1,27 @@
-//! The task graph of a run: decides which tasks may start, and whether the run has succeeded.
+//! Task DAG of a run: decides which tasks may start and whether the run succeeded.
 
 use crate::ledger::schedules::{Schedule, Task};
 
 /// Stage of a task within one attempt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TaskStage {
-    /// The task was not started.
+    /// The task has not started, or is waiting for a retry.
     #[default]
     Waiting,
     /// The task is running.
     Running,
-    /// The task has ended; true if it has succeeded.
+    /// The task finished; true if it succeeded.
     Ended(bool),
-    /// The task will not start, because a task whose success it needs has failed.
+    /// The task will not start because a required dependency failed.
     UpstreamFailed,
 }
 
 /// Next step of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DagDecision {
-    /// Start these tasks, which may be none. Running tasks continue.
+    /// Start these tasks, possibly none. Running tasks continue.
     Start(Vec<usize>),
-    /// The run is over; true if all tasks have succeeded.
+    /// The run is finished; true if all tasks succeeded.
     Over(bool),
 }
 
@@ -29,12 +29,11 @@ fn index(schedule: &Schedule, name: &str) -> Option<usize> {
     schedule.tasks.iter().position(|t| t.name() == name)
 }
 
-/// Returns the next step, and marks the tasks that can never start. With `stop` no further task
-/// starts.
+/// Returns the next step and marks the tasks that can never start. If `stop` is set, no further
+/// task starts.
 pub fn advance(schedule: &Schedule, steps: &mut [TaskStage], stop: bool) -> DagDecision {
     let failed = |s: &TaskStage| matches!(s, TaskStage::Ended(false) | TaskStage::UpstreamFailed);
-    // Each round passes a failure on by one dependency at least, so one round for each task is
-    // enough.
+    // Each pass propagates failures along at least one edge, so one pass per task is enough.
     for _ in 0..steps.len() {
         for (at, task) in schedule.tasks.iter().enumerate() {
             if steps[at] == TaskStage::Waiting
@@ -70,7 +69,7 @@ pub fn advance(schedule: &Schedule, steps: &mut [TaskStage], stop: bool) -> DagD
     DagDecision::Start(if halted { Vec::new() } else { ready.into_iter().take(room).collect() })
 }
 
-/// Returns the pause before the `n`-th retry of a task (from 1), ms. `lot` is a random number.
+/// Returns the backoff before retry `n` (1-based), ms. `lot` is a random number for the jitter.
 pub fn pause_ms(task: &Task, n: u32, lot: u64) -> u64 {
     let retry = &task.retry;
     let full = u64::from(retry.base_ms)
@@ -80,7 +79,7 @@ pub fn pause_ms(task: &Task, n: u32, lot: u64) -> u64 {
     full - spread + if spread == 0 { 0 } else { lot % (spread + 1) }
 }
 
-/// Returns whether a task that failed with this message is tried again after `tries` tries.
+/// Returns whether to retry a task that has run `tries` times and just failed with `message`.
 pub fn tries_again(task: &Task, tries: u32, message: &str) -> bool {
     tries <= task.retry.max
         && (task.retry_on.is_empty()

@@ -1,27 +1,27 @@
-//! Decides which ticks of a target to start and which to leave out.
+//! Misfire handling: decides which due ticks of a target to start and which to skip.
 
 use crate::ledger::schedules::{MisfirePolicy, Schedule, SkipReason};
 
 use super::calendar::Calendar;
 
-/// Longest delay of a start under [`MisfirePolicy::Skip`] if the schedule sets no deadline, ms.
+/// Default start deadline under [`MisfirePolicy::Skip`], ms.
 const SKIP_TOLERANCE_MS: i64 = 60_000;
-/// Most missed ticks that are counted. A count of this size is a lower bound.
+/// Counting of missed ticks stops here, so a count of this value is a lower bound.
 const COUNT_MAX: u64 = 10_000;
 
-/// Decision about the ticks of a target.
+/// The ticks of a target to skip and to start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DueTicks {
-    /// Ticks to leave out first: the last of them, their number (a lower bound) and the reason.
+    /// Ticks to skip before starting any: the last tick, the count (a lower bound) and the reason.
     pub leave_out: Option<(i64, u64, SkipReason)>,
-    /// Ticks to start, oldest first. All but the last wait until the target has no run.
+    /// Ticks to start, oldest first. All but the last wait until the target has no active run.
     pub start: Vec<i64>,
-    /// Time of the next look, UTC ms, if nothing else happens.
+    /// When to re-evaluate the target if nothing changes earlier, UTC ms.
     pub again_ms: Option<i64>,
 }
 
-/// Decides at `now_ms` about the ticks after `mark` and before `end_ms`. The work is bounded,
-/// however many ticks were missed.
+/// Evaluates the ticks strictly between `mark` and `end_ms`, as of `now_ms`. The cost is bounded
+/// regardless of how many ticks were missed.
 pub fn judge(
     schedule: &Schedule,
     calendar: &Calendar,
@@ -40,7 +40,7 @@ pub fn judge(
         return due;
     };
     if start_of(last) > now_ms {
-        // The jitter of the last tick is not over, so this tick comes next.
+        // The latest tick is still within its jitter delay, so it is not due yet.
         due.again_ms = Some(start_of(last));
         match before(last) {
             Some(earlier) => last = earlier,
@@ -68,7 +68,7 @@ pub fn judge(
     }
     due.start.reverse();
     if let Some(first) = due.start.first().filter(|_| deadline != i64::MAX) {
-        // A tick that was not started by then is recorded as missed.
+        // Re-evaluate just after the deadline, to record the tick as missed if it has not started.
         let missed = start_of(*first).saturating_add(deadline).saturating_add(1);
         due.again_ms = Some(due.again_ms.map_or(missed, |at| at.min(missed)));
     }

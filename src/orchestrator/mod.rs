@@ -1,5 +1,5 @@
-//! Planning of runs: the calendar of schedules, and the planner, which works on a copy of the
-//! ledger's schedules. No threads and no I/O here.
+//! Scheduling logic: calendars, and the planner, which works on a cached copy of the ledger's
+//! schedules. This module has no threads and does no I/O.
 
 mod backlog;
 pub mod calendar;

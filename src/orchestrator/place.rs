@@ -1,4 +1,4 @@
-//! Choice of the worker for a run.
+//! Run placement: chooses the worker for a run.
 
 use std::cmp::Reverse;
 
@@ -7,35 +7,34 @@ use crate::ledger::schedules::{PlacementPolicy, Schedule, Worker};
 
 use super::calendar::hash;
 
-/// Requirements of a run for its worker.
+/// Placement constraints of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct PlacementRequest<'a> {
-    /// Definition by which the ledger checks the worker.
+    /// The definition against which the ledger checks the worker's eligibility.
     pub schedule: &'a Schedule,
-    /// The target.
+    /// Node or shard name; empty for a singleton.
     pub target: &'a str,
-    /// Names of the only nodes that may do the run; `None` for all nodes.
+    /// Restricts the run to these nodes; `None` allows all nodes.
     pub only: Option<&'a [String]>,
-    /// Worker that lost the run last. Another worker is preferred, because a lost worker stays
-    /// in the list until its session ends.
+    /// Worker whose lease on this run expired. Other workers are preferred, because a failed worker
+    /// stays registered until its session expires.
     pub lost_by: Option<SessionId>,
 }
 
 impl PlacementRequest<'_> {
-    /// Returns whether the worker can do the run, with or without room.
+    /// Returns whether the worker is eligible for the run, ignoring capacity.
     pub fn suits(&self, worker: &Worker) -> bool {
         worker.can(self.schedule) && self.only.is_none_or(|names| names.contains(&worker.name))
     }
 }
 
-/// Returns the index in `workers` of the worker for a run. `load` returns the number of runs of
-/// a worker that has room, and `None` for a worker without room.
+/// Chooses a worker for a run and returns its index in `workers`. `load` returns a worker's number
+/// of runs, or `None` if the worker is at capacity.
 ///
-/// Each worker's share follows from a hash of schedule, target and name, and the largest share
-/// wins (rendezvous hashing, Thaler and Ravishankar 1998). So a run goes to the same worker as
-/// the last time, and only the runs of a worker that leaves move. If that worker has no room,
-/// the next largest share wins. With [`PlacementPolicy::LeastLoaded`] the fewest runs win, and
-/// the share decides between equals.
+/// Uses rendezvous hashing (Thaler and Ravishankar 1998): a worker's score is a hash of schedule,
+/// target and worker name, and the highest score among workers with free capacity wins. Runs
+/// therefore stay on the same worker, and removing a worker moves only its own runs. With
+/// [`PlacementPolicy::LeastLoaded`], the lowest load wins and the score breaks ties.
 pub fn place(
     workers: &[Worker],
     ask: &PlacementRequest<'_>,
@@ -47,7 +46,7 @@ pub fn place(
         .filter_map(|(at, w)| load(at).filter(|_| ask.suits(w)).map(|load| (at, w, load)));
     let counts =
         |load: u32| if ask.schedule.placement == PlacementPolicy::LeastLoaded { load } else { 0 };
-    // Of two sessions with the same name the younger one is alive.
+    // A restarted worker may be registered twice. Prefer the newer session, which is the live one.
     let share = |w: &Worker| {
         (hash(&[ask.schedule.id.as_bytes(), ask.target.as_bytes(), w.name.as_bytes()]), w.session)
     };
@@ -103,7 +102,7 @@ mod tests {
         assert_eq!(at(&alone, &schedule(0), None, first), first);
         assert_eq!(at(&all, &Schedule { min_version: 2, ..schedule(0) }, None, None), None);
         assert_eq!(at(&all, &schedule(0), Some(&["node3".to_owned()]), None), Some(SessionId(3)));
-        // The next worker takes the run of a worker without room.
+        // If the preferred worker is at capacity, the next one gets the run.
         let full = all.iter().position(|w| Some(w.session) == first);
         let ask =
             PlacementRequest { schedule: &schedule(0), target: "", only: None, lost_by: None };
@@ -112,7 +111,7 @@ mod tests {
             second
         );
         assert_eq!(place(&all, &ask, |_| None), None);
-        // The load goes before the share with `LeastLoaded`, and has no effect otherwise.
+        // Load takes precedence over the score with `LeastLoaded` and is ignored otherwise.
         let busy = |at| Some(u32::from(Some(at) == full));
         assert_eq!(place(&all, &ask, busy).map(|at| all[at].session), first);
         let least = Schedule { placement: PlacementPolicy::LeastLoaded, ..schedule(0) };

@@ -1,12 +1,14 @@
-//! The planner of the driver, the node that gives out work. It keeps a copy of the ledger's
-//! schedules and proposes what is due.
+//! The planner: computes the proposals of the driver, the node that dispatches work.
 //!
-//! The ledger checks every proposal again. So two planners at once, or one with an old copy or a
-//! wrong clock, cause refused proposals and no other harm.
+//! The planner keeps an incrementally updated cache of the ledger's schedules, and a timer queue
+//! with the next evaluation time of each schedule. It proposes the starts that are due.
 //!
-//! A start that lacks a budget or a worker with room, according to the copy, is not proposed. It
-//! waits until a change brings the missing resource: a run ends, a limit is raised, or a worker
-//! joins. Each such change also causes the next plan.
+//! Safety does not depend on the planner, because the ledger revalidates every proposal. Concurrent
+//! planners, a stale cache or a wrong clock only cause rejected proposals.
+//!
+//! If the cache shows that a start lacks a budget or a free worker, the start is queued instead of
+//! proposed. It is retried when a run finishes, a limit is raised or a worker registers. Each of
+//! these changes triggers a planning round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,12 +25,12 @@ use super::proposals::{
     NOBODY_MS, ScheduleCopy, ScheduleProposals, ShardLookup, schedule_proposals,
 };
 
-/// Time before a refused proposal is made again, ms, unless its schedule changes earlier.
+/// Backoff before retrying a rejected proposal, ms. A change to its schedule cancels the backoff.
 const REST_MS: i64 = 250;
-/// Most schedules that one plan looks at.
+/// Maximum number of schedules evaluated per planning round.
 const PLAN_MAX: usize = 4_096;
 
-/// Changes of the orchestrator's state since a version.
+/// Changes to the scheduler state since a given version.
 #[derive(Debug, Default)]
 pub struct LedgerChanges {
     version: u64,
@@ -41,8 +43,8 @@ pub struct LedgerChanges {
 }
 
 impl LedgerChanges {
-    /// Reads the changes since the version `since`. `clock` is the ledger's clock and `local_ms`
-    /// the caller's own, both in ms.
+    /// Reads the changes after version `since`. `clock` is the ledger clock and `local_ms` is the
+    /// caller's monotonic clock, both in ms.
     pub fn read(state: &OrchestratorState, clock: u64, since: u64, local_ms: u64) -> LedgerChanges {
         if state.version() == since {
             return LedgerChanges {
@@ -66,20 +68,19 @@ impl LedgerChanges {
     }
 }
 
-/// Result of planning: proposals, and the time of the next plan.
+/// Result of a planning round.
 #[derive(Debug, Default)]
 pub struct Plan {
-    /// Proposals, in the order in which they have to be made.
+    /// Proposals, in the order in which they must be submitted.
     pub ops: Vec<OrchOp>,
-    /// Time of the next plan, UTC ms, if nothing changes before.
+    /// When to plan again if nothing changes earlier, UTC ms.
     pub next_ms: Option<i64>,
 }
 
-/// A run that was given out and is not in the copy yet: id of the schedule, definition and
-/// worker.
+/// An assignment that the cache does not show yet: (schedule ID, definition, worker).
 type PendingAssignment = (String, Arc<Schedule>, SessionId);
 
-/// Copy of the ledger's schedules, from which proposals are made.
+/// Caches the ledger's schedules and computes proposals from them.
 #[derive(Debug, Default)]
 pub struct Planner {
     version: u64,
@@ -88,56 +89,54 @@ pub struct Planner {
     workers: Vec<Worker>,
     budgets: BTreeMap<String, RunBudget>,
     copies: BTreeMap<String, ScheduleCopy>,
-    /// Ids of the schedules, by their runs.
+    /// Schedule ID of each active run.
     homes: BTreeMap<u64, String>,
-    /// Time of the next look at each schedule, ordered by time. `look_at` has the same by id.
+    /// Timer queue: (next evaluation time, schedule ID). `look_at` indexes the same entries by ID.
     looks: BTreeSet<(i64, String)>,
     look_at: BTreeMap<String, i64>,
-    /// Proposals that wait for a missing resource.
+    /// Proposals blocked on a resource.
     waits: ProposalBacklog,
     given: Vec<PendingAssignment>,
-    /// Schedules with a proposal that was refused for a missing resource, although the copy
-    /// shows the resource as free. They are looked at again when the copy changes.
+    /// Schedules whose proposal was rejected for lack of a resource that the cache shows as free.
+    /// They are re-evaluated on the next cache update.
     misled: BTreeSet<String>,
-    /// Most starts in one plan.
+    /// Maximum number of starts per planning round.
     starts_max: usize,
 }
 
 impl Planner {
-    /// Makes a planner with an empty copy.
+    /// Creates a planner with an empty cache.
     pub fn new() -> Planner {
         Planner { starts_max: usize::MAX, ..Planner::default() }
     }
 
-    /// Returns the version of the ledger's state that the copy has.
+    /// Returns the state version that the cache reflects.
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// Sets the most starts of each following plan.
+    /// Limits the number of starts in each subsequent planning round.
     pub fn bound_starts(&mut self, most: usize) {
         self.starts_max = most;
     }
 
-    /// Returns the number of workers that have joined. A restarted worker counts once, even
-    /// while its former session still lives.
+    /// Returns the number of registered workers. A restarted worker counts once, even if its old
+    /// session has not expired yet.
     pub fn workers(&self) -> usize {
         self.workers.iter().map(|w| w.name.as_str()).collect::<BTreeSet<_>>().len()
     }
 
-    /// Returns the number of waiting starts by missing resource: `room`, `start` or
-    /// `budget NAME`.
+    /// Returns the number of blocked starts per resource: `room`, `start` or `budget NAME`.
     pub fn waiting(&self) -> BTreeMap<String, usize> {
         self.waits.counts()
     }
 
-    /// Returns the present, UTC ms: the caller's wall clock, but not earlier than the latest
-    /// time at which work was given out.
+    /// Returns the planning time, UTC ms: the later of `wall_ms` and the last dispatch time.
     pub fn now_ms(&self, wall_ms: i64) -> i64 {
         wall_ms.max(self.nominal_ms)
     }
 
-    /// Applies changes of the ledger to the copy.
+    /// Applies ledger changes to the cache.
     pub fn take(&mut self, changes: LedgerChanges) {
         self.nominal_ms = changes.nominal_ms;
         if changes.version == self.version {
@@ -158,8 +157,8 @@ impl Planner {
                 None => (None, BTreeMap::new()),
             };
             copy.waited = waited;
-            // A definition may come from a node with other time zone data, so that this build
-            // cannot read it. Its ticks wait for a node that can.
+            // The definition may come from a node with different time zone data and fail to parse
+            // here. Its ticks then wait for a driver that can parse it.
             copy.calendar =
                 calendar.unwrap_or_else(|| Calendar::new(&copy.definition).ok().map(Arc::new));
             self.given.retain(|(of, ..)| *of != id);
@@ -195,14 +194,14 @@ impl Planner {
         }
     }
 
-    /// Makes the next plan look at a schedule.
+    /// Marks a schedule for evaluation in the next planning round.
     pub fn look_again(&mut self, id: &str) {
         if self.copies.contains_key(id) {
             self.look(id, i64::MIN);
         }
     }
 
-    /// Makes a plan look at a schedule at `at` or earlier.
+    /// Sets a schedule's next evaluation time to `at`, unless an earlier time is already set.
     fn look(&mut self, id: &str, at: i64) {
         if let Some(before) = self.look_at.get(id).copied() {
             if before <= at {
@@ -214,8 +213,8 @@ impl Planner {
         self.looks.insert((at, id.to_owned()));
     }
 
-    /// Makes a plan. `wall_ms` is the caller's wall clock, UTC ms, and `local_ms` the clock
-    /// given to [`LedgerChanges::read`].
+    /// Runs a planning round. `wall_ms` is the caller's wall clock, UTC ms. `local_ms` must come
+    /// from the same clock as in [`LedgerChanges::read`].
     pub fn plan(&mut self, wall_ms: i64, local_ms: u64, topology: ShardLookup<'_>) -> Plan {
         let now_ms = self.now_ms(wall_ms);
         let mut stock = AvailableCapacity::new(
@@ -244,8 +243,8 @@ impl Planner {
                 }
                 all.extend(found.all.into_iter().map(|wish| (wish, found.slots)));
             }
-            // Of equal ranks the one that has waited longest goes first. Waiting improves the
-            // rank, so no proposal waits for ever.
+            // Break rank ties by longest wait. Ranks include aging, so no proposal starves. The
+            // sort must be stable: each watermark update expects the result of the previous one.
             all.sort_by_key(|(wish, _)| (wish.rank, wish.at_ms));
             let mut begun: BTreeMap<String, usize> = BTreeMap::new();
             for (wish, slots) in all {
@@ -254,7 +253,7 @@ impl Planner {
                     continue;
                 }
                 let begun = begun.entry(wish.definition.id.clone()).or_default();
-                // Further starts are looked at when one of the present runs ends.
+                // At the parallelism limit. The schedule is re-evaluated when a run finishes.
                 if *begun >= slots {
                     continue;
                 }
@@ -269,7 +268,7 @@ impl Planner {
         Plan { ops, next_ms: self.looks.first().map(|(at, _)| *at).into_iter().chain(starts).min() }
     }
 
-    /// Takes the schedules that are due for a look, at most `most` of them.
+    /// Pops up to `most` schedules whose evaluation time has arrived.
     fn due(&mut self, now_ms: i64, most: usize) -> Vec<String> {
         let mut ids = Vec::new();
         while let Some((_, id)) =
@@ -282,8 +281,8 @@ impl Planner {
         ids
     }
 
-    /// Returns the proposals of a schedule and the time of the next look at it. Replaces its
-    /// waiting proposals.
+    /// Recomputes a schedule's proposals and next evaluation time, discarding its blocked
+    /// proposals.
     fn proposals_of(
         &mut self,
         id: &str,
@@ -299,7 +298,7 @@ impl Planner {
             .unwrap_or_default()
     }
 
-    /// Returns the schedule that a proposal is about.
+    /// Returns the schedule ID of a claim or assignment.
     fn about(&self, op: &OrchOp) -> Option<String> {
         match op {
             OrchOp::Claim(claim) => Some(claim.schedule.clone()),
@@ -308,8 +307,7 @@ impl Planner {
         }
     }
 
-    /// Delays the next look at the schedule of a refused proposal by `rest_ms`. Returns the
-    /// schedule.
+    /// Backs off the schedule of a rejected proposal for `rest_ms` and returns its ID.
     fn refused(&mut self, op: &OrchOp, now_ms: i64, rest_ms: i64) -> Option<String> {
         let id = self.about(op)?;
         self.waits.forget(&id);
@@ -318,7 +316,7 @@ impl Planner {
         Some(id)
     }
 
-    /// Takes the answer to a proposal; returns a proposal that follows from it.
+    /// Handles the ledger's response to a proposal. Returns a follow-up proposal, if any.
     pub fn answered(&mut self, op: &OrchOp, answer: OrchAnswer, wall_ms: i64) -> Option<OrchOp> {
         let now_ms = self.now_ms(wall_ms);
         match (answer, op) {
@@ -328,7 +326,7 @@ impl Planner {
             (OrchAnswer::Claimed { .. }, op) => self.note_assignment(op),
             (OrchAnswer::Done | OrchAnswer::Busy { due: false, .. }, _) => {}
             (OrchAnswer::Halted, OrchOp::Claim(claim)) => {
-                // The tick is over for the remaining targets.
+                // The tick reached its failure limit, so skip it for this target.
                 return Some(OrchOp::Skip {
                     schedule: claim.schedule.clone(),
                     target: claim.target.clone(),
@@ -349,7 +347,7 @@ impl Planner {
         None
     }
 
-    /// Notes a run that was given out, so that plans count it before the copy shows it.
+    /// Records an assignment so that planning accounts for it before the cache shows it.
     fn note_assignment(&mut self, op: &OrchOp) {
         let Some(id) = self.about(op) else { return };
         let Some(copy) = self.copies.get_mut(&id) else { return };
@@ -370,12 +368,12 @@ impl Planner {
         }
     }
 
-    /// Notes that a proposal had no answer. It is made again if the copy still shows it as due.
+    /// Handles a proposal that got no response. It is retried if the cache still shows it as due.
     pub fn unanswered(&mut self, op: &OrchOp, wall_ms: i64) {
         self.refused(op, self.now_ms(wall_ms), REST_MS);
     }
 
-    /// Returns the watermark of a target, as far as the copy knows it.
+    /// Returns the cached watermark of a target.
     fn mark(&self, schedule: &str, target: &str) -> Option<i64> {
         self.copies.get(schedule)?.marks.get(target).copied()
     }

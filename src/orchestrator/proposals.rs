@@ -1,5 +1,5 @@
-//! Works out the proposals of one schedule from the planner's copy: ticks that are due, and runs
-//! that wait.
+//! Computes the proposals for one schedule from the planner's cache: claims and skips for due
+//! ticks, and assignments for waiting runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,14 +15,13 @@ use super::calendar::Calendar;
 use super::due::judge;
 use super::place::PlacementRequest;
 
-/// Interval between looks at a schedule that waits for nodes, shards or workers, ms.
+/// Poll interval for a schedule that is waiting for nodes, shards or workers, ms.
 pub(super) const NOBODY_MS: i64 = 1_000;
 /// Placeholder for the worker until one is chosen.
 const NOBODY: SessionId = SessionId(0);
 
-/// Returns the shards of the host for a schedule, each with the names of its nodes. `None` when
-/// they are not known yet. Then the caller calls [`super::planner::Planner::look_again`] once they
-/// are known.
+/// Looks up a schedule's shards, each with the names of its nodes. Returns `None` if they are not
+/// known yet; the caller must call [`super::planner::Planner::look_again`] once they are.
 pub type ShardLookup<'a> = &'a dyn Fn(&Schedule) -> Option<Vec<(String, Vec<String>)>>;
 
 /// The parts of a run that planning needs.
@@ -30,17 +29,16 @@ pub type ShardLookup<'a> = &'a dyn Fn(&Schedule) -> Option<Vec<(String, Vec<Stri
 pub(super) struct RunCopy {
     pub run: u64,
     target: String,
-    /// True if a worker has the run.
+    /// True if the run is assigned to a worker.
     running: bool,
-    /// Earliest start of a waiting run on the local clock, ms; `None` for a run that does not
-    /// wait.
+    /// Earliest start on the local clock, ms; `None` unless the run is waiting.
     due_at: Option<u64>,
     manual: bool,
     force: bool,
     since: u64,
-    /// Worker that lost the run last.
+    /// Last worker of a run whose lease has expired at least once.
     lost_by: Option<SessionId>,
-    /// Definition by which the ledger checks the run.
+    /// The definition against which the ledger validates the run.
     pub definition: Arc<Schedule>,
 }
 
@@ -69,15 +67,14 @@ pub(super) struct ScheduleCopy {
     created_ms: i64,
     paused: Option<Pause>,
     pub marks: BTreeMap<String, i64>,
-    /// Ticks that were started ahead of their time, by target.
+    /// Ticks that were started early by a fast clock, by target.
     early: BTreeMap<String, BTreeSet<i64>>,
     pub runs: Vec<RunCopy>,
     pub calendar: Option<Arc<Calendar>>,
-    /// Time until which refused proposals are not made again, UTC ms.
+    /// End of the backoff after a rejected proposal, UTC ms.
     pub rests_until: i64,
-    /// First tick that has waited since the last start, by target. A tick that replaces a missed
-    /// one takes over its waiting time. Otherwise a schedule with frequent ticks would never
-    /// have waited long.
+    /// Oldest tick that has waited since the last start, by target. A tick that supersedes a missed
+    /// tick inherits its waiting time. Otherwise a frequent schedule would never gain priority.
     pub waited: BTreeMap<String, i64>,
 }
 
@@ -107,7 +104,7 @@ impl ScheduleCopy {
         }
     }
 
-    /// Returns how many more targets may run at once.
+    /// Returns how many more runs the schedule's parallelism limit allows.
     fn slots(&self, workers: &[Worker]) -> usize {
         let (parallel, percent) = match self.definition.scope {
             Some(RunScope::EachNode { max_parallel, max_parallel_percent, .. }) => {
@@ -128,18 +125,17 @@ impl ScheduleCopy {
 /// A proposal that has no worker yet, or needs none.
 #[derive(Debug)]
 pub(super) struct RunProposal {
-    /// Order of the proposals, smallest first: the instant from which the proposal has waited,
-    /// less one second for each level of priority. So each second of waiting counts as one
-    /// level, and the order of two proposals never changes.
+    /// Sort key, lowest first: `at_ms` minus one second per priority level. This implements aging
+    /// at one level per second, and the relative order of two proposals never changes.
     pub rank: i64,
     pub at_ms: i64,
-    /// Definition by which the ledger checks the run.
+    /// The definition against which the ledger validates the run.
     pub definition: Arc<Schedule>,
     target: String,
     only: Option<Vec<String>>,
     lost_by: Option<SessionId>,
-    /// True for a tick that is due while its target has a run. The ledger applies the overlap
-    /// policy to it at once, which takes no worker and no budget.
+    /// True if the tick overlaps an active run of its target. The ledger applies the overlap policy
+    /// immediately, which needs no worker or budget.
     pub meets: bool,
     op: OrchOp,
 }
@@ -172,13 +168,12 @@ impl RunProposal {
     }
 }
 
-/// Proposals of one schedule.
 #[derive(Debug, Default)]
 pub(super) struct ScheduleProposals {
     pub all: Vec<RunProposal>,
-    /// Most of the starts that may be made now.
+    /// Maximum number of these proposals that may start a run now.
     pub slots: usize,
-    /// Time of the next look, UTC ms, if nothing changes before.
+    /// When to re-evaluate the schedule if nothing changes earlier, UTC ms.
     pub again_ms: Option<i64>,
 }
 
@@ -188,7 +183,7 @@ impl ScheduleProposals {
     }
 }
 
-/// Works out the proposals of a schedule at `now_ms`.
+/// Computes the proposals of a schedule as of `now_ms`.
 pub(super) fn schedule_proposals(
     copy: &mut ScheduleCopy,
     workers: &[Worker],
@@ -233,8 +228,8 @@ pub(super) fn schedule_proposals(
         {
             wishes.waiting_runs(until_ms);
         }
-        // The number of targets that may run depends on the number of workers. A worker that
-        // comes or goes does not change the schedule, so the schedule has to be looked at again.
+        // The parallelism limit can depend on the worker count. Worker changes do not mark the
+        // schedule as changed, so poll.
         if wishes.slots < wishes.all.len() {
             wishes.waiting_runs(now_ms + NOBODY_MS);
         }
@@ -242,8 +237,8 @@ pub(super) fn schedule_proposals(
     wishes
 }
 
-/// Adds the runs that wait: lost, postponed and triggered runs, and ticks that waited for a run
-/// to end.
+/// Proposes assignments for waiting runs: lost, postponed and manual runs, and runs created from
+/// buffered ticks.
 fn again(
     copy: &ScheduleCopy,
     targets: &[ScheduleTarget],
@@ -269,7 +264,7 @@ fn again(
             wishes.waiting_runs(until_ms);
             continue;
         }
-        // A run that belongs to a node or a shard waits for it. No other node may do the run.
+        // A run bound to a node or shard must wait until that target is available again.
         let target = targets.iter().find(|t| t.name == run.target);
         if target.is_none() && !run.target.is_empty() {
             wishes.waiting_runs(now_ms + NOBODY_MS);
@@ -300,8 +295,8 @@ fn again(
     }
 }
 
-/// Adds the ticks of a target that are due. If one of them needs a worker, returns the target
-/// and the instant from which the tick has waited.
+/// Proposes claims and skips for a target's due ticks. If a tick needs a worker, returns the target
+/// name and the time since which it has waited.
 fn ticks(
     copy: &ScheduleCopy,
     calendar: &Calendar,
@@ -337,6 +332,8 @@ fn ticks(
         }
     };
     let mut end_ms = i64::MAX;
+    // Step the watermark over ticks that were started early. Stop evaluating at the next such
+    // tick, so that a skip range never includes a tick that ran.
     if let Some(early) = copy.early.get(&target.name) {
         while let Some(tick) =
             calendar.next(from).filter(|tick| *tick <= now_ms && early.contains(tick))
@@ -371,8 +368,8 @@ fn ticks(
         return None;
     }
     let tick_ms = due.start.first().copied()?;
-    // Only the latest of several ticks may meet a run. The others wait until the target has no
-    // run.
+    // Only the latest due tick is subject to the overlap policy. Catch-up ticks wait until the
+    // target has no active run.
     let going_on = copy.runs.iter().filter(|r| r.target == target.name).count();
     if due.start.len() > 1 && going_on > 0 {
         return None;
@@ -407,7 +404,7 @@ fn ticks(
     (!meets).then_some((target.name, waited))
 }
 
-/// Returns how many runs of a target may go on at once.
+/// Returns the maximum number of concurrent runs per target.
 fn most(definition: &Schedule) -> usize {
     if let OverlapPolicy::Allow(n) = definition.overlap { n as usize } else { 1 }
 }
@@ -416,7 +413,7 @@ fn rank(definition: &Schedule, at_ms: i64) -> i64 {
     at_ms.saturating_sub(i64::from(definition.priority) * 1_000)
 }
 
-/// Returns the instant by which a tick is named.
+/// Returns the tick's identity. It must be the nominal time, on which all nodes agree.
 fn nominal(tick_ms: i64, now_ms: i64) -> i64 {
     if mutant!("tick-from-wall-clock") { now_ms } else { tick_ms }
 }

@@ -1,5 +1,4 @@
-//! Reads schedules from the JSON that their authors write. Errors name the field and the allowed
-//! values.
+//! Parses user-written schedule JSON. Errors name the field and its allowed values.
 
 use serde_json::{Value, json};
 
@@ -7,19 +6,19 @@ use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Result, json};
 use crate::ledger::schedules::Schedule;
 
-/// Argument that a word takes.
+/// The argument that an enum variant takes in JSON.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ChoiceArgument {
     Nothing,
     /// `{"word": 3}`.
     Number,
-    /// `{"word": {..}}`; the word alone stands for the defaults of its fields.
+    /// `{"word": {..}}`, or a bare `"word"` for the default field values.
     Fields,
 }
 
 use ChoiceArgument::{Fields, Nothing, Number};
 
-/// Fields that hold one of several words, with the words.
+/// The enum-valued fields and their variants.
 const CHOICES: &[(&str, &[(&str, ChoiceArgument)])] = &[
     ("scope", &[("singleton", Nothing), ("each_node", Fields), ("each_shard", Fields)]),
     ("misfire", &[("skip", Nothing), ("run_once", Nothing), ("run_all", Number)]),
@@ -41,8 +40,8 @@ fn example(word: &str, takes: ChoiceArgument) -> String {
     }
 }
 
-/// Checks a field that holds one of several words. A word whose fields have defaults may stand
-/// alone.
+/// Validates an enum-valued field. Expands a bare variant name to `{"name": {}}` if the variant has
+/// fields, so that they take their defaults.
 fn choose(field: &str, choices: &[(&str, ChoiceArgument)], value: &mut Value) -> Result<()> {
     let word = match &*value {
         Value::Null => return Err(Error::invalid(field, "is null: leave it out for its default")),
@@ -80,11 +79,10 @@ fn choose(field: &str, choices: &[(&str, ChoiceArgument)], value: &mut Value) ->
     }
 }
 
-/// Reads a schedule from JSON.
+/// Parses a schedule from JSON.
 ///
 /// # Errors
-/// [`crate::base::Status::InvalidArgument`] with the name of the field, its fault, and the
-/// allowed values.
+/// [`crate::base::Status::InvalidArgument`], naming the field, the problem and the allowed values.
 pub fn schedule(text: impl AsRef<[u8]>) -> Result<Schedule> {
     let mut fields = json::parse_object("schedule", text)?;
     for (field, choices) in CHOICES {

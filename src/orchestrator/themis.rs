@@ -1,8 +1,7 @@
-//! Reads and writes schedules in the JSON of ThemisDB's maintenance orchestrator, with its field
-//! names and rules.
+//! Converts schedules to and from the JSON format of ThemisDB's maintenance orchestrator, using its
+//! field names and validation rules.
 //!
-//! Fields without a counterpart here are kept as attributes, so that a round trip changes
-//! nothing.
+//! Fields with no Tenure equivalent are stored as attributes, so a round trip is lossless.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -15,16 +14,16 @@ use crate::ledger::schedules::{
 };
 
 const MINUTES: u16 = 60;
-/// Time that a lock lasts beyond its window, ms.
+/// Margin added to the window length to get the default lock TTL, ms.
 const TTL_MARGIN_MS: i64 = 30_000;
 const MS_PER_HOUR: i64 = 3_600_000;
-/// Largest `lock_ttl_ms`: a year.
+/// Maximum `lock_ttl_ms`: one year.
 const LOCK_TTL_MAX_MS: u64 = 366 * 86_400_000;
-/// Prefix of the attributes that keep ThemisDB's own fields.
+/// Prefix of the attributes that store ThemisDB-specific fields.
 const PREFIX: &str = "themis.";
 const CHANGE_LIMIT: &str = "max_schedule_changes_per_interval";
 
-/// A schedule in ThemisDB's form.
+/// A schedule in ThemisDB's format.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ThemisSchedule {
@@ -68,8 +67,8 @@ fn attribute<T: std::str::FromStr>(schedule: &Schedule, name: &str) -> Option<T>
     schedule.attributes.get(&format!("{PREFIX}{name}"))?.parse().ok()
 }
 
-/// Returns how long ThemisDB's lock for a run lasts, ms: `lock_ttl_ms` if it is set, otherwise
-/// the length of the window and half a minute. A window with equal ends lasts a day.
+/// Returns ThemisDB's run lock TTL, ms: `lock_ttl_ms` if set, otherwise the window length plus
+/// 30 s. A window whose start equals its end lasts 24 hours.
 pub fn lock_ttl_ms(lock_ttl_ms: i64, window_start_hour: i64, window_end_hour: i64) -> i64 {
     if lock_ttl_ms > 0 {
         return lock_ttl_ms;
@@ -78,21 +77,20 @@ pub fn lock_ttl_ms(lock_ttl_ms: i64, window_start_hour: i64, window_end_hour: i6
     (if hours <= 0 { hours + 24 } else { hours }) * MS_PER_HOUR + TTL_MARGIN_MS
 }
 
-/// Returns how long the lock for a run of this schedule lasts, ms, by the rule of
-/// [`lock_ttl_ms`]. A schedule without ThemisDB's fields counts as having a window of a day.
+/// Returns the run lock TTL of a schedule, ms, as computed by [`lock_ttl_ms`]. A schedule without
+/// ThemisDB fields is treated as having a 24-hour window.
 pub fn ttl_of(schedule: &Schedule) -> i64 {
     let own = attribute(schedule, "lock_ttl_ms").unwrap_or(0);
     let (start, end) = window_of(schedule).unwrap_or((0, 0));
     lock_ttl_ms(own, i64::from(start), i64::from(end))
 }
 
-/// Margin of a lock over the longest of the latest runs, ms.
+/// Required margin between the longest recent run and the lock TTL, ms.
 const SPARE_MS: i64 = 30_000;
-/// Number of the latest runs that are compared with the lock.
+/// Number of recent runs to compare with the lock TTL.
 const LATEST: usize = 10;
 
-/// Returns a warning when the lock of a run is too short, judged by the longest of the latest
-/// runs.
+/// Returns a warning if the run lock TTL is too short for the longest recent run.
 pub fn short_lock(entry: &ScheduleEntry) -> Option<String> {
     window_of(&entry.definition)?;
     let runs = entry.history.iter().rev().filter(|line| line.started_ms != 0).take(LATEST);
@@ -107,7 +105,7 @@ pub fn short_lock(entry: &ScheduleEntry) -> Option<String> {
     })
 }
 
-/// Returns whether the schedule states how long the lock of a run lasts, by a ttl or a window.
+/// Returns whether the schedule specifies a run lock TTL, directly or through a ThemisDB window.
 pub fn has_ttl(schedule: &Schedule) -> bool {
     window_of(schedule).is_some()
 }
@@ -124,8 +122,8 @@ fn hour(name: &str, hour: u16) -> Result<u16> {
     }
 }
 
-/// Returns the cron expression of a frequency, at the first hour of the window. `own` is the
-/// expression for `custom`.
+/// Converts a frequency to a cron expression that fires at `hour`. `own` is the expression for the
+/// `custom` frequency.
 fn cron(frequency: &str, hour: u16, own: &str) -> Result<String> {
     Ok(match frequency {
         "daily" => format!("0 {hour} * * *"),
@@ -244,21 +242,21 @@ impl ThemisSchedule {
     }
 }
 
-/// Reads a schedule in ThemisDB's form.
+/// Parses a schedule in ThemisDB's format.
 ///
 /// # Errors
-/// [`crate::base::Status::InvalidArgument`] with the name of the field, also for cycles and
-/// unknown references of tasks.
+/// [`crate::base::Status::InvalidArgument`], naming the field. This includes dependency cycles and
+/// references to unknown tasks.
 pub fn from_json(fields: &JsonObject) -> Result<Schedule> {
     json::from_object::<ThemisSchedule>(fields)?.import()
 }
 
-/// Converts an active run to a job in ThemisDB's form.
+/// Converts an active run to a ThemisDB job.
 pub fn active_job(run: &RunInfo) -> Value {
     job(run.run, &run.schedule, run.state, &run.reason, &run.node, (run.started_ms, 0))
 }
 
-/// Converts a finished run to a job in ThemisDB's form.
+/// Converts a finished run to a ThemisDB job.
 pub fn finished_job(schedule: &str, run: &HistoryRecord) -> Value {
     job(run.run, schedule, run.state, &run.reason, &run.node, (run.started_ms, run.ended_ms))
 }
@@ -286,12 +284,12 @@ fn job_state(state: RunState) -> &'static str {
     }
 }
 
-/// Returns how many changes a schedule allows within a minute; 0 for any number.
+/// Returns the schedule's maximum number of changes per minute; 0 for no limit.
 pub fn changes_allowed(schedule: &Schedule) -> u32 {
     attribute(schedule, CHANGE_LIMIT).unwrap_or(0)
 }
 
-/// Reads the new form of a schedule that is replaced. The id and `created_by` stay.
+/// Parses the replacement for a schedule, preserving the ID and `created_by` of `old`.
 ///
 /// # Errors
 /// As [`from_json`].
@@ -300,7 +298,7 @@ pub fn replaced(old: &Schedule, new: &JsonObject) -> Result<Schedule> {
     ThemisSchedule { id: old.id.clone(), created_by, ..json::from_object(new)? }.import()
 }
 
-/// Changes some fields of a schedule. The other fields stay.
+/// Applies a partial update. Fields missing from `patch` keep their values.
 ///
 /// # Errors
 /// As [`from_json`]; `id` cannot be changed.
@@ -309,7 +307,7 @@ pub fn apply_patch(schedule: &Schedule, patch: JsonObject) -> Result<Schedule> {
         return Err(Error::invalid("id", "cannot be changed"));
     }
     let mut current = ThemisSchedule::from_definition(schedule);
-    // A cron expression without a frequency makes the schedule a custom one.
+    // Patching the cron expression implies the `custom` frequency, unless the patch sets one.
     if patch.contains_key("cron_expression") {
         current.frequency = Some("custom".to_owned());
     }

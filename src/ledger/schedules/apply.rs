@@ -1,5 +1,5 @@
-//! Applies the operations of the orchestrator. The result depends only on the state, the
-//! ledger's clock and the operation.
+//! Applies scheduler commands. The result is deterministic: it depends only on the state, the
+//! ledger clock and the command.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -20,17 +20,16 @@ use super::state::{
 };
 use super::tasks::{TaskRecord, without_success};
 
-/// Most names of workers that are remembered. Above this number only the names of living workers
-/// stay.
+/// Size of `first_seen` above which the names of departed workers are pruned.
 const NAMES_MAX: usize = 4096;
 
-/// Returns the part of a message, note or reason that is kept: at most [`MESSAGE_MAX`] bytes.
+/// Truncates a message, note or reason to [`MESSAGE_MAX`] bytes.
 pub fn cut(text: &str) -> String {
     truncated(text, MESSAGE_MAX).to_owned()
 }
 
 impl OrchestratorState {
-    /// Applies an operation, and returns the answer.
+    /// Applies an operation and returns its response.
     pub(in crate::ledger) fn answer(
         &mut self,
         op: &OrchOp,
@@ -83,6 +82,7 @@ impl OrchestratorState {
             OrchOp::Reset { schedule } => self.reset(schedule.as_deref()),
         };
         if self.version != before {
+            // Session 0 addresses the driver, whichever node that is.
             cx.wake(SessionId(0));
         }
         answer
@@ -110,23 +110,24 @@ impl OrchestratorState {
             return OrchAnswer::Limit { max: TEXT_BYTES_MAX };
         }
         self.text_bytes = self.text_bytes - before + after;
-        // No tick up to this time becomes due again. Every tick that was started is at or before
-        // this time, or is remembered in `early`.
+        // This may become `created_ms`, the floor for due ticks. Every started tick is at or before
+        // this time or is recorded in `early`, so clearing the watermarks cannot repeat a tick.
         let now_ms = self.hear_now(now_ms).max(self.nominal_ms);
+        // Revisions come from one global counter, so a recreated schedule never reuses one.
         self.revisions += 1;
         let (revision, definition) = (self.revisions, Arc::new(schedule.clone()));
         match self.schedules.get_mut(&schedule.id) {
             Some(entry) => {
-                // A new calendar has other ticks. Ticks before the change are not made up for, nor
-                // are those from before the schedule was enabled.
+                // Restart from now: do not catch up on ticks from before a calendar change, or from
+                // while the schedule was disabled.
                 if calendar(&entry.definition) != calendar(schedule)
                     || (schedule.enabled && !entry.definition.enabled)
                 {
                     entry.created_ms = now_ms;
                     entry.marks.clear();
                 }
-                // Runs that never started follow the change, as far as there is room: a mistake in the
-                // former definition may have kept them from it.
+                // Runs that never started adopt the new definition if the size limit allows. An
+                // error in the old definition may be what kept them from starting.
                 for run in &entry.active {
                     let run = self.runs.get_mut(run);
                     let Some(run) = run.filter(|r| r.state == RunState::Due && r.attempt == 0)
@@ -180,7 +181,7 @@ impl OrchestratorState {
         if expected.is_some_and(|e| e != entry.revision) {
             return OrchAnswer::StaleRevision { current: entry.revision };
         }
-        // No tick that waits for one of these runs gets a run of its own.
+        // Clear the buffer first, or `end` would create runs for the buffered ticks.
         entry.buffer.clear();
         for run in entry.active.clone() {
             self.end(run, RunState::Cancelled, "the schedule was removed", self.present(), cx);
@@ -216,6 +217,7 @@ impl OrchestratorState {
         }
         let budget = self.budgets.entry(name.to_owned()).or_insert(RunBudget { limit, used: 0 });
         budget.limit = limit;
+        // A removed budget stays until its last unit is released; see `give_back`.
         if limit == 0 && budget.used == 0 {
             self.budgets.remove(name);
         }
@@ -259,7 +261,7 @@ impl OrchestratorState {
             since_ms,
         };
         self.workers.insert(session.0, worker);
-        // Workers whose sessions have ended are removed here too.
+        // Also prune workers whose sessions have expired.
         self.workers.retain(|id, _| cx.lives(SessionId(*id)));
         if self.first_seen.len() > NAMES_MAX {
             let living: BTreeSet<&str> = self.workers.values().map(|w| w.name.as_str()).collect();
@@ -271,7 +273,7 @@ impl OrchestratorState {
 
     // ---- runs ----------------------------------------------------------------------------------
 
-    /// Returns the run if `token` is that of its present attempt.
+    /// Fencing check: returns the run if `token` belongs to its current attempt.
     fn current(&mut self, run: u64, token: Token) -> Result<&mut Run, OrchAnswer> {
         let stale =
             |r: &Run| (r.token != token || r.token.0 == 0) && !mutant!("run-without-token-check");
@@ -337,7 +339,7 @@ impl OrchestratorState {
     ) -> OrchAnswer {
         let end = match self.current(run, token) {
             Err(answer) => return answer,
-            // A run that is being cancelled does not start again.
+            // Cancellation takes precedence over an outcome that would requeue the run.
             Ok(r) if r.state == RunState::Cancelling && RunState::of_end(end) == RunState::Due => {
                 AttemptEnd::Cancelled
             }
@@ -367,6 +369,7 @@ impl OrchestratorState {
             self.end(run, RunState::Cancelled, reason, now_ms, cx);
             return OrchAnswer::Done;
         }
+        // The run keeps its lease and budgets until the worker finishes or the lease expires.
         (r.state, r.reason) = (RunState::Cancelling, cut(reason));
         let (worker, schedule) = (r.worker, r.schedule.clone());
         cx.wake(worker);
@@ -374,7 +377,7 @@ impl OrchestratorState {
         OrchAnswer::Done
     }
 
-    /// Ends the present attempt of a run: takes back its token, its lease and its budgets.
+    /// Revokes the token and lease of the run's current attempt and releases its budgets.
     pub(super) fn detach(&mut self, run: u64) {
         let Some(r) = self.runs.get_mut(&run) else { return };
         if r.token.0 == 0 {
@@ -400,7 +403,8 @@ impl OrchestratorState {
         }
     }
 
-    /// Ends the attempt of a run. The run waits for another attempt, for `after_ms` at least.
+    /// Revokes the current attempt and requeues the run, to start no sooner than `after_ms` from
+    /// now.
     fn wait_again(
         &mut self,
         run: u64,
@@ -420,7 +424,7 @@ impl OrchestratorState {
         self.touch(&schedule);
     }
 
-    /// Ends a run. The run becomes a history record, and a tick that waited for it gets its run.
+    /// Finishes a run: moves it to the history and creates a run for the next buffered tick.
     pub(super) fn end(
         &mut self,
         run: u64,
@@ -465,7 +469,7 @@ impl OrchestratorState {
             if state.failed() && entry.tick_failures.0 == r.tick_ms {
                 entry.tick_failures.1 += 1;
             }
-            // The first tick that waited for this run gets its run now.
+            // Promote the oldest buffered tick of this target.
             let next = entry.buffer.iter().position(|(target, _)| *target == r.target);
             if let Some((target, tick_ms)) = next.and_then(|at| entry.buffer.remove(at)) {
                 self.make_run(&r.schedule, &target, tick_ms, cx);
@@ -474,7 +478,7 @@ impl OrchestratorState {
         self.touch(&r.schedule);
     }
 
-    /// Makes a run that waits for a worker, and returns its number.
+    /// Creates a run that waits for a worker and returns its ID.
     pub(super) fn make_run(
         &mut self,
         schedule: &str,
@@ -515,7 +519,7 @@ impl OrchestratorState {
         id
     }
 
-    /// Ends the leases that are over, at most `limit` of them.
+    /// Expires up to `limit` overdue run leases.
     pub(super) fn end_leases(&mut self, limit: u32, cx: &mut ComponentContext<'_>) {
         let before = self.version;
         self.present_ms = self.time.at(cx.now);
@@ -554,8 +558,8 @@ impl OrchestratorState {
         }
     }
 
-    /// Removes sessions from the workers and from the clock reports. The time stays as it is
-    /// until the next clock report, so a node that comes back at once does not move it.
+    /// Removes the workers and clock reports of the given sessions. Cluster time is not recomputed
+    /// until the next clock report, so a quick node restart does not shift it.
     pub(super) fn strike_off(&mut self, gone: &dyn Fn(SessionId) -> bool) {
         let before = self.workers.len() + self.time.said.len();
         self.workers.retain(|id, _| !gone(SessionId(*id)));
@@ -565,7 +569,7 @@ impl OrchestratorState {
         }
     }
 
-    /// Returns whether the session of a worker or of a clock report has ended.
+    /// Returns whether any worker or clock report belongs to a session that is no longer alive.
     pub(super) fn has_gone(&self, lives: &dyn Fn(SessionId) -> bool) -> bool {
         let mut known = self
             .workers
@@ -575,8 +579,7 @@ impl OrchestratorState {
         known.any(|session| !lives(session))
     }
 
-    /// Returns the number of runs of a schedule and target that have not ended, and one of these
-    /// runs.
+    /// Returns the number of active runs of a target and the ID of one of them.
     pub(super) fn active_runs(&self, entry: &ScheduleEntry, target: &str) -> (u32, u64) {
         let mut found = (0, 0);
         for run in
@@ -587,8 +590,7 @@ impl OrchestratorState {
         found
     }
 
-    /// Returns how many runs of a target may go on before another tick has to wait or is left
-    /// out.
+    /// Returns how many runs of a target may be active before the overlap policy applies.
     pub(super) fn max_active_runs(definition: &Schedule) -> u32 {
         if let OverlapPolicy::Allow(n) = definition.overlap { n } else { 1 }
     }

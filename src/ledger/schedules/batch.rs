@@ -1,5 +1,4 @@
-//! Changes of schedules in the batch of another component, which happen together with the rest of the
-//! batch or not at all.
+//! Validates schedule changes that are part of another component's atomic batch.
 
 use std::collections::BTreeMap;
 
@@ -7,25 +6,25 @@ use super::op::OrchOp;
 use super::schedule::TEXT_BYTES_MAX;
 use super::state::{OrchestratorState, SCHEDULES_MAX, length};
 
-/// Objection to the change of a schedule.
+/// Why a schedule change was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::ledger) enum ScheduleObjection {
-    /// There is a schedule with this id.
+    /// A schedule with this ID already exists.
     Exists,
-    /// There is none.
+    /// The schedule does not exist.
     NotFound,
-    /// The schedule has another revision.
+    /// The schedule's revision differs from the expected one.
     Changed { revision: u64 },
-    /// A limit is reached.
+    /// The change would exceed a limit.
     Full { max: u64 },
-    /// The operation is none that a batch can have, or its schedule is not valid.
+    /// The operation is not allowed in a batch, or its schedule is invalid.
     Invalid,
 }
 
-/// Judgement of changes one after the other, before any of them is made.
+/// Validates a sequence of changes without applying any of them.
 pub(in crate::ledger) struct ScheduleJudge<'a> {
     state: &'a OrchestratorState,
-    /// Bytes of the schedules that the batch has changed; `None` for one that it removes.
+    /// Encoded size of each schedule changed so far in the batch; `None` if it was removed.
     changed: BTreeMap<&'a str, Option<u64>>,
     schedules: u64,
     bytes: u64,
@@ -37,11 +36,11 @@ impl<'a> ScheduleJudge<'a> {
         ScheduleJudge { state, changed: BTreeMap::new(), schedules, bytes }
     }
 
-    /// Judges an operation on a schedule that has to exist, or must not. Once all are judged, they can be
-    /// applied in order and none is refused.
+    /// Validates the next operation. `exists` specifies whether its schedule must or must not
+    /// exist. Once the whole batch has passed, the caller can apply the operations in order.
     ///
     /// # Errors
-    /// The objection.
+    /// The reason for rejecting the operation.
     pub(in crate::ledger) fn judge(
         &mut self,
         op: &'a OrchOp,
@@ -63,7 +62,7 @@ impl<'a> ScheduleJudge<'a> {
             (None, true) => return Err(ScheduleObjection::NotFound),
             _ => {}
         }
-        // The batch itself may have changed it before. Then it has a revision that nobody knows yet.
+        // A schedule changed earlier in this batch has no known revision yet.
         let revision = known.filter(|_| !self.changed.contains_key(id)).map_or(0, |e| e.revision);
         if expected.is_some_and(|expected| expected != revision) {
             return Err(ScheduleObjection::Changed { revision });

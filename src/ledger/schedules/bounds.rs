@@ -1,4 +1,4 @@
-//! Bounds of the orchestrator's operations.
+//! Size limits for the fields of scheduler commands.
 
 use crate::base::Result;
 use crate::base::mutant::mutant;
@@ -7,7 +7,7 @@ use super::super::bounds::{CRON_MAX, KINDS_MAX, LABELS_MAX, RETRY_ON_MAX, TEXT_M
 use super::op::{CHECKPOINT_MAX, OrchOp};
 use super::schedule::{NAME_MAX, PARAMS_MAX, Schedule, TASKS_MAX};
 
-/// Most budgets of a schedule.
+/// Maximum number of budgets per schedule.
 const BUDGETS_MAX: usize = 16;
 
 fn names<'a>(field: &str, texts: impl IntoIterator<Item = &'a String>) -> Result<()> {
@@ -34,14 +34,14 @@ fn schedule(s: &Schedule) -> Result<()> {
     names("budgets", s.budgets.keys())?;
     count("requires", s.requires.len(), LABELS_MAX)?;
     names("requires", s.requires.iter().flat_map(|(label, value)| [label, value]))?;
-    // The other fields are numbers, or lists whose length `Schedule::check` bounds.
+    // The remaining fields are numbers, or collections whose size `Schedule::check` limits.
     s.check()
 }
 
-/// Checks the fields of an operation.
+/// Checks the field sizes of an operation.
 ///
 /// # Errors
-/// [`crate::base::Status::InvalidArgument`] with the name of the field and its bound.
+/// [`crate::base::Status::InvalidArgument`], naming the field and its limit.
 pub(super) fn check(op: &OrchOp) -> Result<()> {
     match op {
         OrchOp::Define { schedule: s, .. } => schedule(s),

@@ -1,5 +1,7 @@
-//! Starts of runs: claims of ticks that are due, manual triggers, and waiting runs. One log
-//! entry checks everything that can prevent a start, before any code of the host runs.
+//! Starting runs: tick claims, manual triggers, and assignment of waiting runs.
+//!
+//! All start conditions are checked atomically in one log entry, before any host code runs. The
+//! parent module describes the protocol.
 
 use crate::base::mutant::mutant;
 use crate::base::{SessionId, Token};
@@ -11,8 +13,8 @@ use super::schedule::{NAME_MAX, OverlapPolicy, RunScope, Schedule, TEXT_BYTES_MA
 use super::state::{ACTIVE_MAX, OrchestratorState, RunState, ScheduleEntry, length};
 
 impl OrchestratorState {
-    /// Claims a tick that is due: makes a run of the tick and gives the run to a worker, unless
-    /// something prevents the start.
+    /// Claims a due tick. If all start conditions hold, creates the tick's run and assigns it to
+    /// the worker.
     pub(super) fn claim(&mut self, claim: &Claim, cx: &mut ComponentContext<'_>) -> OrchAnswer {
         let now_ms = self.advance_time(claim.now_ms);
         let id = claim.schedule.as_str();
@@ -29,12 +31,15 @@ impl OrchestratorState {
             return OrchAnswer::Invalid(OrchFault::Name);
         }
         let mark = entry.marks.get(&claim.target).copied().unwrap_or(entry.created_ms);
+        // After a clock correction, a tick above the watermark may already have been started.
         let early = self.is_early(id, &claim.target, claim.tick_ms);
         if !mutant!("claim-without-check") && (early || claim.tick_ms <= mark.max(entry.created_ms))
         {
             self.counts.already_claimed += 1;
             return self.existing_claim(id, &claim.target, claim.tick_ms);
         }
+        // Compare-and-swap. The ledger has no calendar, so only a matching watermark shows that
+        // this claim does not jump over an unprocessed tick.
         let mark_ms = entry.marks.get(&claim.target).copied().unwrap_or(i64::MIN);
         if !mutant!("claim-without-check") && mark_ms != claim.from_ms {
             return OrchAnswer::OtherMark { mark_ms };
@@ -50,7 +55,8 @@ impl OrchestratorState {
         {
             return OrchAnswer::Halted;
         }
-        // Before the parallelism, which a run of the same target may use up.
+        // Check overlap before parallelism. A run of the same target may hold the last slot, and
+        // the overlap policy must still apply.
         let (going_on, other) = self.active_runs(entry, &claim.target);
         if going_on >= Self::max_active_runs(&definition) {
             return self.apply_overlap(claim, other, now_ms, cx);
@@ -67,6 +73,7 @@ impl OrchestratorState {
         if let Some(refusal) = self.capacity_obstacle(&definition, claim.worker, cx) {
             return refusal;
         }
+        // All checks passed. The rejections above, except overlap, leave the watermark unchanged.
         self.move_mark(id, &claim.target, claim.tick_ms);
         if let Some(entry) = self.schedules.get_mut(id)
             && entry.tick_failures.0 != claim.tick_ms
@@ -77,7 +84,7 @@ impl OrchestratorState {
         self.start(run, claim.worker, now_ms, claim.view, cx)
     }
 
-    /// Gives a waiting run to a worker.
+    /// Assigns a waiting run to a worker.
     pub(super) fn assign(
         &mut self,
         run: u64,
@@ -121,9 +128,9 @@ impl OrchestratorState {
         self.start(run, worker, now_ms, view, cx)
     }
 
-    /// Returns a refusal when the schedule does not allow a start now: it is disabled, paused,
-    /// in a blackout or outside of its windows. A `manual` run may start although the schedule
-    /// is disabled. A run with `force` may start outside of the windows.
+    /// Returns a rejection if the schedule is disabled, paused, in a blackout or outside its
+    /// windows. A `manual` run may start while the schedule is disabled, and a `force` run may
+    /// start outside the windows.
     fn schedule_obstacle(
         &self,
         entry: &ScheduleEntry,
@@ -148,8 +155,8 @@ impl OrchestratorState {
         }
     }
 
-    /// Returns a refusal when the schedule already has its maximum number of running targets.
-    /// Waiting runs do not count, so a run that waits for a lost node blocks no other target.
+    /// Returns a rejection if the schedule has reached its parallelism limit. Waiting runs do not
+    /// count, so a run that waits for a failed node does not block other targets.
     fn parallelism_obstacle(&self, entry: &ScheduleEntry) -> Option<OrchAnswer> {
         let (parallel, percent) = match entry.definition.scope {
             Some(RunScope::EachNode { max_parallel, max_parallel_percent, .. }) => {
@@ -172,7 +179,7 @@ impl OrchestratorState {
         (count >= most).then_some(OrchAnswer::Busy { run: one, due: true })
     }
 
-    /// Returns a refusal when a budget has too little left or the worker cannot take the run.
+    /// Returns a rejection if a budget is exhausted or the worker cannot accept the run.
     fn capacity_obstacle(
         &mut self,
         definition: &Schedule,
@@ -180,7 +187,7 @@ impl OrchestratorState {
         cx: &ComponentContext<'_>,
     ) -> Option<OrchAnswer> {
         if !cx.lives(worker) {
-            // The proposer sees that the worker is gone, and chooses another one.
+            // Remove the dead worker so that the driver chooses another one.
             if self.workers.remove(&worker.0).is_some() {
                 self.touch_common();
             }
@@ -196,7 +203,7 @@ impl OrchestratorState {
         (!able).then_some(OrchAnswer::NoEligibleNode)
     }
 
-    /// Applies the overlap policy to a tick that is due while the run `other` has not ended.
+    /// Applies the overlap policy to a tick that is due while run `other` is still active.
     fn apply_overlap(
         &mut self,
         claim: &Claim,
@@ -240,7 +247,7 @@ impl OrchestratorState {
         OrchAnswer::Busy { run: other, due: false }
     }
 
-    /// Starts an attempt: gives the run a token and a lease, and takes its budgets.
+    /// Starts an attempt: issues a fencing token and a lease, and acquires the run's budgets.
     fn start(
         &mut self,
         run: u64,
@@ -258,7 +265,7 @@ impl OrchestratorState {
         (r.token, r.worker, r.state) = (token, worker, RunState::Running);
         r.node.clone_from(&w.name);
         r.reason.clear();
-        // Tasks that failed in an earlier attempt are done again.
+        // Retry the tasks that failed in an earlier attempt.
         r.tasks
             .iter_mut()
             .filter(|mark| mark.ended == Some(false))
@@ -284,8 +291,7 @@ impl OrchestratorState {
         OrchAnswer::Claimed { run, token, attempt, lease_ms }
     }
 
-    /// Returns the answer to a claim of a tick that was claimed before, with the tick's run if
-    /// that is still known.
+    /// Builds the response to a duplicate claim, including the tick's run if it is still on record.
     fn existing_claim(&self, schedule: &str, target: &str, tick_ms: i64) -> OrchAnswer {
         let none =
             OrchAnswer::AlreadyClaimed { run: 0, token: Token(0), by: SessionId(0), since_ms: 0 };
@@ -308,7 +314,7 @@ impl OrchestratorState {
         })
     }
 
-    /// Moves the watermark of a target past ticks that are left out or were started early.
+    /// Advances a target's watermark past ticks that are skipped or were started early.
     pub(super) fn skip(&mut self, op: &OrchOp) -> OrchAnswer {
         let OrchOp::Skip { schedule, target, revision, from_ms, upto_ms, count, reason, now_ms } =
             op
@@ -349,8 +355,8 @@ impl OrchestratorState {
         OrchAnswer::Done
     }
 
-    /// Makes a run at the request of a user. The run then waits for a worker. A second trigger
-    /// with the same idempotency key returns the first run, as long as that is known.
+    /// Creates a manual run, which then waits for a worker. A repeated idempotency key returns the
+    /// original run, as long as that run is active or still in the history.
     pub(super) fn trigger(&mut self, op: &OrchOp, cx: &mut ComponentContext<'_>) -> OrchAnswer {
         let OrchOp::Trigger { schedule, target, key, tick_ms, force, params, now_ms } = op else {
             return OrchAnswer::NotFound;

@@ -1,4 +1,4 @@
-//! The schedules as a [`Component`] of the ledger.
+//! Implements the ledger's [`Component`] interface for the scheduler.
 
 use crate::base::{Result, SessionId};
 
@@ -34,7 +34,7 @@ impl Component for OrchestratorState {
         op: &OrchOp,
         cx: &mut ComponentContext<'_>,
     ) -> std::result::Result<OrchAnswer, Refusal> {
-        // A planner whose session has ended may have been replaced.
+        // Reject operations from an expired session. Driver proposals carry no session (0).
         if cx.session.0 != 0 && cx.asker.is_none() {
             return Err(Refusal::NoSession);
         }

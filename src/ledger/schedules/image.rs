@@ -1,4 +1,4 @@
-//! The orchestrator's state as parts of a snapshot, written and read.
+//! Snapshot encoding of the scheduler state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,30 +11,30 @@ use super::state::{
 };
 use super::time::ClusterTime;
 
-/// Most schedules or runs in one part.
+/// Maximum number of schedules or runs per snapshot part.
 const PART: usize = 64;
 
-/// One part of the orchestrator's state in a snapshot.
+/// One snapshot part of the scheduler state.
 #[derive(Debug, Encode, Decode)]
 pub enum OrchImage {
-    /// Values that exist once.
+    /// Scalar fields.
     Common {
-        /// Version, revisions, last run, journal, and version of the last common change.
+        /// `version`, `revisions`, `last_run`, `journal` and `common`, in this order.
         numbers: [u64; 5],
-        /// Latest wall time at which the driver gave out work, UTC ms.
+        /// Latest wall time at which the driver dispatched work, UTC ms.
         nominal_ms: i64,
-        /// Counts of the orchestrator.
+        /// Cumulative counters.
         counts: OrchCounts,
-        /// Pause of everything.
+        /// The global pause, if any.
         paused: Option<Pause>,
     },
-    /// Schedules by id.
+    /// Schedules, ordered by ID.
     Schedules(Vec<ScheduleEntry>),
-    /// Runs by number.
+    /// Runs, ordered by ID.
     Runs(Vec<Run>),
-    /// Clock reports of the nodes. Left out when there are none.
+    /// Clock reports and the cluster time offset. Omitted before the first report.
     Time(ClusterTime),
-    /// Ticks that were started ahead of their time: schedule, target and ticks.
+    /// Ticks that were started early, as (schedule, target, ticks).
     Early(Vec<(String, String, BTreeSet<i64>)>),
     /// Items that belong to no schedule or run.
     Items(Vec<OrchestratorItem>),
@@ -44,7 +44,7 @@ pub enum OrchImage {
 #[derive(Debug, Encode, Decode)]
 pub enum OrchestratorItem {
     Worker(Worker),
-    /// The name of a worker and the time at which it was first seen, UTC ms.
+    /// A worker name and when it was first seen, UTC ms.
     Name(String, i64),
     Budget(String, RunBudget),
     /// The version at which a schedule was removed, and its ID.
@@ -52,7 +52,7 @@ pub enum OrchestratorItem {
 }
 
 impl OrchestratorState {
-    /// Writes the state in parts. Writes nothing for an empty state.
+    /// Emits the state as snapshot parts. An empty state emits nothing.
     pub(super) fn write_parts(&self, out: &mut dyn FnMut(OrchImage) -> Result<()>) -> Result<()> {
         if self.is_empty() {
             return Ok(());
@@ -101,7 +101,8 @@ impl OrchestratorState {
         }
     }
 
-    /// Adds one part of a snapshot to the state.
+    /// Loads one snapshot part and rebuilds the derived fields `changes`, `leases` and
+    /// `text_bytes`.
     pub(super) fn read_part(&mut self, part: OrchImage) {
         match part {
             OrchImage::Common { numbers, nominal_ms, counts, paused } => {

@@ -1,16 +1,34 @@
-//! The orchestrator's part of the ledger: schedules, ticks, runs, budgets and workers.
+//! Replicated state of the scheduler (the orchestrator): schedules, runs, budgets and workers.
 //!
-//! A *tick* is a nominal instant at which a schedule runs. One log entry claims the tick, makes
-//! its run, gives the run a token and takes its budgets. Only then does any code of the host
-//! run.
+//! A scheduled job must not start twice for the same scheduled time, even if nodes crash, clocks
+//! disagree, or two nodes dispatch work at once.
 //!
-//! Every target of a schedule has a watermark: all ticks up to it have been judged, that is,
-//! started or left out. So a second claim of a tick is refused, however far apart the proposers'
-//! clocks are. Leases of runs end by the ledger's own clock.
+//! # Terms
 //!
-//! The *driver* is the node that gives out work. It proposes the claims. It also works out the
-//! ticks and the state of the windows, because the ledger has no calendar. Wall time comes from
-//! the nodes' clocks, see `time`.
+//! - A *tick* is a scheduled fire time, identified by its nominal UTC timestamp.
+//! - A *target* is the unit that a tick runs for: the whole cluster, one node or one shard.
+//! - A *run* executes one tick for one target. An *attempt* assigns a run to one worker.
+//! - The *driver* is the node that dispatches work by proposing claims. It also computes ticks and
+//!   window status, which keeps cron and time zone logic out of the state machine.
+//!
+//! # Claiming ticks
+//!
+//! Each target of a schedule has a watermark. Every tick up to the watermark has been *processed*:
+//! started, buffered or skipped. A claim is a compare-and-swap on the watermark. A single log
+//! entry advances the watermark, creates the run, issues its fencing token and lease, and acquires
+//! its budgets. Host code runs only after that entry is applied.
+//!
+//! All replicas apply claims in log order, so a second claim of a tick finds it at or below the
+//! watermark and is rejected, regardless of clock skew between the proposers.
+//!
+//! # Run leases
+//!
+//! A worker renews the lease of each of its attempts. Leases expire by the ledger clock, never by
+//! wall time. On expiry the run is requeued, up to [`Schedule::lost_retries()`] times, and
+//! otherwise marked lost. Each attempt gets a higher fencing token, and the ledger rejects
+//! renewals, checkpoints and results that carry a stale token.
+//!
+//! Ticks are compared with cluster time, the median of the nodes' wall clocks; see `time`.
 
 mod apply;
 mod batch;

@@ -1,4 +1,4 @@
-//! Operations of the orchestrator on the ledger, and their answers.
+//! Scheduler commands and their responses.
 
 use std::collections::BTreeMap;
 
@@ -8,79 +8,79 @@ use crate::base::{SessionId, Status, Token};
 
 use super::schedule::{Schedule, TEXT_BYTES_MAX};
 
-/// Most bytes of a checkpoint.
+/// Maximum size of a checkpoint, in bytes.
 pub const CHECKPOINT_MAX: usize = 64 << 10;
-/// Most bytes of a message, note or reason that the ledger keeps. The rest is cut off.
+/// Maximum stored length of a message, note or reason, in bytes. Longer text is truncated.
 pub const MESSAGE_MAX: usize = 256;
 
-/// State of a schedule's windows at an instant, for one revision of the schedule. The proposer
-/// works it out, because two replicas may carry different time zone data. The ledger checks that
-/// the revision is the present one.
+/// Window status of one schedule revision at a point in time.
+///
+/// The proposer computes the status, because replicas may have different time zone data and would
+/// diverge. The ledger only checks that the revision is current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum WindowStatus {
     /// Runs may start.
     Open {
-        /// Time at which the window closes, UTC ms; `i64::MAX` for never.
+        /// When the window closes or a blackout starts, UTC ms; `i64::MAX` for never.
         until_ms: i64,
     },
     /// No window is open.
     Outside {
-        /// Time at which the next window opens, UTC ms.
+        /// When the next window opens or a blackout starts, UTC ms.
         until_ms: i64,
     },
-    /// There is a blackout.
+    /// A blackout is in effect.
     Blackout {
-        /// Time at which the blackout ends, UTC ms.
+        /// When the blackout ends, UTC ms.
         until_ms: i64,
     },
 }
 
-/// Claim of a tick that is due. It makes a run of the tick and gives the run to a worker.
+/// Request to claim a due tick: creates a run for the tick and assigns it to a worker.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Claim {
-    /// The schedule.
+    /// Schedule ID.
     pub schedule: String,
-    /// The target: empty for a singleton, otherwise the name of a node or a shard.
+    /// Node or shard name; empty for a singleton.
     pub target: String,
-    /// Revision of the schedule from which the proposer made the tick and the view.
+    /// Schedule revision from which the proposer computed `tick_ms` and `view`.
     pub revision: u64,
-    /// Watermark of the target as the proposer saw it, UTC ms; `i64::MIN` for none. There is no
-    /// other tick between the watermark and `tick_ms`.
+    /// Expected watermark of the target, UTC ms; `i64::MIN` for none. The proposer guarantees that
+    /// no other tick lies between the watermark and `tick_ms`.
     pub from_ms: i64,
-    /// Nominal instant of the tick, UTC ms.
+    /// Nominal time of the tick, UTC ms.
     pub tick_ms: i64,
-    /// Wall clock of the proposer, UTC ms. A reading far from the ledger's time is replaced by
-    /// the ledger's time.
+    /// The proposer's wall clock, UTC ms. Cluster time replaces a reading that is too far off.
     pub now_ms: i64,
-    /// State of the schedule's windows at `now_ms`.
+    /// Window status at `now_ms`.
     pub view: WindowStatus,
-    /// Session of the worker.
+    /// Session of the worker that receives the run.
     pub worker: SessionId,
 }
 
-/// Reasons for which ticks are not started.
+/// Why a tick was skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum SkipReason {
-    /// No node started the tick in time, and the misfire policy does not make up for it.
+    /// No node started the tick in time, and the misfire policy does not catch up on it.
     Misfire,
     /// The start deadline passed before the tick could be started.
     Deadline,
     /// The window was closed.
     Window,
-    /// There was a blackout.
+    /// A blackout was in effect.
     Blackout,
     /// The schedule was paused.
     Paused,
-    /// A run of the same schedule and target had not ended.
+    /// A run of the same schedule and target was still active.
     Overlap,
-    /// Too many nodes had failed at this tick.
+    /// The tick had already failed on too many nodes.
     Halted,
     /// The schedule was disabled.
     Disabled,
 }
 
 impl SkipReason {
-    /// Returns the reason as a word.
+    /// Returns the lowercase name of the reason.
     pub fn as_str(self) -> &'static str {
         match self {
             SkipReason::Misfire => "misfire",
@@ -95,209 +95,208 @@ impl SkipReason {
     }
 }
 
-/// Ways in which an attempt ends.
+/// Outcome of an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum AttemptEnd {
-    /// All tasks are done.
+    /// All tasks succeeded.
     Succeeded,
-    /// A task has failed.
+    /// A task failed.
     Failed,
-    /// The attempt stopped because it was told to.
+    /// The attempt stopped on request.
     Cancelled,
-    /// The attempt stopped because its time was over.
+    /// The attempt stopped after exceeding a time limit.
     TimedOut,
-    /// The attempt was told to stop and did not do so within the grace time. Its later
-    /// operations are refused.
+    /// The attempt did not stop within the grace period. Its later operations are rejected.
     Stuck,
-    /// A gate of the host does not allow the start now. The run is tried again later.
+    /// The attempt cannot start now, for example because a host precondition failed. The run is
+    /// retried later.
     Postponed {
-        /// Time until the run is tried again, ms.
+        /// Delay before the retry, ms.
         retry_ms: u32,
     },
-    /// The window closed. The run continues from its checkpoint when a window opens.
+    /// The window closed. The run resumes from its checkpoint in the next window.
     WindowClosed,
-    /// The attempt did not get the lock that the host wants cx each run.
+    /// The attempt could not acquire the lock that the host requires around each run.
     Skipped,
 }
 
-/// An operation of the orchestrator. Every `now_ms` is the proposer's wall clock, UTC ms.
+/// A scheduler command. Every `now_ms` is the proposer's wall clock, UTC ms.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum OrchOp {
-    /// Writes a schedule. If the definition is the same as before, the revision does not change.
+    /// Creates or replaces a schedule. An identical definition keeps the current revision.
     Define {
-        /// The schedule.
+        /// The new definition.
         schedule: Box<Schedule>,
-        /// Revision that the operation replaces: 0 if there must be no such schedule, `None` for
-        /// any revision.
+        /// Expected current revision: 0 if the schedule must not exist, `None` to skip the check.
         expected: Option<u64>,
         /// The proposer's wall clock.
         now_ms: i64,
     },
     /// Removes a schedule and cancels its runs.
     Remove {
-        /// Id of the schedule.
+        /// Schedule ID.
         schedule: String,
         /// As in `Define`.
         expected: Option<u64>,
     },
-    /// Makes the asking session a worker.
+    /// Registers the calling session as a worker.
     Join {
-        /// Kinds of tasks that the worker has handlers for.
+        /// Task kinds that the worker has handlers for.
         kinds: Vec<String>,
-        /// Labels of the worker.
+        /// Worker labels.
         labels: BTreeMap<String, String>,
-        /// Version of the worker, to compare with `min_version`.
+        /// Worker version, compared with `min_version`.
         version: u32,
-        /// Most runs at once; 0 for no bound.
+        /// Maximum number of concurrent runs; 0 for no limit.
         capacity: u32,
         /// The proposer's wall clock.
         now_ms: i64,
     },
-    /// Ends the asking session's part as a worker.
+    /// Deregisters the calling session as a worker and drops its clock report.
     Leave,
     /// Claims a tick.
     Claim(Box<Claim>),
-    /// Records that the ticks of a target above its watermark, up to `upto_ms`, are not started.
+    /// Skips the ticks of a target from its watermark (exclusive) to `upto_ms` (inclusive).
     Skip {
-        /// The schedule.
+        /// Schedule ID.
         schedule: String,
-        /// The target.
+        /// Node or shard name; empty for a singleton.
         target: String,
         /// As in [`Claim`].
         revision: u64,
-        /// The watermark that the proposer saw; `i64::MIN` for none.
+        /// Expected watermark, UTC ms; `i64::MIN` for none.
         from_ms: i64,
         /// New watermark, UTC ms.
         upto_ms: i64,
-        /// Number of ticks left out, or a lower bound of it. 0 for a tick that was started ahead
-        /// of its time: it only moves the watermark.
+        /// Number of skipped ticks, possibly a lower bound. 0 only advances the watermark past a
+        /// tick that was started early.
         count: u64,
-        /// Reason for leaving the ticks out.
+        /// Why the ticks are skipped.
         reason: SkipReason,
         /// The proposer's wall clock.
         now_ms: i64,
     },
-    /// Makes a run outside of the calendar. The run then waits for a worker.
+    /// Creates a manual run, which then waits for a worker.
     Trigger {
-        /// The schedule.
+        /// Schedule ID.
         schedule: String,
-        /// The target.
+        /// Node or shard name; empty for a singleton.
         target: String,
-        /// Idempotency key: triggers with the same schedule, target and key make one run. Empty
-        /// for no such check.
+        /// Idempotency key: triggers with the same schedule, target and key create one run. Empty
+        /// disables deduplication.
         key: String,
-        /// Nominal instant of the run, UTC ms; `None` for now.
+        /// Nominal time of the run, UTC ms; `None` for now.
         tick_ms: Option<i64>,
-        /// Allows a start outside of all windows. Blackouts still count.
+        /// Allows the run to start outside the schedule's windows. Blackouts still apply.
         force: bool,
-        /// Parameters that replace those of the schedule; `None` to keep the schedule's.
+        /// Overrides the schedule's parameters, if set.
         params: Option<String>,
         /// The proposer's wall clock.
         now_ms: i64,
     },
-    /// Gives a waiting run to a worker, which makes a new attempt.
+    /// Assigns a waiting run to a worker, starting a new attempt.
     Assign {
-        /// The run.
+        /// Run ID.
         run: u64,
-        /// Revision of the schedule from which the proposer made the view.
+        /// Schedule revision from which the proposer computed `view`.
         revision: u64,
-        /// Session of the worker.
+        /// Session of the worker that receives the run.
         worker: SessionId,
         /// The proposer's wall clock.
         now_ms: i64,
-        /// State of the schedule's windows at `now_ms`.
+        /// Window status at `now_ms`.
         view: WindowStatus,
     },
     /// Renews the lease of an attempt.
     Renew {
-        /// The run.
+        /// Run ID.
         run: u64,
-        /// Token of the attempt.
+        /// Fencing token of the attempt.
         token: Token,
         /// Progress of the run, per mille.
         progress: u16,
     },
-    /// Records the end of a task. A later attempt does not repeat a task that has succeeded.
+    /// Records the result of a task. Later attempts do not repeat a task that succeeded.
     TaskEnd {
-        /// The run.
+        /// Run ID.
         run: u64,
-        /// Token of the attempt.
+        /// Fencing token of the attempt.
         token: Token,
-        /// Number of the task in the schedule.
+        /// Index of the task in the schedule.
         task: u16,
-        /// True if the task has succeeded.
+        /// Whether the task succeeded.
         ok: bool,
     },
     /// Stores a checkpoint for the next attempt of a task.
     Checkpoint {
-        /// The run.
+        /// Run ID.
         run: u64,
-        /// Token of the attempt.
+        /// Fencing token of the attempt.
         token: Token,
-        /// Number of the task in the schedule.
+        /// Index of the task in the schedule.
         task: u16,
-        /// Bytes of the checkpoint, at most [`CHECKPOINT_MAX`].
+        /// Checkpoint data, at most [`CHECKPOINT_MAX`] bytes.
         data: Vec<u8>,
     },
-    /// Ends an attempt.
+    /// Records the outcome of an attempt.
     Finish {
-        /// The run.
+        /// Run ID.
         run: u64,
-        /// Token of the attempt.
+        /// Fencing token of the attempt.
         token: Token,
-        /// Way in which the attempt ended.
+        /// Outcome of the attempt.
         end: AttemptEnd,
-        /// Message for people.
+        /// Human-readable message.
         message: String,
         /// The proposer's wall clock.
         now_ms: i64,
     },
-    /// Asks a run to stop. A waiting run ends at once.
+    /// Requests cancellation of a run. A waiting run is cancelled immediately.
     Cancel {
-        /// The run.
+        /// Run ID.
         run: u64,
-        /// Reason, for people.
+        /// Human-readable reason.
         reason: String,
         /// The proposer's wall clock.
         now_ms: i64,
     },
-    /// Pauses one schedule or all: nothing more is started.
+    /// Pauses one schedule or all schedules. No run starts during a pause.
     Pause {
-        /// The schedule; `None` for all.
+        /// Schedule ID; `None` for a global pause.
         schedule: Option<String>,
-        /// Reason, for people.
+        /// Human-readable reason.
         note: String,
-        /// End of the pause, UTC ms; `i64::MAX` for no end.
+        /// When the pause expires, UTC ms; `i64::MAX` for never.
         until_ms: i64,
     },
-    /// Ends a pause.
+    /// Lifts a pause.
     Unpause {
-        /// The schedule; `None` for the pause of everything.
+        /// Schedule ID; `None` for the global pause.
         schedule: Option<String>,
     },
-    /// Sets the limit of a budget. Runs that have taken a share keep it.
+    /// Sets the limit of a budget. Runs keep the units that they have already acquired.
     Budget {
-        /// Name of the budget.
+        /// Budget name.
         name: String,
         /// New limit; 0 removes the budget.
         limit: u32,
     },
-    /// Reports the wall clock of the asking session's node.
+    /// Reports the wall clock of the caller's node.
     Time {
         /// The wall clock, UTC ms.
         now_ms: i64,
     },
-    /// Forgets that ticks after the present have been judged, for use after a clock was ahead.
-    /// Ticks that were started ahead of their time can start again.
+    /// Rewinds future watermarks to the current time, to recover from a clock that ran ahead.
+    /// Ticks that were started early can then run a second time.
     Reset {
-        /// The schedule; `None` for all.
+        /// Schedule ID; `None` for all schedules.
         schedule: Option<String>,
     },
 }
 
 impl OrchOp {
-    /// Returns whether the operation makes the state grow for good. Such operations are refused
-    /// while disk space is short.
+    /// Returns whether the operation can grow the state permanently. Such operations are rejected
+    /// while disk space is low.
     pub(crate) fn is_new_work(&self) -> bool {
         matches!(
             self,
@@ -309,7 +308,8 @@ impl OrchOp {
         )
     }
 
-    /// Returns whether a second application leaves the same state and gives a fitting answer.
+    /// Returns whether the operation is idempotent: a retry leaves the same state and returns a
+    /// valid response.
     pub(crate) fn may_be_repeated(&self) -> bool {
         match self {
             OrchOp::Define { expected, .. } => return expected.is_none(),
@@ -332,94 +332,94 @@ impl OrchOp {
     }
 }
 
-/// Faults that make an operation invalid, whatever the state.
+/// Why an operation is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum OrchFault {
-    /// The schedule is not valid. The proposing node tells its author why.
+    /// The schedule is invalid. The proposing node reports the details to the caller.
     Schedule,
-    /// A name is not 1 to 128 printable ASCII characters without space.
+    /// A name is not 1 to 128 printable ASCII characters without spaces.
     Name,
-    /// The checkpoint is too long.
+    /// The checkpoint is too large.
     Checkpoint,
-    /// There is no such task.
+    /// The task index is out of range.
     Task,
-    /// The tick lies in the future.
+    /// The tick is in the future.
     Future,
-    /// The asking session has ended or is missing.
+    /// The caller has no live session.
     Worker,
 }
 
-/// The answer to an [`OrchOp`].
+/// Response to an [`OrchOp`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum OrchAnswer {
-    /// The worker has the attempt.
+    /// The attempt was assigned to the worker.
     Claimed {
-        /// The run.
+        /// Run ID.
         run: u64,
-        /// Token of the attempt.
+        /// Fencing token of the attempt.
         token: Token,
-        /// Number of the attempt, from 1.
+        /// Attempt number, starting at 1.
         attempt: u32,
-        /// Lease of the attempt, ms.
+        /// Lease TTL, ms.
         lease_ms: u32,
     },
-    /// The tick has been judged before, or the run has been given out.
+    /// The tick was already processed, or the run is already assigned or not yet due for a retry.
     AlreadyClaimed {
-        /// Run of the tick; 0 when it is not remembered or was never made.
+        /// ID of the tick's run; 0 if no run was created or its record was discarded.
         run: u64,
-        /// Token of the run's last attempt; 0 when it is not known.
+        /// Fencing token of the run's last attempt; 0 if unknown.
         token: Token,
-        /// Session of the run's worker; 0 when it is not known.
+        /// Session of the run's worker; 0 if unknown.
         by: SessionId,
-        /// First start of the run, UTC ms; 0 when it is not known.
+        /// When the run first started, UTC ms; 0 if unknown.
         since_ms: i64,
     },
-    /// Another run is in the way: a run of the same target, or as many targets as may run at
-    /// once.
+    /// The start is blocked by an active run of the same target, or by the schedule's parallelism
+    /// limit.
     Busy {
-        /// One of the runs in the way.
+        /// One of the blocking runs.
         run: u64,
-        /// True if the tick stays due; false if the overlap policy has decided about it.
+        /// True if the tick stays due; false if the overlap policy has buffered or skipped it.
         due: bool,
     },
     /// No window is open.
     OutsideWindow {
-        /// Time at which the next window opens, UTC ms.
+        /// When the next window opens or a blackout starts, UTC ms.
         until_ms: i64,
     },
-    /// There is a blackout.
+    /// A blackout is in effect.
     Blackout {
-        /// Time at which the blackout ends, UTC ms.
+        /// When the blackout ends, UTC ms.
         until_ms: i64,
     },
-    /// The schedule, or everything, is paused.
+    /// The schedule is paused, or a global pause is in effect.
     Paused {
-        /// End of the pause, UTC ms.
+        /// When the pause expires, UTC ms.
         until_ms: i64,
     },
     /// The schedule is disabled.
     Disabled,
-    /// A budget has too little left.
+    /// A required budget has too few free units.
     BudgetExhausted,
-    /// The worker has left, has no room, or cannot do the run.
+    /// The worker is gone, at capacity, or not eligible for the run.
     NoEligibleNode,
-    /// The schedule has another revision than the operation names.
+    /// The schedule's revision differs from the expected one.
     StaleRevision {
-        /// Present revision of the schedule; 0 when there is no such schedule.
+        /// Current revision; 0 if the schedule does not exist.
         current: u64,
     },
-    /// Too many targets of this tick have failed.
+    /// The tick has failed on too many targets.
     Halted,
-    /// The token is not that of the run's present attempt.
+    /// The token does not belong to the run's current attempt.
     StaleToken {
-        /// Token of the present attempt; 0 when there is none.
+        /// Token of the current attempt; 0 if there is none.
         current: Token,
     },
-    /// There is no such schedule or run.
+    /// The schedule or run does not exist.
     NotFound,
-    /// The operation is not valid.
+    /// The operation is invalid.
     Invalid(OrchFault),
-    /// A limit is reached.
+    /// The operation would exceed a limit.
     Limit {
         /// Value of the limit.
         max: u64,
@@ -429,26 +429,26 @@ pub enum OrchAnswer {
         /// Revision of the schedule.
         revision: u64,
     },
-    /// The run was made.
+    /// The manual run was created.
     Triggered {
-        /// Number of the run.
+        /// Run ID.
         run: u64,
-        /// True if the run had been made before under the same key.
+        /// True if an earlier trigger with the same idempotency key created the run.
         existed: bool,
     },
     /// The lease of the attempt was renewed.
     Renewed {
-        /// Length of the new lease, ms.
+        /// TTL of the renewed lease, ms.
         remaining_ms: u32,
-        /// True if the attempt has to stop.
+        /// True if the run was cancelled and the attempt must stop.
         cancel: bool,
     },
-    /// The operation was done.
+    /// The operation succeeded.
     Done,
-    /// The watermark of the target is not the one that the proposer saw. The ticks in between
-    /// would be lost.
+    /// The target's watermark differs from the expected one. Accepting the claim could silently
+    /// drop the ticks in between.
     OtherMark {
-        /// The present watermark, UTC ms; `i64::MIN` for none.
+        /// Current watermark, UTC ms; `i64::MIN` for none.
         mark_ms: i64,
     },
 }

@@ -1,6 +1,6 @@
-//! Queries of the orchestrator's state, and their results.
+//! Scheduler queries and their results.
 //!
-//! The results serialize to the JSON that C and Python return, so their field names are public.
+//! The C and Python APIs return these results as JSON, so the field names are public API.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,30 +18,30 @@ use super::state::{
 use super::tasks::{TaskState, states};
 use super::time::ClusterTime;
 
-/// A query of the orchestrator's state.
+/// A query of the scheduler state.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum OrchQuery {
     /// One schedule.
     Schedule(String),
-    /// Schedules in the order of their ids.
+    /// A page of schedules, ordered by ID.
     Schedules {
-        /// Id after which the list begins.
+        /// Exclusive lower bound on the ID.
         after: String,
-        /// Most schedules in the answer.
+        /// Maximum number of schedules to return.
         limit: u32,
     },
     /// Latest history records of a schedule, oldest first.
     History {
-        /// The schedule.
+        /// Schedule ID.
         schedule: String,
-        /// Most records in the answer.
+        /// Maximum number of records to return.
         limit: u32,
     },
-    /// A run that has not ended, or the history record of one that has.
+    /// An active run, or the history record of a finished run.
     Run(u64),
-    /// Runs that have not ended, ordered by number.
+    /// Active runs, ordered by ID.
     Runs {
-        /// Most runs in the answer.
+        /// Maximum number of runs to return.
         limit: u32,
     },
     /// The [`OrchestratorStatus`].
@@ -99,7 +99,7 @@ pub struct ScheduleInfo {
     pub last: Option<HistoryRecord>,
 }
 
-/// An active run. Fields without a description are those of [`Run`].
+/// An active run. Undocumented fields have the same meaning as in [`Run`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
 #[allow(missing_docs)]
 pub struct RunInfo {
@@ -109,21 +109,21 @@ pub struct RunInfo {
     pub target: String,
     pub tick_ms: i64,
     pub state: RunState,
-    /// Reason for which the run is waiting or stopping, such as that no worker can execute it.
+    /// Why the run is waiting or stopping, for example because no worker is eligible.
     pub reason: String,
     pub attempt: u32,
     pub token: Token,
     pub node: String,
     pub key: String,
-    /// Progress, per mille. JSON has it as a fraction.
+    /// Progress, per mille. Serialized to JSON as a fraction.
     #[serde(serialize_with = "per_mille_as_fraction")]
     pub progress: u16,
     pub started_ms: i64,
     /// Time since the run was created, ms.
     pub age_ms: u64,
-    /// Time until its lease expires, ms.
+    /// Time until the lease expires or, for a waiting run, until it may start, ms.
     pub remaining_ms: u64,
-    /// Its tasks, in the order of the definition.
+    /// The run's tasks, in definition order.
     pub tasks: Vec<TaskInfo>,
 }
 
@@ -172,7 +172,7 @@ pub struct OrchestratorStatus {
 }
 
 impl OrchestratorState {
-    /// Returns the answer at time `now` of the ledger's clock.
+    /// Executes a query. `now` is the ledger clock, ms.
     pub fn ask(&self, query: &OrchQuery, now: u64) -> OrchQueryResult {
         let found = match query {
             OrchQuery::Schedule(id) => {
@@ -189,7 +189,7 @@ impl OrchestratorState {
                 let from = entry.history.len().saturating_sub(*limit as usize);
                 OrchQueryResult::History(entry.history.range(from..).cloned().collect())
             }),
-            // Records of ticks that were left out have the run 0.
+            // Run ID 0 would match the history records of skipped ticks.
             OrchQuery::Run(0) => None,
             OrchQuery::Run(id) => match self.runs.get(id) {
                 Some(run) => Some(OrchQueryResult::ActiveRun(Box::new(self.run_info(run, now)))),
@@ -241,8 +241,8 @@ impl OrchestratorState {
         }
     }
 
-    /// Returns why no worker can do the runs of a schedule, for people; `None` when a worker
-    /// can, or when no worker has joined.
+    /// Explains, in human-readable form, why no worker can execute a schedule. Returns `None` if an
+    /// eligible worker exists or no worker is registered.
     pub fn unable(&self, schedule: &Schedule) -> Option<String> {
         if self.workers.is_empty() || self.workers.values().any(|w| w.can(schedule)) {
             return None;
@@ -286,50 +286,50 @@ impl OrchestratorState {
         }
     }
 
-    // ---- read by the node's own threads ---------------------------------------------------------
+    // ---- accessors for the node's own threads ---------------------------------------------------
 
-    /// Returns the version of the state. Every change that a copy has to follow raises it.
+    /// Returns the state version, which increases with every change that cached copies must see.
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// Returns the latest wall time at which the driver gave out work, UTC ms.
+    /// Returns the latest wall time at which the driver dispatched work, UTC ms.
     pub fn nominal_ms(&self) -> i64 {
         self.nominal_ms
     }
 
-    /// Returns the clock reports of the nodes.
+    /// Returns the nodes' clock reports and the cluster time.
     pub fn time(&self) -> &ClusterTime {
         &self.time
     }
 
-    /// Returns the ticks of a schedule that were started ahead of their time, by target.
+    /// Returns, by target, the ticks of a schedule that were started early by a fast clock.
     pub fn early(&self, schedule: &str) -> BTreeMap<String, BTreeSet<i64>> {
         self.early.get(schedule).cloned().unwrap_or_default()
     }
 
-    /// Returns a digest of all starts and ends, in their order.
+    /// Returns an order-sensitive digest of all run starts and outcomes.
     pub fn journal_digest(&self) -> u64 {
         self.journal
     }
 
-    /// Returns the number of runs that were ever made.
+    /// Returns the total number of runs ever created.
     pub fn runs_made(&self) -> u64 {
         self.last_run
     }
 
-    /// Returns the counts of the orchestrator.
+    /// Returns the cumulative counters.
     pub fn counts(&self) -> OrchCounts {
         self.counts
     }
 
-    /// Returns the pause of everything, if there is one.
+    /// Returns the global pause, if any.
     pub fn paused(&self) -> Option<&Pause> {
         self.paused.as_ref()
     }
 
-    /// Returns the schedules that changed after `version`, in the order of their last change,
-    /// and the ids of those that were removed.
+    /// Returns the schedules changed after `version`, ordered by last change, and the IDs of the
+    /// schedules removed after `version`.
     pub fn changed_since(
         &self,
         version: u64,
@@ -339,22 +339,22 @@ impl OrchestratorState {
         (changed, self.removed.range(after).map(|(_, id)| id))
     }
 
-    /// Returns the schedule with this id.
+    /// Returns the schedule with this ID.
     pub fn schedule(&self, id: &str) -> Option<&ScheduleEntry> {
         self.schedules.get(id)
     }
 
-    /// Returns a run that has not ended.
+    /// Returns the active run with this ID.
     pub fn run(&self, id: u64) -> Option<&Run> {
         self.runs.get(&id)
     }
 
-    /// Returns the runs that a worker has.
+    /// Returns the runs currently assigned to a worker.
     pub fn runs_of(&self, worker: SessionId) -> impl Iterator<Item = &Run> {
         self.runs.values().filter(move |r| r.worker == worker && r.token.0 != 0)
     }
 
-    /// Returns the workers.
+    /// Returns the registered workers.
     pub fn workers(&self) -> impl Iterator<Item = &Worker> {
         self.workers.values()
     }

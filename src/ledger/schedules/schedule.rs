@@ -1,4 +1,4 @@
-//! [`Schedule`]: its stored form, its JSON form, and the checks of its fields.
+//! The [`Schedule`] definition: its binary and JSON encodings, and its validation.
 
 use std::collections::BTreeMap;
 
@@ -8,56 +8,55 @@ use crate::base::codec::{Decode, Encode};
 use crate::base::{Error, Result};
 use crate::ledger::bounds::{LABELS_MAX, bytes, count};
 
-/// Longest schedule id, target, task kind, budget name or idempotency key, bytes.
+/// Maximum length of a schedule ID, target, task kind, budget name or idempotency key, in bytes.
 pub const NAME_MAX: usize = 128;
-/// Most tasks of a schedule.
+/// Maximum number of tasks per schedule.
 pub const TASKS_MAX: usize = 64;
-/// Most windows, and most blackouts, of a schedule.
+/// Maximum number of windows per schedule. The same limit applies separately to blackouts.
 pub const WINDOWS_MAX: usize = 64;
-/// Most bytes of the parameters of a schedule or a task.
+/// Maximum size of the parameters of a schedule or task, in bytes.
 pub const PARAMS_MAX: usize = 16 << 10;
-/// Most bytes of all schedules and of the copies that their runs keep, as they are stored. Without
-/// it a few large schedules with many runs would use up the memory of every member.
+/// Maximum total encoded size of all schedules and of the copies held by their runs, in bytes.
+/// Prevents a few large schedules with many runs from exhausting every member's memory.
 pub const TEXT_BYTES_MAX: u64 = 128 << 20;
-/// Longest lease of a run, ms.
+/// Maximum run lease TTL, ms.
 pub const LEASE_MAX_MS: u32 = 3_600_000;
-/// Shortest lease of a run, ms.
+/// Minimum run lease TTL, ms.
 pub const LEASE_MIN_MS: u32 = 100;
 
 const MINUTES_PER_DAY: u16 = 1440;
 
-/// Policy for civil times that do not exist because the clocks go forward.
+/// How to handle a tick whose local time does not exist because the clocks go forward (DST gap).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GapPolicy {
-    /// The tick moves to the first instant after the gap. Several ticks in one gap become one.
+    /// The tick moves to the first instant after the gap. Multiple ticks in one gap are merged.
     Shift,
-    /// The tick is left out.
+    /// The tick is skipped.
     Skip,
-    /// As in cron: `Skip` for an expression that runs every hour (its hours begin with `*`),
-    /// otherwise `Shift`.
+    /// As in cron: `Skip` if the hour field starts with `*`, otherwise `Shift`.
     #[default]
     Auto,
 }
 
-/// Policy for civil times that exist twice because the clocks go back.
+/// How to handle a tick whose local time occurs twice because the clocks go back (DST fold).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FoldPolicy {
-    /// The earlier instant is a tick.
+    /// Fire at the first occurrence.
     First,
-    /// The later instant is a tick.
+    /// Fire at the second occurrence.
     Last,
-    /// Both instants are ticks.
+    /// Fire at both occurrences.
     Both,
-    /// As in cron: `Both` for an expression that runs every hour (its hours begin with `*`),
-    /// otherwise `First`.
+    /// As in cron: `Both` if the hour field starts with `*`, otherwise `First`.
     #[default]
     Auto,
 }
 
-/// Part of the day, in civil time of the schedule's zone, on some weekdays. A window that ends
-/// before it begins continues into the next day. A window with equal ends lasts 24 h.
+/// A time-of-day range on selected weekdays, in the schedule's time zone.
+///
+/// If `to_min < from_min`, the window extends past midnight. If they are equal, it lasts 24 hours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TimeWindow {
@@ -74,28 +73,27 @@ fn every_day() -> u8 {
     0x7f
 }
 
-/// Targets of a schedule: the places where each of its ticks runs.
+/// Selects the targets for which each tick runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum RunScope {
     /// One run, on one node.
     Singleton,
-    /// One run on every node that has the handlers and labels.
+    /// One run on every node that has the required handlers and labels.
     EachNode {
-        /// Most nodes at once; 0 for no bound.
+        /// Maximum number of nodes running concurrently; 0 for no limit.
         #[serde(default = "one")]
         max_parallel: u32,
-        /// Most nodes at once, as a percentage of all such nodes; 0 for no bound.
+        /// Maximum percentage of eligible nodes running concurrently; 0 for no limit.
         #[serde(default)]
         max_parallel_percent: u32,
-        /// Number of failures of one tick after which the remaining nodes are left out; 0 for no
-        /// limit.
+        /// Skips the remaining nodes once a tick has failed this many times; 0 for no limit.
         #[serde(default)]
         halt_after_failures: u32,
     },
-    /// One run for every shard that the host names, on one of the shard's nodes.
+    /// One run for each shard that the host reports, on one of that shard's nodes.
     EachShard {
-        /// Most shards at once; 0 for no bound.
+        /// Maximum number of shards running concurrently; 0 for no limit.
         #[serde(default)]
         max_parallel: u32,
     },
@@ -109,27 +107,27 @@ fn one() -> u32 {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MisfirePolicy {
-    /// All of them are recorded as missed.
+    /// Record all late ticks as missed.
     Skip,
-    /// The latest of them is run. The others are recorded as missed.
+    /// Run the latest tick and record the others as missed.
     #[default]
     RunOnce,
-    /// The latest ones are run, up to this number. The others are recorded as missed.
+    /// Run up to this many of the latest ticks and record the others as missed.
     RunAll(u32),
 }
 
-/// Policy for a tick that is due while a run of the same schedule and target has not ended.
+/// Policy for a tick that is due while a run of the same schedule and target is still active.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OverlapPolicy {
-    /// The tick is skipped.
+    /// Skip the tick.
     #[default]
     Skip,
-    /// Up to this number of ticks wait. Further ticks are skipped.
+    /// Queue up to this many ticks and skip the rest.
     Buffer(u32),
-    /// The run is cancelled, and the tick starts after the run has ended.
+    /// Cancel the active run and start the tick once that run has stopped.
     CancelOther,
-    /// Up to this number of runs go on at once. Further ticks are skipped.
+    /// Allow up to this many concurrent runs and skip further ticks.
     Allow(u32),
 }
 
@@ -137,39 +135,39 @@ pub enum OverlapPolicy {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WindowClosePolicy {
-    /// The run is cancelled and has the schedule's grace time to stop.
+    /// Cancel the run. It has the schedule's grace period to stop.
     #[default]
     Cancel,
-    /// The run continues to its end.
+    /// Let the run finish.
     Finish,
-    /// The run is told to save a checkpoint and to stop. It continues from the checkpoint when
-    /// the window opens again.
+    /// Signal the run to save a checkpoint and stop. It resumes from the checkpoint in the next
+    /// window.
     Checkpoint,
 }
 
-/// Choice of a worker for a run, among the workers that can do it and have room.
+/// How to choose among the eligible workers that have free capacity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PlacementPolicy {
-    /// The same worker each time, as long as it is there, so that its caches stay useful. The
-    /// choice follows from a hash of schedule and target.
+    /// Rendezvous hashing on schedule and target. Runs stay on the same worker while it is
+    /// available, which keeps its caches warm.
     #[default]
     Rendezvous,
     /// The worker with the fewest runs.
     LeastLoaded,
 }
 
-/// Policy for repeating a failed task under the same claim.
+/// Policy for retrying a failed task within the same attempt, with exponential backoff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RetryPolicy {
-    /// Most retries; 0 for none.
+    /// Maximum number of retries; 0 for none.
     pub max: u32,
-    /// Pause before the first retry, ms. It doubles for each further retry.
+    /// Backoff before the first retry, ms. Doubles with each further retry.
     pub base_ms: u32,
-    /// Longest pause, ms.
+    /// Maximum backoff, ms.
     pub cap_ms: u32,
-    /// Random part of the pause, percent.
+    /// Randomly shortens each backoff by up to this percentage.
     pub jitter_percent: u32,
 }
 
@@ -183,9 +181,9 @@ impl Default for RetryPolicy {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TaskDependency {
-    /// Name of the other task.
+    /// Name of the upstream task.
     pub task: String,
-    /// Allows any end of the other task. Otherwise the other task has to succeed.
+    /// If true, the upstream task only has to finish. Otherwise it must succeed.
     #[serde(default)]
     pub done: bool,
 }
@@ -194,24 +192,23 @@ pub struct TaskDependency {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Task {
-    /// Name of the task within the schedule; empty to use its kind as the name.
+    /// Name of the task within the schedule; defaults to `kind` if empty.
     pub name: String,
     /// Kind of the task, which selects the handler.
     pub kind: String,
-    /// Tasks that have to end before this one starts.
+    /// Tasks that must finish before this task starts.
     pub after: Vec<TaskDependency>,
-    /// Policy for retries of the task.
+    /// Retry policy.
     pub retry: RetryPolicy,
-    /// Failures that are retried, given by the beginning of their message; empty for all
-    /// failures.
+    /// Retry only failures whose message starts with one of these prefixes; empty to retry all.
     pub retry_on: Vec<String>,
-    /// Longest time of one try, ms; 0 for no bound.
+    /// Time limit for one try, ms; 0 for no limit. Exceeding it times out the whole attempt.
     pub max_runtime_ms: u64,
-    /// True if repeating the task does no harm.
+    /// Whether the task is idempotent.
     pub idempotent: bool,
-    /// Lowest version of a worker that may do the task.
+    /// Minimum worker version for this task.
     pub min_version: u32,
-    /// Text for the handler, usually JSON; empty to use the schedule's parameters.
+    /// Handler parameters, usually JSON; empty to use the schedule's parameters.
     pub params: String,
 }
 
@@ -222,14 +219,14 @@ impl Task {
     }
 }
 
-/// Limit on the load that a run causes: pauses between pieces of work, and a byte rate.
+/// Limits the load that a run causes, by duty cycle and byte rate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Throttle {
-    /// Share of the time that the run works, per mille; 1000 for no pauses. After a piece of
-    /// work that took `d` the handler rests for `d * (1000 / intensity - 1)`.
+    /// Duty cycle, per mille; 1000 never sleeps. After a unit of work that took `d`, the handler
+    /// sleeps for `d * (1000 / intensity - 1)`.
     pub intensity: u32,
-    /// Most bytes a second; 0 for no bound.
+    /// Maximum bytes per second; 0 for no limit.
     pub bytes_per_s: u64,
 }
 
@@ -239,92 +236,91 @@ impl Default for Throttle {
     }
 }
 
-/// A throttle for part of the day.
+/// A throttle that applies during a time window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ThrottleWindow {
-    /// Time of day at which the throttle applies.
+    /// When the throttle applies.
     pub window: TimeWindow,
     /// The throttle.
     pub throttle: Throttle,
 }
 
-/// A schedule as its author writes it.
+/// A user-supplied schedule definition.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Schedule {
-    /// Id of the schedule, chosen by the caller: 1 to [`NAME_MAX`] printable ASCII characters
-    /// without space.
+    /// Caller-chosen ID: 1 to [`NAME_MAX`] printable ASCII characters without spaces.
     pub id: String,
-    /// Cron expression of 5 fields, or of 6 with the seconds first, or a nickname such as
-    /// `@daily`; empty for none.
+    /// Cron expression with 5 fields, or 6 with seconds first, or an alias such as `@daily`; empty
+    /// for none.
     pub cron: String,
-    /// Fixed period between nominal instants, ms; 0 for none. A schedule without cron expression
-    /// and period runs only when triggered.
+    /// Fixed interval between ticks, ms; 0 for none. A schedule with neither a cron expression nor
+    /// an interval runs only when triggered.
     pub every_ms: u64,
-    /// Instant from which the fixed periods count, UTC ms.
+    /// Origin of the fixed intervals, UTC ms.
     pub anchor_ms: i64,
     /// IANA time zone of the cron expression, the windows and the blackouts.
     pub zone: String,
-    /// Policy for civil times that do not exist.
+    /// Policy for local times that do not exist.
     pub gap: GapPolicy,
-    /// Policy for civil times that exist twice.
+    /// Policy for local times that occur twice.
     pub fold: FoldPolicy,
     /// Targets of the schedule. Required.
     pub scope: Option<RunScope>,
     /// Tasks of a run.
     pub tasks: Vec<Task>,
-    /// Most tasks of a run that go on at once; 0 for no bound.
+    /// Maximum number of concurrent tasks per run; 0 for no limit.
     pub width: u32,
-    /// Ends the whole run when a task fails. Otherwise tasks that do not need the failed one
-    /// still run.
+    /// Stops the whole run when a task fails. Otherwise, tasks that do not depend on the failed
+    /// task still run.
     pub halt_on_failure: bool,
     /// Windows within which runs may start; empty for any time.
     pub windows: Vec<TimeWindow>,
-    /// Blackouts, within which no run starts.
+    /// Blackout periods, during which no run starts.
     pub blackouts: Vec<TimeWindow>,
     /// Policy for a run whose window closes.
     pub on_close: WindowClosePolicy,
-    /// Policy for ticks that were missed.
+    /// Policy for missed ticks.
     pub misfire: MisfirePolicy,
-    /// Longest delay of a tick's start, ms. 0 sets no deadline, except for
-    /// [`MisfirePolicy::Skip`], where it stands for 60 s.
+    /// Maximum delay before a tick counts as missed, ms. 0 means no deadline, or 60 s with
+    /// [`MisfirePolicy::Skip`].
     pub start_deadline_ms: u64,
     /// Policy for ticks that are due during a run.
     pub overlap: OverlapPolicy,
-    /// Longest delay by which starts are spread, ms. The delay follows from a hash of schedule,
-    /// target and tick, and ends before the next tick.
+    /// Maximum start jitter, ms. The delay is a hash of schedule, target and tick, and never
+    /// reaches the next tick.
     pub jitter_ms: u64,
-    /// Budgets that a run takes with its claim: name and amount. A budget is a cluster-wide
+    /// Units of each named budget that a run acquires when it starts. A budget is a cluster-wide
     /// semaphore.
     pub budgets: BTreeMap<String, u32>,
-    /// Priority, 0 to 255. Larger ones go first. A waiting run gains one level each second.
+    /// Priority, 0 to 255; higher starts first. A waiting run gains one level per second.
     pub priority: u8,
-    /// Lease of a run: the time that it lives without a renewal, ms.
+    /// Run lease TTL, ms.
     pub lease_ms: u32,
-    /// Grace time: the time that a handler has to stop after a cancellation, ms. A run that
-    /// takes longer counts as stuck.
+    /// Grace period for a handler to stop after cancellation, ms. A run that takes longer is marked
+    /// stuck.
     pub grace_ms: u32,
-    /// Longest time of a run, ms; 0 for no bound.
+    /// Time limit for each attempt of a run, ms; 0 for no limit.
     pub max_runtime_ms: u64,
-    /// Number of times that a run is started again after its node was lost. `None`: 3 if every
-    /// task is idempotent, otherwise 0.
+    /// How many times a run is restarted after its lease expires. `None` means 3 if every task is
+    /// idempotent, otherwise 0.
     pub lost_retries: Option<u32>,
     /// Labels that a worker must have.
     pub requires: BTreeMap<String, String>,
-    /// Lowest version of a worker that may do the runs, in addition to the tasks' own.
+    /// Minimum worker version. Each task's own minimum also applies.
     pub min_version: u32,
-    /// Choice of the worker.
+    /// How to choose the worker.
     pub placement: PlacementPolicy,
     /// Limit on the load that a run causes.
     pub throttle: Throttle,
-    /// Throttles by time of day. The first one that applies replaces `throttle`.
+    /// Time-of-day throttles. The first match overrides `throttle`.
     pub throttle_at: Vec<ThrottleWindow>,
-    /// True if ticks are started.
+    /// Whether ticks start runs.
     pub enabled: bool,
-    /// Text for the handlers, usually JSON.
+    /// Handler parameters, usually JSON.
     pub params: String,
-    /// Data of the host, such as a description.
+    /// Host-defined metadata, such as a description.
     pub attributes: BTreeMap<String, String>,
 }
 
@@ -367,7 +363,7 @@ impl Default for Schedule {
     }
 }
 
-/// Returns whether a name is valid: 1 to [`NAME_MAX`] printable ASCII characters without space.
+/// Returns whether a name is valid: 1 to [`NAME_MAX`] printable ASCII characters without spaces.
 pub fn is_name(text: &str) -> bool {
     (1..=NAME_MAX).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_graphic())
 }
@@ -382,10 +378,11 @@ fn name(what: &str, text: &str) -> Result<()> {
     ))
 }
 
-/// Checks the labels of a worker.
+/// Validates worker labels.
 ///
 /// # Errors
-/// [`crate::base::Status::InvalidArgument`] saying what is wrong.
+/// [`crate::base::Status::InvalidArgument`] for too many labels, an invalid name, or a value that
+/// is too long.
 pub fn check_labels(labels: &BTreeMap<String, String>) -> Result<()> {
     count("labels", labels.len(), LABELS_MAX)?;
     for (label, value) in labels {
@@ -396,15 +393,16 @@ pub fn check_labels(labels: &BTreeMap<String, String>) -> Result<()> {
 }
 
 impl Schedule {
-    /// Returns how many times a run is started again after its node was lost.
+    /// Returns how many times a run is restarted after its lease expires.
     pub fn lost_retries(&self) -> u32 {
         self.lost_retries.unwrap_or(if self.tasks.iter().all(|t| t.idempotent) { 3 } else { 0 })
     }
 
-    /// Checks everything that needs no calendar.
+    /// Validates the definition, except for the cron expression and time zone, which need a
+    /// calendar.
     ///
     /// # Errors
-    /// [`crate::base::Status::InvalidArgument`] with the name of the field.
+    /// [`crate::base::Status::InvalidArgument`], naming the field.
     pub fn check(&self) -> Result<()> {
         name("id", &self.id)?;
         if !self.cron.is_empty() && self.every_ms != 0 {
@@ -511,7 +509,7 @@ impl Schedule {
                 ));
             }
         }
-        // Kahn's algorithm: tasks are left over only if there is a cycle.
+        // Kahn's algorithm: a task remains unvisited only if there is a cycle.
         let mut waits: Vec<usize> = self.tasks.iter().map(|t| t.after.len()).collect();
         for task in &self.tasks {
             if let Some(unknown) = task.after.iter().find(|a| !names.contains_key(a.task.as_str()))

@@ -1,4 +1,4 @@
-//! [`OrchestratorState`]: the orchestrator's part of the ledger's state.
+//! [`OrchestratorState`]: the scheduler's part of the replicated state machine.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -11,45 +11,45 @@ use super::schedule::{Schedule, TEXT_BYTES_MAX};
 use super::tasks::{TaskRecord, TaskState};
 use super::time::{ClusterTime, EarlyTicks};
 
-/// Most history records of one schedule.
+/// Maximum number of history records per schedule.
 pub const HISTORY: usize = 100;
-/// Most schedules.
+/// Maximum number of schedules.
 pub const SCHEDULES_MAX: u64 = 100_000;
-/// Most runs of one schedule that have not ended.
+/// Maximum number of active runs per schedule.
 pub const ACTIVE_MAX: u64 = 10_000;
-/// Most targets of one schedule that have a watermark of their own.
+/// Maximum number of per-target watermarks in a schedule.
 pub const TARGETS_MAX: usize = 65_536;
 
-/// State of a run, or the way in which it ended.
+/// Current state or final outcome of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RunState {
-    /// The run waits for a worker.
+    /// The run is waiting for a worker.
     Due,
-    /// A worker has the run.
+    /// The run is assigned to a worker.
     Running,
-    /// A worker has the run and has been told to stop.
+    /// Cancellation was requested, and the worker has not stopped yet.
     Cancelling,
-    /// All tasks are done.
+    /// All tasks succeeded.
     Succeeded,
-    /// A task has failed.
+    /// A task failed.
     Failed,
-    /// The run was stopped.
+    /// The run was cancelled.
     Cancelled,
-    /// The run took longer than it may.
+    /// The run exceeded a time limit.
     TimedOut,
-    /// The worker was lost, and the run is not started again.
+    /// The run's lease expired, and no retries remain.
     Lost,
-    /// The handler did not stop in time. Its later operations are refused.
+    /// The handler did not stop within the grace period. Its later operations are rejected.
     Stuck,
-    /// The run or tick was left out on purpose.
+    /// The run or tick was skipped deliberately.
     Skipped,
     /// The tick could not be started in time.
     Missed,
 }
 
 impl RunState {
-    /// Returns the state as a word.
+    /// Returns the lowercase name of the state.
     pub fn as_str(self) -> &'static str {
         match self {
             RunState::Due => "due",
@@ -83,98 +83,96 @@ impl RunState {
     }
 }
 
-/// A run that has not ended.
+/// An active run: waiting, running or being cancelled.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Run {
-    /// Number of the run.
+    /// Run ID.
     pub id: u64,
-    /// Id of the schedule.
+    /// Schedule ID.
     pub schedule: String,
-    /// The target.
+    /// Node or shard name; empty for a singleton.
     pub target: String,
-    /// Nominal instant of the tick, UTC ms.
+    /// Nominal time of the tick, UTC ms.
     pub tick_ms: i64,
     /// Number of attempts so far.
     pub attempt: u32,
-    /// Number of attempts that were lost with their worker.
+    /// Number of attempts whose lease expired.
     pub lost: u32,
-    /// Token of the present attempt; 0 while the run waits.
+    /// Fencing token of the current attempt; 0 while the run is waiting.
     pub token: Token,
-    /// Session of the worker of the present or last attempt.
+    /// Worker session of the current or last attempt.
     pub worker: SessionId,
     /// Name of that worker.
     pub node: String,
     /// State of the run.
     pub state: RunState,
-    /// Reason for which the run waits or was told to stop, for people.
+    /// Human-readable reason why the run is waiting or being cancelled.
     pub reason: String,
     /// Idempotency key of the trigger; empty for none.
     pub key: String,
-    /// True if a trigger made the run. Such a run starts even if the schedule is disabled.
+    /// True if the run was triggered manually. Manual runs start even if the schedule is disabled.
     pub manual: bool,
-    /// True if the run may start outside of all windows.
+    /// True if the run may start outside the schedule's windows.
     pub force: bool,
-    /// Parameters that replace those of the schedule.
+    /// Overrides the schedule's parameters, if set.
     pub params: Option<String>,
-    /// End of the lease on the ledger's clock, ms. For a waiting run, the earliest time of its
-    /// start.
+    /// Lease expiry on the ledger clock, ms. For a waiting run, the earliest start time.
     pub until: u64,
-    /// First start, UTC ms; 0 before.
+    /// When the run first started, UTC ms; 0 if it has not started.
     pub started_ms: i64,
-    /// Time at which the run was made, on the ledger's clock, ms.
+    /// Creation time on the ledger clock, ms.
     pub since: u64,
-    /// Definition of the schedule at the time when the run was made.
+    /// The schedule definition that the run executes. Fixed once the first attempt starts.
     pub definition: Arc<Schedule>,
-    /// Records of the tasks, in the order of the definition.
+    /// Task records, in definition order.
     pub tasks: Vec<TaskRecord>,
     /// Progress, per mille.
     pub progress: u16,
-    /// Time at which the run's window closes, UTC ms.
+    /// When the run's window closes, UTC ms; `i64::MAX` for never.
     pub closes_ms: i64,
 }
 
-/// One record of a schedule's history: a run that has ended, or ticks that were left out.
+/// An entry in a schedule's history: a finished run, or a range of skipped ticks.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, serde::Serialize)]
 pub struct HistoryRecord {
-    /// Number of the run; 0 for ticks that were left out.
+    /// Run ID; 0 for skipped ticks.
     pub run: u64,
-    /// The target.
+    /// Node or shard name; empty for a singleton.
     pub target: String,
-    /// Nominal instant, UTC ms; for several ticks that of the last.
+    /// Nominal time of the tick, or of the last tick in a range, UTC ms.
     pub tick_ms: i64,
-    /// Number of ticks that the record stands for.
+    /// Number of ticks that the record covers.
     pub count: u64,
-    /// Way in which the run ended or the ticks were left out.
+    /// Outcome of the run or of the skipped ticks.
     pub state: RunState,
-    /// Reason, for people.
+    /// Human-readable reason.
     pub reason: String,
     /// Number of the last attempt.
     pub attempt: u32,
-    /// Token of the last attempt.
+    /// Fencing token of the last attempt.
     pub token: Token,
     /// Name of the last worker.
     pub node: String,
     /// Idempotency key of the trigger.
     pub key: String,
-    /// First start, UTC ms; 0 for none.
+    /// When the run first started, UTC ms; 0 if it never started.
     pub started_ms: i64,
-    /// Time of the end, UTC ms.
+    /// Completion time, UTC ms.
     pub ended_ms: i64,
-    /// Tasks that have not succeeded, for a run of several tasks that was started and did not
-    /// succeed; otherwise empty.
+    /// The tasks that did not succeed. Empty unless a multi-task run started and did not succeed.
     pub tasks: BTreeMap<String, TaskState>,
 }
 
-/// A pause, during which nothing is started.
+/// A pause, during which no run starts.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, serde::Serialize)]
 pub struct Pause {
-    /// Note for people.
+    /// Human-readable note.
     pub note: String,
-    /// End of the pause, UTC ms.
+    /// When the pause expires, UTC ms.
     pub until_ms: i64,
 }
 
-/// A session that takes work.
+/// A session that is registered to execute runs.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, serde::Serialize)]
 pub struct Worker {
     /// Session of the worker.
@@ -182,24 +180,24 @@ pub struct Worker {
     /// Name of the session.
     #[serde(rename = "node")]
     pub name: String,
-    /// Kinds of tasks that the worker has handlers for, sorted.
+    /// Task kinds that the worker has handlers for, sorted.
     pub kinds: Vec<String>,
     /// Labels of the worker.
     pub labels: BTreeMap<String, String>,
     /// Version of the worker.
     pub version: u32,
-    /// Most runs at once; 0 for no bound.
+    /// Maximum number of concurrent runs; 0 for no limit.
     pub capacity: u32,
-    /// Number of runs that the worker has.
+    /// Number of runs assigned to the worker.
     pub running: u32,
-    /// Time at which a worker of this name first joined, UTC ms.
+    /// When a worker with this name first registered, UTC ms.
     #[serde(skip)]
     pub since_ms: i64,
 }
 
 impl Worker {
-    /// Returns whether the worker has the handlers, the labels and the version that a schedule
-    /// asks for.
+    /// Returns whether the worker is eligible for a schedule: it has the required handlers, labels
+    /// and version.
     pub fn can(&self, schedule: &Schedule) -> bool {
         self.version >= schedule.min_version
             && schedule
@@ -209,7 +207,7 @@ impl Worker {
             && schedule.requires.iter().all(|(label, value)| self.labels.get(label) == Some(value))
     }
 
-    /// Returns whether the worker has room for another run.
+    /// Returns whether the worker has capacity for another run.
     pub fn has_room(&self) -> bool {
         self.capacity == 0 || self.running < self.capacity
     }
@@ -218,13 +216,13 @@ impl Worker {
 /// A budget: a cluster-wide semaphore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, serde::Serialize)]
 pub struct RunBudget {
-    /// Amount that there is.
+    /// Total number of units.
     pub limit: u32,
-    /// Amount that runs have taken.
+    /// Units held by runs.
     pub used: u32,
 }
 
-/// Numbers of ticks that were left out and of runs that were skipped, by reason.
+/// Counts of skipped ticks and runs, by reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, serde::Serialize)]
 pub struct SkipCounts {
     /// See [`SkipReason::Misfire`].
@@ -239,8 +237,7 @@ pub struct SkipCounts {
     pub overlap: u64,
     /// See [`SkipReason::Halted`].
     pub halted: u64,
-    /// Runs that were skipped because another node held the lock that the host wants cx each
-    /// run.
+    /// Runs skipped because another node held the lock that the host requires around each run.
     pub locked: u64,
 }
 
@@ -253,44 +250,44 @@ impl SkipCounts {
             SkipReason::Blackout => &mut self.blackout,
             SkipReason::Overlap => &mut self.overlap,
             SkipReason::Halted => &mut self.halted,
-            // The ticks of a paused schedule wait, and a disabled schedule has none.
+            // Not counted: a paused schedule defers its ticks, and a disabled one has none.
             SkipReason::Paused | SkipReason::Disabled => return,
         };
         *of = of.saturating_add(ticks);
     }
 }
 
-/// Counts since the ledger was made.
+/// Cumulative counters since the ledger was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, serde::Serialize)]
 pub struct OrchCounts {
-    /// Attempts given to workers.
+    /// Attempts assigned to workers.
     pub claimed: u64,
-    /// Runs that have succeeded.
+    /// Runs that succeeded.
     pub succeeded: u64,
-    /// Runs that failed, were lost, ran out of time or got stuck.
+    /// Runs that failed, were lost, timed out or got stuck.
     pub failed: u64,
     /// Runs that were cancelled.
     pub cancelled: u64,
-    /// Ticks that were left out on purpose.
+    /// Ticks that were skipped deliberately.
     pub skipped: u64,
     /// Ticks that could not be started in time.
     pub missed: u64,
-    /// Attempts that were lost with their worker.
+    /// Attempts whose lease expired.
     pub lost: u64,
     /// Runs whose handler did not stop.
     pub stuck: u64,
-    /// Operations that were refused because of an old token.
+    /// Operations rejected because of a stale token.
     pub stale_tokens: u64,
-    /// Claims of ticks that had been judged before.
+    /// Claims and skips rejected because the tick was already processed.
     pub already_claimed: u64,
-    /// Renewals of leases.
+    /// Lease renewals.
     pub renewals: u64,
     /// Missed and skipped ticks by reason.
     pub reasons: SkipCounts,
 }
 
 impl OrchCounts {
-    /// Takes back the counts of a history record whose ticks are due again.
+    /// Subtracts the counts of a history record whose ticks have become due again.
     pub(super) fn take_back(&mut self, line: &HistoryRecord) {
         let of = if line.state == RunState::Missed { &mut self.missed } else { &mut self.skipped };
         *of = of.saturating_sub(line.count);
@@ -313,31 +310,31 @@ impl OrchCounts {
 pub struct ScheduleEntry {
     /// Definition of the schedule.
     pub definition: Arc<Schedule>,
-    /// Revision of the schedule. No schedule of this ledger had this number before.
+    /// Revision of the definition. Unique across all schedules in this ledger, and never reused.
     pub revision: u64,
-    /// Time up to which no tick is ever due, UTC ms. Set when the schedule is made and when its
-    /// calendar changes.
+    /// Floor for all targets, UTC ms: no tick at or before this time is due. Set when the schedule
+    /// is created or re-enabled, or when its calendar changes.
     pub created_ms: i64,
     /// Time of the last write, UTC ms.
     pub updated_ms: i64,
-    /// The schedule's own pause, if there is one.
+    /// The schedule's own pause, if any.
     pub paused: Option<Pause>,
-    /// Watermark of each target, UTC ms: all ticks up to it have been judged.
+    /// Watermark of each target, UTC ms. All ticks up to it have been started, buffered or skipped.
     pub marks: BTreeMap<String, i64>,
-    /// Ticks that wait for a run to end: target and nominal instant.
+    /// Ticks queued behind an active run, as (target, nominal time).
     pub buffer: VecDeque<(String, i64)>,
-    /// Runs of the schedule that have not ended.
+    /// IDs of the active runs.
     pub active: BTreeSet<u64>,
     /// Latest history records, oldest first.
     pub history: VecDeque<HistoryRecord>,
-    /// The tick whose failures are counted, and their number.
+    /// The most recently claimed tick and its failure count, for `halt_after_failures`.
     pub tick_failures: (i64, u32),
-    /// Version of the state at the last change of the schedule.
+    /// State version at which the schedule last changed.
     pub changed: u64,
 }
 
 impl ScheduleEntry {
-    /// Records that all ticks of a target up to `upto_ms` have been judged.
+    /// Sets a target's watermark. At [`TARGETS_MAX`], evicts the lowest watermark first.
     pub(super) fn judged(&mut self, target: &str, upto_ms: i64) {
         if self.marks.len() >= TARGETS_MAX && !self.marks.contains_key(target) {
             let oldest = self
@@ -346,8 +343,8 @@ impl ScheduleEntry {
                 .min_by_key(|(_, at)| **at)
                 .map(|(target, at)| (target.clone(), *at));
             if let Some((oldest, at)) = oldest {
-                // All other targets have been judged at least this far. So no tick up to here
-                // becomes due again for any of them.
+                // Raise the shared floor so that the evicted target's ticks cannot become due
+                // again. All other watermarks are at least this high.
                 self.marks.remove(&oldest);
                 self.created_ms = self.created_ms.max(at);
             }
@@ -356,14 +353,14 @@ impl ScheduleEntry {
     }
 }
 
-/// The orchestrator's part of the ledger's state.
+/// The scheduler's part of the replicated state machine.
 #[derive(Debug, Default)]
 pub struct OrchestratorState {
     pub(super) version: u64,
-    /// Latest wall time at which the driver gave out work, UTC ms.
+    /// Latest wall time at which the driver dispatched work, UTC ms.
     pub(super) nominal_ms: i64,
     pub(super) time: ClusterTime,
-    /// Wall time of the operation that is being applied, UTC ms. Follows from `time`.
+    /// Cluster time of the operation being applied, UTC ms. Derived from `time`.
     pub(super) present_ms: Option<i64>,
     pub(super) early: EarlyTicks,
     pub(super) last_run: u64,
@@ -374,30 +371,29 @@ pub struct OrchestratorState {
     pub(super) schedules: BTreeMap<String, ScheduleEntry>,
     pub(super) runs: BTreeMap<u64, Run>,
     pub(super) workers: BTreeMap<u64, Worker>,
-    /// Time at which each worker's name was first seen, UTC ms.
+    /// When each worker name was first seen, UTC ms.
     pub(super) first_seen: BTreeMap<String, i64>,
     pub(super) budgets: BTreeMap<String, RunBudget>,
-    /// Removed schedules, by the version of their removal. Nodes that keep a copy of the state
-    /// read removals from here.
+    /// Tombstones of removed schedules, by removal version, so that cached copies see removals.
     pub(super) removed: BTreeMap<u64, String>,
-    /// Version of the last change of the workers, the budgets or the pause of everything.
+    /// Version at which the workers, budgets, cluster time or global pause last changed.
     pub(super) common: u64,
-    /// Ends of the leases with their runs. Follows from the runs.
+    /// Expiry index: (lease expiry, run ID). Derived from `runs`.
     pub(super) leases: BTreeSet<(u64, u64)>,
-    /// Bytes that count towards [`TEXT_BYTES_MAX`]. Follows from the schedules and the runs.
+    /// Bytes counted against [`TEXT_BYTES_MAX`]. Derived from `schedules` and `runs`.
     pub(super) text_bytes: u64,
-    /// Schedules by the version of their last change. Follows from the schedules.
+    /// Schedule IDs by the version of their last change. Derived from `schedules`.
     pub(super) changes: BTreeMap<u64, String>,
 }
 
 impl Run {
-    /// Returns the bytes of the run that count towards [`TEXT_BYTES_MAX`].
+    /// Returns the bytes that the run counts against [`TEXT_BYTES_MAX`].
     pub(super) fn text_bytes(&self) -> u64 {
         length(&self.definition) + self.params.as_ref().map_or(0, |params| params.len() as u64)
     }
 }
 
-/// Returns the bytes of a schedule as it is stored.
+/// Returns the encoded size of a schedule, in bytes.
 pub(super) fn length(schedule: &Schedule) -> u64 {
     codec::length(schedule) as u64
 }
@@ -408,19 +404,18 @@ impl OrchestratorState {
         self.version == 0 && self.nominal_ms == 0 && self.counts == OrchCounts::default()
     }
 
-    /// Returns the bytes that count towards [`TEXT_BYTES_MAX`].
     #[cfg(test)]
     pub(crate) fn text_bytes(&self) -> u64 {
         self.text_bytes
     }
 
-    /// Returns whether there is room for `more` bytes of schedules and runs.
+    /// Returns whether `more` additional bytes fit within [`TEXT_BYTES_MAX`].
     pub(super) fn has_room(&self, more: u64) -> bool {
         self.text_bytes.saturating_add(more) <= TEXT_BYTES_MAX
     }
 
-    /// Raises the version and records the change of a schedule. The version counts every change
-    /// that a copy of the state has to follow.
+    /// Increments the state version and marks a schedule as changed. Must be called for every
+    /// change to a schedule that cached copies need to see.
     pub(super) fn touch(&mut self, schedule: &str) {
         self.version += 1;
         if let Some(entry) = self.schedules.get_mut(schedule) {
@@ -435,12 +430,12 @@ impl OrchestratorState {
         self.common = self.version;
     }
 
-    /// Returns the time at which the next lease may end, on the ledger's clock.
+    /// Returns the earliest lease expiry, on the ledger clock.
     pub(crate) fn nearest(&self) -> Option<u64> {
         self.leases.first().map(|(at, _)| *at)
     }
 
-    /// Mixes an event into the digest of the journal.
+    /// Mixes an event into the journal digest.
     pub(super) fn journal(&mut self, schedule: &str, target: &str, words: [u64; 5]) {
         let mut mix = |word: u64| {
             // Folded multiplication, as in wyhash.
@@ -491,7 +486,7 @@ impl OrchestratorState {
         }
     }
 
-    /// Records ticks that are judged without a run.
+    /// Adds a history record for ticks that were skipped without a run.
     #[allow(clippy::too_many_arguments)]
     pub(super) fn record_skipped(
         &mut self,

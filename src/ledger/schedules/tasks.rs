@@ -1,4 +1,4 @@
-//! States of the tasks of a run.
+//! Per-task state of a run.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +6,10 @@ use crate::base::codec::{Decode, Encode};
 
 use super::schedule::Schedule;
 
-/// Record of one task of a run.
+/// Stored result and checkpoint of one task of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, serde::Serialize)]
 pub struct TaskRecord {
-    /// `None` until the task has ended, then true if it has succeeded.
+    /// `None` until the task finishes, then whether it succeeded.
     pub ended: Option<bool>,
     /// Last checkpoint of the task.
     #[serde(skip)]
@@ -20,17 +20,17 @@ pub struct TaskRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TaskState {
-    /// The task has not ended or was never started.
+    /// The task is running or has not started.
     Open,
-    /// The task has succeeded.
+    /// The task succeeded.
     Succeeded,
-    /// The task has failed.
+    /// The task failed.
     Failed,
-    /// The task is skipped, because a task whose success it needs has failed or was skipped.
+    /// The task was skipped because a required dependency failed or was skipped.
     UpstreamFailed,
 }
 
-/// Returns the states of all tasks, in the order of the definition.
+/// Returns the state of each task, in definition order.
 pub(super) fn states(definition: &Schedule, marks: &[TaskRecord]) -> Vec<TaskState> {
     let state = |mark: &TaskRecord| match mark.ended {
         None => TaskState::Open,
@@ -43,6 +43,7 @@ pub(super) fn states(definition: &Schedule, marks: &[TaskRecord]) -> Vec<TaskSta
     }
     let places: BTreeMap<&str, usize> =
         definition.tasks.iter().enumerate().map(|(at, task)| (task.name(), at)).collect();
+    // `UpstreamFailed` is not stored. Derive it by propagating failures to a fixed point.
     loop {
         let bad = |at: &usize| {
             matches!(states.get(*at), Some(TaskState::Failed | TaskState::UpstreamFailed))
@@ -60,7 +61,7 @@ pub(super) fn states(definition: &Schedule, marks: &[TaskRecord]) -> Vec<TaskSta
     }
 }
 
-/// Returns the tasks that have not succeeded; nothing for a run with a single task.
+/// Returns the tasks that did not succeed. Empty for a single-task run.
 pub(super) fn without_success(
     definition: &Schedule,
     marks: &[TaskRecord],

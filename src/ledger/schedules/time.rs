@@ -1,14 +1,19 @@
-//! The wall time for schedules. It is the ledger's own clock plus an offset that follows from
-//! the nodes' wall clocks.
+//! Cluster time: the wall time that schedules follow.
 //!
-//! Each node with an orchestrator reports its wall clock, and the median counts. So one wrong
-//! clock of three moves nothing. Of two clocks that differ, the one nearer to the former time
-//! counts. The driver's own clock may differ from this time by [`STEP_MS`]. If it differs by
-//! more, the ledger's time is used instead.
+//! Ticks are wall-clock times, but any node's wall clock may be wrong. A single fast clock must not
+//! start ticks early or push a watermark far into the future.
 //!
-//! The time can go back: after a clock was corrected, or at the first clock report. Then ticks
-//! that were left out ahead of the new time are due again. Ticks that were started ahead of it are
-//! remembered and are not started a second time.
+//! Each node that runs an orchestrator reports its wall clock, and the ledger stores each report as
+//! an offset from the ledger clock. Cluster time is the ledger clock plus the median offset, so one
+//! wrong clock out of three has no effect. With an even number of reports, the middle offset closer
+//! to the previous one is used. A proposer's timestamp is accepted if it is within [`STEP_MS`] of
+//! cluster time, and replaced by cluster time otherwise.
+//!
+//! Cluster time can step backward, after a clock correction or on the first report. Watermarks that
+//! are then in the future are rewound, so that ticks skipped by mistake become due again. Ticks
+//! that were already started are recorded as *early* and are not started twice. If the history is
+//! too short to show which ticks were started, the watermark stays until an operator resets it.
+//! Run leases use only the ledger clock and are unaffected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,56 +24,54 @@ use super::super::component::ComponentContext;
 use super::op::{OrchAnswer, OrchFault};
 use super::state::{HISTORY, OrchestratorState, ScheduleEntry};
 
-/// Largest difference between a proposer's clock and the ledger's time that is accepted, ms.
+/// Maximum accepted skew between a proposer's clock and cluster time, ms.
 pub const STEP_MS: i64 = 5_000;
-/// Largest change of the time that does not raise the version of the state, ms.
+/// Cluster time adjustments up to this size do not increment the state version, ms.
 const SLIGHT_MS: i64 = 1_000;
-/// Latest time that a clock report can state, UTC ms: the year 9000.
+/// Upper bound for reported times, UTC ms: the year 9000.
 const LATEST_MS: i64 = 221_845_392_000_000;
 
-/// Report of a node's wall clock.
+/// One node's wall clock report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ClockReport {
-    /// Session under which the node reported.
     pub(super) session: SessionId,
-    /// The node's wall clock minus the ledger's clock, ms.
+    /// The node's wall clock minus the ledger clock, ms.
     offset_ms: i64,
 }
 
-/// Clock reports of the nodes, and the time that follows from them.
+/// The nodes' clock reports and the cluster time derived from them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ClusterTime {
-    /// Reports by the name of the node.
+    /// Latest report of each node, by node name.
     pub(super) said: BTreeMap<String, ClockReport>,
-    /// Wall time minus the ledger's clock, ms; `None` before the first report.
+    /// Cluster time minus the ledger clock, ms; `None` before the first report.
     offset_ms: Option<i64>,
 }
 
-/// Ticks that were started ahead of their time, by schedule and target.
+/// Ticks that were started before cluster time stepped back past them, by schedule and target.
 pub(super) type EarlyTicks = BTreeMap<String, BTreeMap<String, BTreeSet<i64>>>;
 
 impl ClusterTime {
-    /// Returns the wall time for a reading of the ledger's clock, UTC ms; `None` before the
-    /// first report.
+    /// Converts a ledger clock reading to cluster time, UTC ms; `None` before the first report.
     pub(super) fn at(&self, clock: u64) -> Option<i64> {
         self.offset_ms.map(|offset| offset.saturating_add(clock as i64))
     }
 
-    /// Returns how far a session's wall clock is ahead of the wall time, and of the ledger's
-    /// clock, ms; `None` when the session has reported nothing.
+    /// Returns the offsets of a session's wall clock from cluster time and from the ledger clock,
+    /// in ms, positive if ahead. Returns `None` if the session has not reported.
     pub fn ahead_of(&self, name: &str, session: SessionId) -> Option<(i64, i64)> {
         let said = self.said.get(name).filter(|said| said.session == session)?;
         Some((said.offset_ms - self.offset_ms?, said.offset_ms))
     }
 
-    /// Returns how far each node's wall clock is ahead of the wall time, ms.
+    /// Returns the offset of each node's wall clock from cluster time, ms.
     pub(super) fn all_ahead(&self) -> BTreeMap<String, i64> {
         let offset = self.offset_ms.unwrap_or(0);
         self.said.iter().map(|(name, said)| (name.clone(), said.offset_ms - offset)).collect()
     }
 
-    /// Returns the median of the reported offsets. If two are in the middle, the one nearer to
-    /// the former offset counts.
+    /// Returns the median offset. Of two middle values, picks the one closer to the current offset:
+    /// averaging them would let one wrong clock out of two shift cluster time.
     fn middle(&self) -> Option<i64> {
         let mut all: Vec<i64> = self.said.values().map(|said| said.offset_ms).collect();
         all.sort_unstable();
@@ -79,7 +82,7 @@ impl ClusterTime {
 }
 
 impl OrchestratorState {
-    /// Records the wall clock that a node reports, and recomputes the wall time.
+    /// Records a node's clock report and recomputes cluster time.
     pub(super) fn report_clock(
         &mut self,
         now_ms: i64,
@@ -89,7 +92,7 @@ impl OrchestratorState {
             return OrchAnswer::Invalid(OrchFault::Worker);
         };
         let before = self.time.offset_ms;
-        // Expiry may lag behind, and reports of ended sessions must not affect the median.
+        // Session expiry may lag, and reports from dead sessions must not affect the median.
         self.strike_off(&|session| !cx.lives(session));
         let offset_ms = now_ms.clamp(0, LATEST_MS).saturating_sub(cx.now as i64);
         let first = self.time.said.insert(name, ClockReport { session, offset_ms }).is_none();
@@ -104,6 +107,7 @@ impl OrchestratorState {
         }
         if let Some(present) = self.present_ms {
             let latest = present.saturating_add(STEP_MS);
+            // Recorded times in the future mean that cluster time has stepped back.
             if self.nominal_ms > latest || self.first_seen.values().any(|since| *since > latest) {
                 self.rewind_all(present);
             }
@@ -111,21 +115,23 @@ impl OrchestratorState {
         OrchAnswer::Done
     }
 
-    /// Returns the wall time for an operation of the driver, UTC ms, and remembers it. It never
-    /// goes back, and is never far from the ledger's time.
+    /// Returns the effective wall time of a driver operation, UTC ms, and records it in
+    /// `nominal_ms`. The result stays close to cluster time and is monotonic, except across
+    /// `rewind_all`.
     pub(super) fn advance_time(&mut self, now_ms: i64) -> i64 {
         let now_ms = self.bounded(now_ms);
         self.nominal_ms = self.nominal_ms.max(now_ms);
         self.nominal_ms
     }
 
-    /// Returns the wall time for an operation of any other session, UTC ms. It moves nothing.
+    /// Returns the effective wall time of a non-driver operation, UTC ms. Does not advance
+    /// `nominal_ms` once cluster time is known.
     pub(super) fn hear_now(&mut self, now_ms: i64) -> i64 {
         // Before the first clock report there is no other source of time.
         if self.present_ms.is_none() { self.advance_time(now_ms) } else { self.bounded(now_ms) }
     }
 
-    /// Returns the wall time for an operation that states none, UTC ms.
+    /// Returns the wall time for an operation that carries no timestamp, UTC ms.
     pub(super) fn present(&self) -> i64 {
         self.present_ms.unwrap_or(self.nominal_ms)
     }
@@ -137,7 +143,7 @@ impl OrchestratorState {
         }
     }
 
-    /// Returns whether a tick was started ahead of its time.
+    /// Returns whether a tick was already started before cluster time stepped back.
     pub(super) fn is_early(&self, schedule: &str, target: &str, tick_ms: i64) -> bool {
         self.early
             .get(schedule)
@@ -145,7 +151,7 @@ impl OrchestratorState {
             .is_some_and(|ticks| ticks.contains(&tick_ms))
     }
 
-    /// Moves the watermark of a target: all its ticks up to `tick_ms` have been judged.
+    /// Advances a target's watermark to `tick_ms` and drops the early ticks that it now covers.
     pub(super) fn move_mark(&mut self, schedule: &str, target: &str, tick_ms: i64) {
         if let Some(entry) = self.schedules.get_mut(schedule) {
             entry.judged(target, tick_ms);
@@ -162,12 +168,12 @@ impl OrchestratorState {
         }
     }
 
-    /// Adapts the state after the time has gone back to `present`: ticks that were left out
-    /// ahead of it are due again.
+    /// Rewinds the state after cluster time has stepped back to `present`. Skipped ticks that are
+    /// now in the future become due again.
     fn rewind_all(&mut self, present: i64) {
         let latest = present.saturating_add(STEP_MS);
         self.nominal_ms = self.nominal_ms.min(present);
-        // Nodes that joined at a time in the future get the present time instead.
+        // Clamp future join times: an `each_node` target has no ticks before its join time.
         let newcomers: BTreeSet<String> = self
             .first_seen
             .iter()
@@ -223,8 +229,8 @@ impl OrchestratorState {
         }
     }
 
-    /// Finds the point from which a target's ticks continue. Returns `None` when the history
-    /// does not reach back far enough, or when no tick was left out.
+    /// Finds the watermark to rewind a target to. Returns `None` if no future tick was skipped, or
+    /// if the history is too short to rewind safely.
     fn find_early(&self, id: &str, target: &str, latest: i64, anew: bool) -> Option<ResumePoint> {
         let entry = self.schedules.get(id)?;
         let lines = || entry.history.iter().filter(|line| line.target == target);
@@ -242,7 +248,7 @@ impl OrchestratorState {
             self.early.get(id).and_then(|targets| targets.get(target)).into_iter().flatten(),
         );
         let mark = judged.range(..first).next_back().copied();
-        // History records that were dropped may belong to ticks that were started.
+        // A full history may have evicted records of started ticks, which would then run twice.
         if mark.is_none() && entry.history.len() >= HISTORY {
             return None;
         }
@@ -251,7 +257,7 @@ impl OrchestratorState {
         Some(ResumePoint { mark, started })
     }
 
-    /// Returns the ticks of a target that have a run or wait for a run to end.
+    /// Returns the ticks of a target that are buffered or have an active, non-manual run.
     fn claimed(&self, entry: &ScheduleEntry, target: &str) -> Vec<i64> {
         let runs = entry
             .active
@@ -262,8 +268,7 @@ impl OrchestratorState {
         runs.map(|run| run.tick_ms).chain(waiting).collect()
     }
 
-    /// Removes the history records and counts of a target's ticks that were left out after
-    /// `mark`.
+    /// Removes the history records and counts of a target's skipped ticks after `mark`.
     fn undo(&mut self, id: &str, target: &str, mark: Option<i64>) {
         let Some(entry) = self.schedules.get_mut(id) else { return };
         let counts = &mut self.counts;
@@ -279,8 +284,8 @@ impl OrchestratorState {
         self.journal(id, target, [mark.unwrap_or(i64::MIN) as u64, 0, 0, 0, 98]);
     }
 
-    /// Forgets that ticks after the present have been judged, for one schedule or for all. Ticks
-    /// that were started ahead of their time can start again.
+    /// Rewinds future watermarks to the current time, for one schedule or for all. Ticks that were
+    /// started early can then run a second time.
     pub(super) fn reset(&mut self, schedule: Option<&str>) -> OrchAnswer {
         if schedule.is_some_and(|id| !self.schedules.contains_key(id)) {
             return OrchAnswer::NotFound;
@@ -303,8 +308,8 @@ impl OrchestratorState {
         OrchAnswer::Done
     }
 
-    /// Returns the schedules whose ticks have been judged further ahead than a clock may be,
-    /// each with its last watermark, UTC ms.
+    /// Returns the schedules with a watermark further in the future than the tolerated clock skew
+    /// explains, each with its highest watermark, UTC ms.
     pub(super) fn judged_ahead(&self, clock: u64) -> BTreeMap<String, i64> {
         let Some(present) = self.time.at(clock) else { return BTreeMap::new() };
         let last = |entry: &ScheduleEntry| {
@@ -322,9 +327,8 @@ impl OrchestratorState {
     }
 }
 
-/// Point from which a target's ticks continue.
 struct ResumePoint {
     mark: Option<i64>,
-    /// Ticks after `mark` that were started.
+    /// Ticks after `mark` that were already started.
     started: BTreeSet<i64>,
 }

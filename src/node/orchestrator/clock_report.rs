@@ -1,5 +1,9 @@
-//! Reports this node's wall clock to the ledger. Schedules go by the time that the nodes' clocks
-//! show together, not by that of one node.
+//! Reports this node's wall clock to the ledger and estimates cluster time locally.
+//!
+//! Schedules follow cluster time, the median of the reported clocks. A node reports again when its
+//! session changes, when its wall clock steps or drifts, and when the ledger clock has stalled. If
+//! its clock is more than `STEP_MS` from cluster time, the node corrects its readings by that
+//! offset. When uncertain, it uses the earlier time: a late tick is safer than an early one.
 
 use std::sync::Arc;
 
@@ -10,69 +14,67 @@ use crate::base::{Result, SessionId};
 use crate::ledger::ClockRun;
 use crate::ledger::schedules::{OrchAnswer, OrchOp, STEP_MS};
 
-/// Drift of the wall clock that is reported anew, ms.
+/// Wall clock drift that triggers a new report, ms.
 const SLACK_MS: u64 = 1_000;
-/// Lag of the ledger's time after which the clock is reported anew, ms. The ledger's time stands
-/// still while there is no leader.
+/// Ledger clock lag that triggers a new report, ms. The ledger clock stalls without a leader.
 const BEHIND_MS: i64 = 3_000;
-/// Interval at which a clock that is far off the common time is reported anew, ms: the nodes
-/// whose clocks outvoted it may be gone.
+/// Report interval for a clock that is far from cluster time, ms. The nodes that outvoted it may
+/// have left, and only a report recomputes the median.
 const AGAIN_MS: u64 = 10_000;
 
-/// This node's wall clock, as far as the ledger knows it.
+/// State of this node's clock reporting.
 #[derive(Default)]
 pub(super) struct WallClockReport {
-    /// Session under which the ledger has a report.
+    /// Session of the last confirmed report.
     known: SessionId,
-    /// Wall clock minus local clock at the time of that report, ms.
+    /// Wall clock minus BOOTTIME at that report, ms. A change reveals a clock step or drift.
     base_ms: i64,
-    /// Longest time by which the report may make this node's clock seem to be behind, ms: it was
-    /// under way for a while.
+    /// Upper bound on how far that report's latency makes this node's clock appear behind, ms.
     late_ms: i64,
-    /// Lead of this node's clock over the common time, ms; 0 unless it is far off. Rather too
-    /// large than too small: ticks that begin late are better than early ones.
+    /// How far this node's clock is ahead of cluster time, ms; 0 if within `STEP_MS`. Deliberately
+    /// overestimated, so that ticks start late rather than early.
     ahead_ms: i64,
-    /// Run of the ledger's clock to which that report belongs; `None` while a newer one is under
-    /// way. The lead is read anew only during this run: unknown time has passed between two runs,
-    /// and the other nodes' reports may count it already.
+    /// Uninterrupted span of the ledger clock in which that report was made; `None` while a newer
+    /// report is in flight. `ahead_ms` is updated only within this span: an unknown time passes
+    /// between spans, and other nodes' reports may already include it.
     run: Option<ClockRun>,
-    /// Report that the ledger has taken, and whose effect has not been read yet.
+    /// An acknowledged report that has not been read back from the local replica yet.
     taken: Option<TakenReport>,
-    /// Time of the last report on the local clock, ms.
+    /// When the last report was sent, BOOTTIME ms.
     told_ms: u64,
-    /// The ledger's clock when it was last read, ms.
+    /// Last observed value of the ledger clock, ms.
     clock: u64,
-    /// Number of the last report.
+    /// Sequence number of the last report.
     last: u64,
-    /// True until the last report is answered.
+    /// True while the last report is in flight.
     asked: bool,
 }
 
-/// Report that the ledger has taken.
+/// A report that the ledger has acknowledged.
 struct TakenReport {
     number: u64,
     /// This node's wall clock in the report, UTC ms.
     wall_ms: i64,
-    /// Time of the report on the local clock, ms.
+    /// When the report was sent, BOOTTIME ms.
     local_ms: i64,
-    /// Run of the ledger's clock before the report. If the clock is still in it, the report
-    /// belongs to it.
+    /// Span of the ledger clock before the report was sent. If the span is unchanged afterwards,
+    /// the report was applied within it.
     run: ClockRun,
 }
 
 impl OrchestratorCore {
-    /// Returns the time that schedules go by, as this node reckons it, UTC ms.
+    /// Returns this node's estimate of cluster time, UTC ms.
     pub(super) fn present_ms(&self) -> i64 {
         let (wall_ms, local_ms) = (self.wall_ms(), self.uptime_ms());
         let dial = lock(&self.dial);
         let reckoned = local_ms.saturating_add(dial.base_ms);
-        // A clock that has just been set counts only once the ledger has its report. Until then the
-        // earlier time counts: a tick that is late is better than one before its time.
+        // Do not trust a clock step until the ledger has a report of it. Use the earlier of the old
+        // and new times, because a late tick is safer than an early one.
         let unheard = dial.known.0 != 0 && wall_ms.abs_diff(reckoned) > SLACK_MS;
         (if unheard { reckoned.min(wall_ms) } else { wall_ms }).saturating_sub(dial.ahead_ms)
     }
 
-    /// Returns whether the ledger has a report of this node's clock under its present session.
+    /// Returns whether the ledger has a clock report from this node's current session.
     pub(super) fn is_timed(&self) -> bool {
         let session = self.session.id();
         session.0 != 0 && lock(&self.dial).known == session
@@ -101,8 +103,8 @@ impl OrchestratorCore {
             let waited_ms = (local_ms as u64).saturating_sub(dial.told_ms);
             if let Some(taken) = dial.taken.take().filter(|taken| taken.run == clock.run) {
                 let late_ms = waited_ms as i64 + 1;
-                // This copy of the ledger may still have the report of an earlier run, which lacks
-                // the time since then.
+                // The local replica may still hold a report from an earlier span of the ledger
+                // clock, whose offset omits the time since. Confirm only an offset that fits.
                 let latest_ms = (clock.now_ms as i64).saturating_add(late_ms);
                 if said.is_some_and(|(_, offset)| taken.wall_ms.saturating_sub(offset) <= latest_ms)
                 {
@@ -131,9 +133,10 @@ impl OrchestratorCore {
         }
     }
 
-    /// Reports this node's wall clock to the ledger, without waiting for the answer. Also called
-    /// before a schedule is written: the time of a ledger that was closed has stood still, and
-    /// ticks from before the writing would be due.
+    /// Sends a clock report without waiting for the response.
+    ///
+    /// Also called before writing a schedule. Cluster time stalls while the ledger is closed, and a
+    /// stale creation time would make ticks from before the write due.
     pub(super) fn report_time(self: &Arc<Self>) {
         let session = self.session.id();
         if !self.works || session.0 == 0 {
@@ -162,7 +165,7 @@ impl OrchestratorCore {
         dial.asked = false;
         match answer {
             Ok(OrchAnswer::Done) => {
-                // The next round reads this clock's lead over the common time.
+                // The next iteration reads back this clock's offset from cluster time.
                 dial.taken = Some(report);
                 drop(dial);
                 self.wake.raise();

@@ -1,4 +1,4 @@
-//! Context of a task: tells a handler what to do, how long it may go on, and takes its result.
+//! [`TaskContext`]: a handler's access to its parameters, lease, checkpoint and stop signal.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering::*};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -11,27 +11,26 @@ use crate::ledger::schedules::{CHECKPOINT_MAX, OrchAnswer, OrchOp, Schedule, Thr
 use crate::orchestrator::calendar::Calendar;
 
 const NS_PER_S: u128 = 1_000_000_000;
-/// Poll interval of a handler that rests, ns. Each poll checks whether the schedule still asks
-/// for the rest.
+/// How often a throttled handler rereads the schedule's throttle while sleeping, ns.
 const LOOK_NS: u64 = 1_000 * NS_PER_MS;
 
-/// Reason for which an attempt has to stop.
+/// Why an attempt must stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Stop {
-    /// The attempt may go on.
+    /// The attempt may continue.
     No = 0,
     /// The run was cancelled.
     Cancelled = 1,
-    /// The attempt or one of its tasks has reached its longest runtime.
+    /// The attempt or one of its tasks exceeded its time limit.
     TimedOut = 2,
     /// The schedule's window has closed.
     WindowClosed = 3,
-    /// The attempt's lease is over: another attempt may run.
+    /// The attempt's lease was lost. Another attempt may already be running.
     Lost = 4,
-    /// The orchestrator closes.
+    /// The orchestrator is closing.
     Closing = 5,
-    /// Another task of the run has failed, and the schedule halts on a failure.
+    /// Another task of the run failed, and the schedule sets `halt_on_failure`.
     Halted = 6,
 }
 
@@ -51,7 +50,7 @@ impl Stop {
         .unwrap_or(Stop::No)
     }
 
-    /// The reason as a word; empty for none.
+    /// Returns the lowercase name of the reason; empty for [`Stop::No`].
     pub fn as_str(self) -> &'static str {
         match self {
             Stop::No => "",
@@ -65,15 +64,14 @@ impl Stop {
     }
 }
 
-/// Returns the time for which a holder may rely on a lease of `lease_ms`, counted from when its
-/// renewal was sent, ns. It is shorter by 2 % and 200 ms (a quarter for short leases), because
-/// clocks run apart.
+/// Returns how long the holder may rely on a lease after sending its renewal, ns. To allow for
+/// clock drift, subtracts 2% of the TTL and a margin of 200 ms (at most a quarter of the TTL).
 fn believed_ns(lease_ms: u32) -> u64 {
     let lease = u64::from(lease_ms) * NS_PER_MS;
     lease - lease / 50 - (200 * NS_PER_MS).min(lease / 4)
 }
 
-/// Attempt of a run on this node.
+/// State of an attempt that is shared between its handlers and the orchestrator's threads.
 pub(super) struct RunAttempt {
     pub(super) run: u64,
     pub(super) token: Token,
@@ -82,21 +80,20 @@ pub(super) struct RunAttempt {
     pub(super) target: String,
     pub(super) tick_ms: i64,
     pub(super) params: Option<String>,
-    /// Time at which the first acknowledged renewal was sent. Unset until the ledger has
-    /// confirmed the attempt.
+    /// Send time of the first acknowledged renewal. Unset until the ledger confirms the attempt.
     began: OnceLock<Moment>,
     pub(super) progress: AtomicU16,
     stop: AtomicU8,
-    /// Set while the attempt's end is being recorded: it no longer holds the run, whatever is
-    /// left of the lease.
+    /// Set before the attempt's outcome is reported. From then on the attempt no longer owns the
+    /// run, even if its lease has time left.
     over: AtomicBool,
-    /// Time at which the last acknowledged renewal was sent.
+    /// Send time of the latest acknowledged renewal.
     acked: Mutex<Moment>,
-    /// Time at which the last renewal was sent, acknowledged or not, BOOTTIME ns.
+    /// Send time of the latest renewal, acknowledged or not, BOOTTIME ns.
     pub(super) sent_ns: AtomicU64,
-    /// Set from the first renewal on, until an error answers it.
+    /// Set when the first renewal is sent; cleared if that renewal fails with an error.
     pub(super) renewing: AtomicBool,
-    /// Notified when the attempt has to stop.
+    /// Notified when the attempt must stop.
     bell: (Mutex<()>, Condvar),
 }
 
@@ -131,44 +128,45 @@ impl RunAttempt {
         Stop::of(self.stop.load(SeqCst))
     }
 
-    /// Tells the handlers to stop. The first reason stays, except that [`Stop::Lost`] replaces
+    /// Signals the handlers to stop. The first reason wins, except that [`Stop::Lost`] overrides
     /// any other.
     pub(super) fn tell(&self, why: Stop) {
         let change = |old: u8| {
             (old == 0 || (why == Stop::Lost && old != Stop::Lost as u8)).then_some(why as u8)
         };
         if self.stop.fetch_update(SeqCst, SeqCst, change).is_ok() {
+            // Lock the mutex so that a waiter cannot miss the wakeup after checking `stop`.
             let _guard = self.bell.0.lock().unwrap_or_else(PoisonError::into_inner);
             self.bell.1.notify_all();
         }
     }
 
-    /// Begins the lease with the first renewal that the ledger has acknowledged. Returns false if
-    /// it had begun before.
+    /// Starts the local lease from the first acknowledged renewal. Returns false if the attempt was
+    /// already confirmed.
     pub(super) fn confirm(&self, sent: Moment) -> bool {
         self.renewed(sent);
         self.sent_ns.store(sent.boottime_ns, SeqCst);
         self.began.set(sent).is_ok()
     }
 
-    /// Returns whether the ledger has confirmed the attempt.
     pub(super) fn is_confirmed(&self) -> bool {
         self.began.get().is_some()
     }
 
-    /// Returns the time since the attempt began, ns.
+    /// Returns the time since the attempt started, ns.
     pub(super) fn ran_ns(&self, now: Moment) -> u64 {
         self.began.get().map_or(0, |began| began.elapsed_ns(now))
     }
 
     pub(super) fn renewed(&self, sent: Moment) {
         let mut acked = self.acked.lock().unwrap_or_else(PoisonError::into_inner);
+        // Never move backward if acknowledgments arrive out of order.
         if sent.boottime_ns > acked.boottime_ns {
             *acked = sent;
         }
     }
 
-    /// Returns the remaining time of the lease in the holder's own view, ns.
+    /// Returns the holder's conservative estimate of the remaining lease time, ns.
     pub(super) fn left_ns(&self, now: Moment) -> u64 {
         if self.stop() == Stop::Lost {
             return 0;
@@ -177,7 +175,7 @@ impl RunAttempt {
         believed_ns(self.schedule.lease_ms).saturating_sub(acked.elapsed_ns(now))
     }
 
-    /// Closes the attempt's gate: a handler that goes on finds no lease left.
+    /// Invalidates the local lease, so that a handler that is still running fails its next check.
     pub(super) fn close(&self) {
         self.over.store(true, SeqCst);
     }
@@ -198,12 +196,13 @@ impl RunAttempt {
     }
 }
 
-/// Result of a task: success, or the reason of its failure, for people.
+/// Result of a task: success, or a human-readable error message.
 pub type TaskResult = std::result::Result<(), String>;
 
-/// Context of one try of one task. Clones are the same try; any thread may use it.
+/// Context of one try (one handler invocation) of a task. Thread-safe; clones refer to the same
+/// try.
 ///
-/// The try fails when its last clone is dropped without [`TaskContext::finish`].
+/// The try fails if the last clone is dropped without a call to [`TaskContext::finish`].
 #[derive(Clone)]
 pub struct TaskContext(Arc<TaskTry>);
 
@@ -214,30 +213,28 @@ pub(super) struct TaskTry {
     checkpoint: Mutex<Vec<u8>>,
     shared: Weak<OrchestratorCore>,
     finished: AtomicBool,
-    /// Start of the present piece of work, BOOTTIME ns.
+    /// Start of the current unit of work, BOOTTIME ns.
     segment_ns: AtomicU64,
     bytes: Mutex<ThrottleBucket>,
 }
 
-/// Account for a byte rate: bytes that were read and written, less those that the elapsed time
-/// has paid for.
+/// Leaky bucket for the byte rate limit, with a burst allowance of one second.
 #[derive(Default)]
 struct ThrottleBucket {
-    /// Bytes owed, times 10^9, so that no fraction is lost however often the account is updated.
+    /// Debt in bytes, scaled by 10^9 so that frequent updates lose nothing to rounding.
     owed: u128,
-    /// Time up to which the account is updated, BOOTTIME ns.
+    /// Time up to which the bucket has been drained, BOOTTIME ns.
     paid_ns: u64,
 }
 
 impl ThrottleBucket {
-    /// Adds bytes. The time before now is credited first, so that it does not pay for these
-    /// bytes.
+    /// Adds bytes. Drains the bucket first, so that earlier idle time does not pay for them.
     fn spend(&mut self, bytes: u64, rate: u64, now_ns: u64) {
         self.pay(rate, now_ns);
         self.owed = self.owed.saturating_add(u128::from(bytes) * NS_PER_S);
     }
 
-    /// Returns the time to rest, ns, until no more than one second's worth of bytes is owed.
+    /// Returns how long to sleep until the debt is at most one second's worth of bytes, ns.
     fn owes_ns(&mut self, rate: u64, now_ns: u64) -> u64 {
         self.pay(rate, now_ns);
         if rate == 0 {
@@ -247,10 +244,10 @@ impl ThrottleBucket {
         u64::try_from(self.owed.saturating_sub(rate * NS_PER_S).div_ceil(rate)).unwrap_or(u64::MAX)
     }
 
-    /// Credits the time up to `until_ns`.
+    /// Drains the bucket up to `until_ns`.
     fn pay(&mut self, rate: u64, until_ns: u64) {
         let paid = u128::from(until_ns.saturating_sub(self.paid_ns)) * u128::from(rate);
-        // Without a rate limit nothing is owed.
+        // A rate of 0 means unlimited.
         self.owed = if rate == 0 { 0 } else { self.owed.saturating_sub(paid) };
         self.paid_ns = self.paid_ns.max(until_ns);
     }
@@ -314,58 +311,60 @@ impl TaskContext {
             .ok_or_else(|| Error::new(Status::Closed, "the orchestrator has been closed"))
     }
 
-    /// The run's number.
+    /// Returns the run ID.
     pub fn run(&self) -> u64 {
         self.0.attempt.run
     }
 
-    /// The schedule's id.
+    /// Returns the schedule ID.
     pub fn schedule(&self) -> &str {
         &self.0.attempt.schedule.id
     }
 
-    /// The target: empty for a singleton, this node's name, or a shard's.
+    /// Returns the target: this node's name, a shard name, or an empty string for a singleton.
     pub fn target(&self) -> &str {
         &self.0.attempt.target
     }
 
-    /// The task's kind.
+    /// Returns the task kind.
     pub fn kind(&self) -> &str {
         &self.0.attempt.schedule.tasks[self.0.task].kind
     }
 
-    /// The task's name within the schedule.
+    /// Returns the task's name within the schedule.
     pub fn task(&self) -> &str {
         self.0.attempt.schedule.tasks[self.0.task].name()
     }
 
-    /// The run's tick: its nominal start, UTC ms.
+    /// Returns the run's tick, which is its nominal start time, UTC ms.
     pub fn tick_ms(&self) -> i64 {
         self.0.attempt.tick_ms
     }
 
-    /// Number of the attempt, from 1: a larger one means that a former attempt was lost or put off.
+    /// Returns the attempt number, starting at 1. A higher number means that an earlier attempt was
+    /// lost or postponed.
     pub fn attempt(&self) -> u32 {
         self.0.attempt.number
     }
 
-    /// Number of this try of the task within the attempt, from 1.
+    /// Returns the task's try number within this attempt, starting at 1.
     pub fn try_number(&self) -> u32 {
         self.0.number
     }
 
-    /// The fencing token: larger than that of every former attempt. Hand it to the resource that is
-    /// written to.
+    /// Returns the fencing token, which is higher than that of any earlier attempt. Pass it to the
+    /// resources that the task writes to.
     pub fn token(&self) -> Token {
         self.0.attempt.token
     }
 
-    /// Idempotency key of the run, `schedule/target/tick`: the same for all attempts.
+    /// Returns the run's idempotency key, `schedule/target/tick`. It is the same for all attempts.
     pub fn idempotency_key(&self) -> String {
         format!("{}/{}/{}", self.schedule(), self.target(), self.tick_ms())
     }
 
-    /// Parameters: the trigger's, else the task's, else the schedule's.
+    /// Returns the parameters of the trigger, the task or the schedule, in that order of
+    /// precedence.
     pub fn params(&self) -> &str {
         let (attempt, task) = (&self.0.attempt, &self.0.attempt.schedule.tasks[self.0.task]);
         match &attempt.params {
@@ -375,16 +374,17 @@ impl TaskContext {
         }
     }
 
-    /// The latest checkpoint of this task, of this or a former attempt; empty for none.
+    /// Returns the task's latest checkpoint from this or an earlier attempt; empty if none exists.
     pub fn checkpoint(&self) -> Vec<u8> {
         self.0.checkpoint.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Stores bytes for the next try and the next attempt of this task. Waits for the ledger.
+    /// Saves a checkpoint for later tries and attempts of this task. Blocks until the ledger has
+    /// stored it.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] above 64 KiB, [`Status::Fenced`] when this attempt is not the
-    /// present one, and the errors common to all calls.
+    /// [`Status::InvalidArgument`] if `data` exceeds 64 KiB, [`Status::Fenced`] if this attempt is
+    /// no longer current, and the errors common to all calls.
     pub fn save_checkpoint(&self, data: &[u8]) -> Result<()> {
         if data.len() > CHECKPOINT_MAX {
             return Err(Error::invalid(
@@ -404,12 +404,12 @@ impl TaskContext {
         }
     }
 
-    /// Sets the progress of the run, 0 to 1. The next renewal reports it.
+    /// Sets the run's progress, from 0 to 1. The next lease renewal reports it.
     pub fn progress(&self, done: f64) {
         self.0.attempt.progress.store((done.clamp(0.0, 1.0) * 1000.0) as u16, Relaxed);
     }
 
-    /// Returns the reason for which the handler has to stop, or [`Stop::No`].
+    /// Returns why the handler must stop, or [`Stop::No`].
     pub fn stop(&self) -> Stop {
         if self.0.attempt.stop() == Stop::No && self.remaining().is_zero() {
             return Stop::Lost;
@@ -417,11 +417,11 @@ impl TaskContext {
         self.0.attempt.stop()
     }
 
-    /// Waits for at most `timeout` until the handler has to stop. Returns whether it has to.
+    /// Waits up to `timeout` for a stop signal. Returns whether the handler must stop.
     pub fn wait_stop(&self, timeout: Duration) -> bool {
         let mut left = timeout;
         while !left.is_zero() && self.stop() == Stop::No {
-            // In steps, because renewals extend the lease meanwhile.
+            // Wake at the lease deadline and check again: a renewal may have extended it.
             let step = left.min(self.remaining());
             self.rest(step);
             left = left.saturating_sub(step.max(Duration::from_millis(1)));
@@ -429,7 +429,7 @@ impl TaskContext {
         self.stop() != Stop::No
     }
 
-    /// Sleeps by the orchestrator's clock, and wakes when the handler is told to stop.
+    /// Sleeps on the orchestrator's clock, which may be virtual. A stop signal wakes it early.
     fn rest(&self, time: Duration) {
         match self.0.shared.upgrade().and_then(|s| s.pass.get().cloned()) {
             None => drop(self.0.attempt.wait_stop(time)),
@@ -437,11 +437,11 @@ impl TaskContext {
         }
     }
 
-    /// The attempt's gate: fails unless the attempt still holds the run, by this node's clocks.
-    /// Call it before and after every write that a later attempt must not find undone.
+    /// Checks against the local clocks that this attempt still holds the run's lease. Call it
+    /// before and after every write that must not race with a later attempt.
     ///
     /// # Errors
-    /// [`Status::Expired`] once the run is over or the lease may be.
+    /// [`Status::Expired`] if the attempt has finished or its lease may have expired.
     pub fn check(&self) -> Result<()> {
         if self.remaining().is_zero() {
             return Err(Error::new(Status::Expired, "the attempt is over, or its lease may be")
@@ -450,14 +450,14 @@ impl TaskContext {
         Ok(())
     }
 
-    /// Returns the remaining time of the lease in this node's own view, without asking the
+    /// Returns a conservative local estimate of the remaining lease time. Does not contact the
     /// ledger.
     pub fn remaining(&self) -> Duration {
         let shared = self.0.shared.upgrade().filter(|_| !self.0.attempt.over.load(SeqCst));
         shared.map_or(Duration::ZERO, |s| Duration::from_nanos(self.0.attempt.left_ns(s.now())))
     }
 
-    /// Returns the limits on the handler's load that the schedule sets at present.
+    /// Returns the throttle currently in effect, according to the schedule's latest definition.
     pub fn throttle(&self) -> Throttle {
         let Ok(shared) = self.shared() else { return Throttle::default() };
         let latest = shared.definition_of(self.schedule());
@@ -469,9 +469,11 @@ impl TaskContext {
             .map_or(schedule.throttle, |c| c.throttle(shared.present_ms(), &schedule))
     }
 
-    /// Rests for as long as the schedule's intensity and byte rate ask for. Call it after each
-    /// piece of work, with the bytes that the work read and wrote. A change of the schedule
-    /// counts within a second. Returns early, and then false, when the handler has to stop.
+    /// Sleeps as required by the schedule's duty cycle and byte rate. Call it after each unit of
+    /// work, passing the number of bytes read and written.
+    ///
+    /// Throttle changes take effect within a second. Returns false, without completing the sleep,
+    /// if the handler must stop.
     pub fn pace(&self, bytes: u64) -> bool {
         let Ok(shared) = self.shared() else { return false };
         let now_ns = shared.now().boottime_ns;
@@ -496,7 +498,7 @@ impl TaskContext {
         self.stop() == Stop::No
     }
 
-    /// Ends the try with its result. Only the first call counts.
+    /// Completes the try with a result. Only the first call has an effect.
     pub fn finish(&self, result: TaskResult) {
         self.0.end(result);
     }

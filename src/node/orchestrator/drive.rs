@@ -1,6 +1,7 @@
-//! The driver: gives out the work of schedules. While this node is elected, it updates its copy of
-//! the schedules, proposes the starts that are due, and takes the answers once they have come.
-//! Nothing here waits.
+//! The driver: dispatches scheduled work while this node holds the driver lock.
+//!
+//! Each round refreshes the planner's cache, proposes the starts that are due, and handles the
+//! responses that have arrived. Nothing in this module blocks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,33 +16,32 @@ use crate::node::convert::unexpected;
 use crate::node::elected::{ElectedPlanner, LOOK_NS, Proposal};
 use crate::orchestrator::planner::{LedgerChanges, Planner};
 
-/// Largest step back of the time that the driver simply waits out, ms.
+/// A backward time step larger than this resets the planner, ms. Smaller steps are waited out.
 const BACK_MS: i64 = 1_000;
 
-/// State of the driver between two rounds.
 pub(super) struct ScheduleDriver {
     planner: Planner,
     /// Latest time for which the driver has planned, UTC ms.
     planned_ms: i64,
-    /// Time at which this node began to give out work, BOOTTIME ns.
+    /// When this node became the driver, BOOTTIME ns.
     began_ns: u64,
-    /// Start of the present round, BOOTTIME ns.
+    /// Start of the current round, BOOTTIME ns.
     now_ns: u64,
 }
 
 impl ScheduleDriver {
-    /// Returns the number of starts that wait, by what they lack.
+    /// Returns the number of blocked starts per resource.
     pub(super) fn waiting(&self) -> BTreeMap<String, usize> {
         self.planner.waiting()
     }
 
-    /// Prepares a round that begins at `now_ns`, BOOTTIME.
+    /// Prepares a round that starts at `now_ns` (BOOTTIME).
     fn begin_round(&mut self, core: &OrchestratorCore, now_ns: u64) {
         self.now_ns = now_ns;
         let wall_ms = core.present_ms();
         if wall_ms < self.planned_ms.saturating_sub(BACK_MS) {
-            // The time has gone back. The old copy would plan nothing until the time for which
-            // it last planned comes again.
+            // Time stepped back. The old planner's timers are now in the future, so it would stay
+            // idle until time caught up with them.
             self.planner = Planner::new();
         }
         self.planned_ms = wall_ms;
@@ -50,7 +50,7 @@ impl ScheduleDriver {
         }
     }
 
-    /// Returns the number of runs that may be started now.
+    /// Returns how many more runs the ramp-up limit allows in the current second.
     fn starts_max(&self, core: &OrchestratorCore) -> usize {
         let second = self.now_ns / 1_000_000_000;
         let mut starts = lock(&core.starts_in_second);
@@ -138,11 +138,11 @@ impl ElectedPlanner for ScheduleDriver {
 }
 
 impl OrchestratorCore {
-    /// Gives out the work that is due. Returns the time until the next round is due, ns.
+    /// Dispatches the work that is due. Returns the time until the next round, ns.
     pub(super) fn drive_step(self: &Arc<Self>) -> u64 {
         loop {
             let next = self.drive_round();
-            // The host is asked here, where no lock is held.
+            // Call the host's topology callback here, with no lock held.
             if !self.ask_shards() {
                 return next;
             }
@@ -151,13 +151,14 @@ impl OrchestratorCore {
 
     fn drive_round(&self) -> u64 {
         let mut election = lock(&self.election);
-        // Checked with the lock held: a closing orchestrator is marked as closed before it takes
-        // the lock to resign.
+        // Check under the election mutex. Closing sets the flag before it takes the mutex to
+        // resign, so this node cannot be re-elected afterwards.
         if self.is_closed() || !self.options.drive {
             return u64::MAX;
         }
         let now_ns = self.now().boottime_ns;
         let Some(driver) = election.elect(now_ns) else { return LOOK_NS };
+        // Do not plan until this node knows its offset from cluster time.
         if !self.is_timed() {
             return LOOK_NS;
         }
@@ -166,7 +167,7 @@ impl OrchestratorCore {
     }
 }
 
-/// Returns the word under which an answer is counted.
+/// Returns the metric label for a response.
 fn word(answer: OrchAnswer) -> &'static str {
     match answer {
         OrchAnswer::Claimed { .. } => "claimed",

@@ -1,15 +1,15 @@
-//! Targets of schedules with scope `each_shard` on a node without a topology: the groups of the
-//! table of shards.
+//! Default targets of `each_shard` schedules when the host sets no topology callback: the groups in
+//! the shard table.
 
 use super::host::ShardList;
 use crate::engine::Engine;
 use crate::ledger::routes::{RouteQuery, RouteQueryResult, RouteRow};
 use crate::node::table_feed::query_table;
 
-/// Returns the groups that have members in sync, each with the names of these members.
+/// Returns each group that has in-sync replicas, with the node names of those replicas.
 ///
 /// # Errors
-/// An explanation if there are none, or if the table cannot be read.
+/// A message if there is no such group or the table cannot be read.
 pub(super) fn group_targets(engine: &Engine) -> Result<ShardList, String> {
     let (mut groups, mut after) = (ShardList::new(), None);
     loop {

@@ -1,8 +1,7 @@
-//! The host's part in schedules: gates that can hold a run back, and the names of the shards.
+//! Host callbacks for the scheduler: run preconditions (`HostGate`) and the shard topology.
 //!
-//! The host is asked on threads of their own, with no lock held. A gate that does not answer in
-//! time holds the run back. A topology that does not answer in time leaves the shards as they
-//! were.
+//! Callbacks run on separate threads with no lock held. If a precondition times out, the run is
+//! postponed. If the topology callback times out, the last known shards stay in use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,43 +16,42 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::ledger::schedules::{AttemptEnd, NAME_MAX, Schedule};
 
-/// Most calls of gates at once. Calls of a gate that hangs stay among them.
+/// Maximum number of concurrent precondition checks. A hung check keeps its slot.
 const CALLS_MAX: u32 = 64;
-/// Time for which an answer about shards is used, ns: all targets of a tick are planned from one
-/// answer.
+/// Cache TTL of a shard list, ns. All targets of a tick are planned from the same list.
 const FRESH_NS: u64 = 1_000 * NS_PER_MS;
-/// Most shards of a schedule.
+/// Maximum number of shards per schedule.
 const SHARDS_MAX: usize = 4_096;
-/// Most schedules whose shards are remembered; more are asked for again.
+/// Maximum number of schedules in the shard cache. Evicted entries are fetched again.
 const KNOWN_MAX: usize = 4_096;
 
-/// Shards by name, each with the names of the nodes that have it.
+/// Shard names, each with the names of the nodes that hold the shard.
 pub type ShardList = Vec<(String, Vec<String>)>;
 
-/// Shards of one schedule, as far as they are known.
+/// Cached shard list of one schedule.
 #[derive(Default)]
 struct KnownShards {
     shards: Option<ShardList>,
-    /// Time of the host's last answer, BOOTTIME ns.
+    /// When the last lookup completed, BOOTTIME ns.
     heard_ns: Option<u64>,
-    /// Time since which the host is being asked, BOOTTIME ns.
+    /// When the pending lookup was requested, BOOTTIME ns.
     asked_ns: Option<u64>,
     failure: Option<String>,
 }
 
-/// The shards of schedules with scope `each_shard`.
+/// Cache of the shard lists of `each_shard` schedules.
 #[derive(Default)]
 pub(super) struct ShardDirectory {
     topology: Option<Arc<HostTopology>>,
     known: BTreeMap<String, KnownShards>,
     wanted: Vec<Schedule>,
-    /// Schedules to be planned again, because the host has answered.
+    /// Schedules to re-plan because their lookup has completed.
     heard: BTreeSet<String>,
 }
 
 impl ShardDirectory {
-    /// Returns the shards of a schedule for the present plan; `None` if the host has to be asked
-    /// first.
+    /// Returns a schedule's shards for the current planning round, or `None` if a lookup must
+    /// complete first.
     pub(super) fn of(&mut self, schedule: &Schedule, now_ns: u64) -> Option<ShardList> {
         if self.known.len() >= KNOWN_MAX && !self.known.contains_key(&schedule.id) {
             self.known.retain(|_, known| known.asked_ns.is_some());
@@ -76,7 +74,7 @@ impl ShardDirectory {
         }
     }
 
-    /// Takes the schedules that are to be planned again.
+    /// Takes the schedules that need re-planning.
     pub(super) fn take_heard(&mut self) -> BTreeSet<String> {
         std::mem::take(&mut self.heard)
     }
@@ -115,7 +113,7 @@ pub(super) struct TopologyStatus {
     pub(super) failure: Option<String>,
 }
 
-/// Refuses shards that cannot be targets.
+/// Validates the shard count, and that shard names are unique and of valid length.
 fn checked(shards: ShardList) -> std::result::Result<ShardList, String> {
     if shards.len() > SHARDS_MAX {
         return Err(format!("the topology named {} shards, above {SHARDS_MAX}", shards.len()));
@@ -135,7 +133,7 @@ fn checked(shards: ShardList) -> std::result::Result<ShardList, String> {
     Ok(shards)
 }
 
-/// Returns the reason that the first refusing gate gives.
+/// Evaluates the preconditions and returns the first rejection reason. A panic is a rejection.
 fn refusal(gates: &[Arc<HostGate>], schedule: &Schedule, target: &str) -> Option<String> {
     gates.iter().find_map(|gate| {
         let said = catch_unwind(AssertUnwindSafe(|| gate(schedule, target)));
@@ -144,7 +142,7 @@ fn refusal(gates: &[Arc<HostGate>], schedule: &Schedule, target: &str) -> Option
 }
 
 impl OrchestratorCore {
-    /// Asks the host's gates whether a run may begin.
+    /// Starts an asynchronous check of the host's preconditions for a run.
     pub(super) fn ask_gates(
         self: &Arc<Self>,
         key: (u64, u64),
@@ -177,8 +175,8 @@ impl OrchestratorCore {
         });
     }
 
-    /// Asks the host for the shards that the last plan lacked. Returns whether they are known
-    /// now.
+    /// Starts the shard lookups requested by the last planning round. Returns true if they ran
+    /// synchronously (manual mode), in which case the caller should plan again.
     pub(super) fn ask_shards(self: &Arc<Self>) -> bool {
         let (topology, wanted) = {
             let mut shards = lock(&self.shards);
@@ -203,7 +201,7 @@ impl OrchestratorCore {
                 let Some(shared) = shared.upgrade() else { return };
                 let now_ns = shared.now().boottime_ns;
                 let mut shards = lock(&shared.shards);
-                // The answer of a topology that was replaced meanwhile does not count.
+                // Discard the result if the topology callback was replaced during the call.
                 let is_present = match (&shards.topology, &topology) {
                     (Some(present), Some(asked)) => Arc::ptr_eq(present, asked),
                     (present, asked) => present.is_none() && asked.is_none(),
@@ -228,10 +226,11 @@ impl OrchestratorCore {
 }
 
 impl Orchestrator {
-    /// Adds a gate, which is asked before each attempt that begins on this node, on a thread of
-    /// its own. If a gate gives a reason against it, panics, or does not answer within 5 s, the
-    /// run is put off and the gates are asked again 5 s later. Nothing fails. The queries `run`
-    /// and `runs` show the reason.
+    /// Adds a precondition, which is checked on a separate thread before each attempt on this node.
+    ///
+    /// If a precondition returns a reason, panics, or takes longer than 5 s, the run is postponed
+    /// for 5 s and then checked again. The run does not fail. The `run` and `runs` queries show the
+    /// reason.
     ///
     /// # Errors
     /// [`crate::base::Status::Closed`], [`crate::base::Status::Poisoned`].
@@ -241,15 +240,15 @@ impl Orchestrator {
         Ok(())
     }
 
-    /// Sets the function that names the shards, for schedules of scope `each_shard`, or removes
-    /// it.
+    /// Sets or removes the callback that lists the shards for `each_shard` schedules.
     ///
-    /// The function is called before each tick of such a schedule, on a thread of its own, on
-    /// the node that gives out work. So every node that may come to give out work needs it. If
-    /// the function fails, panics, or does not answer within 5 s, the shards are taken to be
-    /// what they were, and the status and the health say so. Before its first answer there are
-    /// no shards. Without a function the targets are the groups of the
-    /// [table of shards](crate::node::shards), each done by a member in sync.
+    /// The driver calls it on a separate thread before each tick of such a schedule, so set it on
+    /// every node that can become the driver. If the callback fails, panics, or takes longer than
+    /// 5 s, the last known shards stay in use, and the status and health reports show the error.
+    /// The schedule has no targets until the first successful call.
+    ///
+    /// Without a callback, the targets are the groups in the [shard table](crate::node::shards),
+    /// and each run executes on an in-sync replica.
     ///
     /// # Errors
     /// [`crate::base::Status::Closed`], [`crate::base::Status::Poisoned`].

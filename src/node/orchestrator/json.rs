@@ -1,4 +1,4 @@
-//! JSON forms of options, queries, status and health, the same in every language.
+//! JSON forms of options, queries, status and health, shared by all language bindings.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -14,9 +14,9 @@ use crate::base::{Error, Result};
 use crate::engine::LedgerReader;
 use crate::ledger::schedules::{OrchQuery, STEP_MS};
 
-/// Longest ramp-up, ms: a day.
+/// Maximum ramp-up, ms: one day.
 const RAMP_UP_MAX_MS: u64 = 86_400_000;
-/// Largest offset of a wall clock, ms: a day.
+/// Maximum absolute `wall_offset_ms`: one day.
 const OFFSET_MAX_MS: u64 = 86_400_000;
 
 pub(super) fn milliseconds<'de, D: Deserializer<'de>>(
@@ -26,11 +26,11 @@ pub(super) fn milliseconds<'de, D: Deserializer<'de>>(
 }
 
 impl OrchestratorOptions {
-    /// Reads options from JSON. Missing fields have their defaults, and empty text stands for no
-    /// fields.
+    /// Parses options from JSON. Missing fields take their defaults. An empty string is treated as
+    /// `{}`.
     ///
     /// # Errors
-    /// [`crate::base::Status::InvalidArgument`] saying what is wrong.
+    /// [`crate::base::Status::InvalidArgument`] for malformed JSON or an invalid field.
     pub fn from_json(text: &str) -> Result<OrchestratorOptions> {
         let options: OrchestratorOptions = parse_options("options", text)?;
         if options.ramp_up > Duration::from_millis(RAMP_UP_MAX_MS) {
@@ -44,35 +44,34 @@ impl OrchestratorOptions {
 }
 
 impl RunNow {
-    /// Reads the options of a run from JSON, by the names of the fields. Missing fields have
-    /// their defaults, and empty text stands for no fields.
+    /// Parses run options from JSON, using this struct's field names. Missing fields take their
+    /// defaults. An empty string is treated as `{}`.
     ///
     /// # Errors
-    /// [`crate::base::Status::InvalidArgument`] saying what is wrong.
+    /// [`crate::base::Status::InvalidArgument`] for malformed JSON or an invalid field.
     pub fn from_json(text: &str) -> Result<RunNow> {
         parse_options("how", text)
     }
 }
 
 impl Orchestrator {
-    /// Answers a query, given by the word `what`:
-    /// - `schedule`: the schedule `name`.
-    /// - `schedules`: at most `number` schedules after `name`, sorted by name.
-    /// - `history`: the latest `number` lines of the history of the schedule `name`.
-    /// - `run`: the run `number`.
-    /// - `runs`: at most `number` runs that have not ended.
-    /// - `next`: the next `number` ticks of the schedule `name`.
-    /// - `themis`: the schedule `name` in ThemisDB's form.
-    /// - `themis_list`: the schedules of the tenant `name` in ThemisDB's form; all for an empty
-    ///   name.
-    /// - `themis_job`: the run `number` as a job in ThemisDB's form.
-    /// - `themis_jobs`: all runs as jobs in ThemisDB's form; unless `number` is 0, only those
-    ///   that have not ended.
-    /// - `status`, `health`, `handlers`: as the methods of these names.
+    /// Executes the query named by `what` and returns the result as JSON:
+    /// - `schedule`: the schedule with ID `name`.
+    /// - `schedules`: up to `number` schedules with IDs after `name`, sorted by ID.
+    /// - `history`: the latest `number` history records of schedule `name`.
+    /// - `run`: the run with ID `number`.
+    /// - `runs`: up to `number` active runs.
+    /// - `next`: the next `number` ticks of schedule `name`.
+    /// - `themis`: schedule `name` in ThemisDB's format.
+    /// - `themis_list`: the schedules of tenant `name` in ThemisDB's format; all schedules if
+    ///   `name` is empty.
+    /// - `themis_job`: run `number` as a ThemisDB job.
+    /// - `themis_jobs`: all runs as ThemisDB jobs; only active runs if `number` is nonzero.
+    /// - `status`, `health`, `handlers`: the result of the method with that name.
     ///
     /// # Errors
-    /// [`crate::base::Status::InvalidArgument`] for another word, and the errors common to all
-    /// calls.
+    /// [`crate::base::Status::InvalidArgument`] for an unknown query name, and the errors common to
+    /// all calls.
     pub fn ask_about(&self, what: &str, name: &str, number: u64) -> Result<Value> {
         let limit = u32::try_from(number).unwrap_or(u32::MAX);
         let query = match what {
@@ -94,17 +93,19 @@ impl Orchestrator {
         Ok(json!(self.ask(query)?))
     }
 
-    /// Returns the status of this orchestrator and of all schedules, as JSON. It has the fields
-    /// of [`crate::ledger::schedules::OrchestratorStatus`], and:
-    /// - `node`, `drives` (whether this node gives out work), `running` (its number of
-    ///   attempts), `closed`.
-    /// - `figures`: this node's metrics. `start_lag`, `claim_latency` and `run_duration`, each
-    ///   with `_p50_ms` and `_p99_ms`, are quantiles of its times, rounded up to a class.
-    /// - `waiting`, on the node that gives out work: the number of starts that lack something,
-    ///   by what they lack (`room`, `start`, `budget NAME`).
-    /// - `shards`, on the node that gives out work: what the topology has said, by schedule.
-    /// - `warnings`: locks that are shorter than the runs that they are for.
-    /// - `weaker_modes`, and `zone_data` (the version of the time zone data).
+    /// Returns the status of this orchestrator and of all schedules as JSON. It contains the fields
+    /// of [`crate::ledger::schedules::OrchestratorStatus`], plus:
+    /// - `node`, `drives` (whether this node is the driver), `running` (its number of attempts)
+    ///   and `closed`.
+    /// - `figures`: this node's metrics.
+    /// - `start_lag`, `claim_latency` and `run_duration`, each with the suffixes `_p50_ms` and
+    ///   `_p99_ms`: this node's quantiles, rounded up to a histogram bucket boundary.
+    /// - `waiting` (driver only): the number of blocked starts per resource (`room`, `start`,
+    ///   `budget NAME`).
+    /// - `shards` (driver only): the last topology lookup result of each schedule.
+    /// - `warnings`: run locks whose TTL is too short for their runs.
+    /// - `weaker_modes`: the unsafe options that are enabled.
+    /// - `zone_data`: the version of the time zone database.
     ///
     /// # Errors
     /// The errors common to all calls.
@@ -136,12 +137,12 @@ impl Orchestrator {
         Ok(status)
     }
 
-    /// Returns the health of the schedules:
+    /// Returns the scheduler's health:
     /// `{"status": "healthy" | "degraded" | "unhealthy", "reasons": [..], "running": 0}`.
     ///
-    /// Unhealthy: there are schedules, but no worker has joined. Degraded: runs are stuck or
-    /// were lost, no worker can do a schedule's tasks, the topology fails, a clock is wrong, a
-    /// lock is too short for its runs, or a weaker mode is on.
+    /// The status is `unhealthy` if schedules exist but no worker is registered. It is `degraded`
+    /// if any run has ever been stuck or lost, a schedule has no eligible worker, a topology lookup
+    /// failed, a clock is skewed, a run lock TTL is too short, or an unsafe option is enabled.
     ///
     /// # Errors
     /// The errors common to all calls.

@@ -2,17 +2,17 @@
 
 use crate::base::histogram::DurationSummary;
 
-/// Upper bounds of a histogram's classes, ms.
+/// Inclusive upper bounds of the histogram buckets, ms.
 const CLASSES_MS: [u64; 15] =
     [1, 2, 5, 10, 20, 50, 100, 250, 500, 1_000, 5_000, 60_000, 600_000, 3_600_000, 86_400_000];
 
-/// Histogram of durations. The last class has all that are longer.
+/// Histogram of durations. The last bucket is the overflow bucket.
 #[derive(Clone, Debug, Default, serde::Serialize)]
 #[serde(transparent)]
 pub(super) struct DurationHistogram([u64; 16]);
 
 impl DurationHistogram {
-    /// Returns the content in seconds. `sum_ms` is the sum of all durations.
+    /// Exports the histogram in seconds. `sum_ms` is the sum of all samples.
     pub(super) fn summary(&self, sum_ms: u64) -> DurationSummary {
         let bounds = CLASSES_MS.iter().map(|ms| *ms as f64 / 1e3).chain([f64::INFINITY]);
         DurationSummary {
@@ -26,8 +26,8 @@ impl DurationHistogram {
         self.0[class] += 1;
     }
 
-    /// Returns the upper bound of the class in which the quantile `p` lies, ms; 0 for an empty
-    /// histogram.
+    /// Returns the upper bound of the bucket that contains quantile `p`, ms. Returns 0 for an empty
+    /// histogram and `u64::MAX` for the overflow bucket.
     pub(super) fn share_ms(&self, p: f64) -> u64 {
         let wanted = (self.0.iter().sum::<u64>() as f64 * p).ceil() as u64;
         let mut seen = 0;
@@ -41,22 +41,22 @@ impl DurationHistogram {
     }
 }
 
-/// Counts since the orchestrator was opened.
+/// Cumulative metrics since the orchestrator was opened.
 #[derive(Clone, Debug, Default, serde::Serialize)]
 pub(super) struct OrchestratorMetrics {
-    /// Number of attempts begun on this node.
+    /// Number of attempts started on this node.
     pub started: u64,
-    /// Times from a tick to the start of its attempt.
+    /// Delay from a tick to the start of its attempt.
     pub lags: DurationHistogram,
     /// Sum of `lags`, ms.
     pub lag_sum_ms: u64,
-    /// Times from the proposal of a start to its answer.
+    /// Latency from proposing a start to receiving the response.
     pub claims: DurationHistogram,
-    /// Times from the start of an attempt to its end.
+    /// Attempt durations.
     pub durations: DurationHistogram,
-    /// Longest time between two renewals of one attempt, ms.
+    /// Longest gap between two renewals of an attempt, ms.
     pub renewal_gap_max_ms: u64,
-    /// Number of proposals by their answers.
+    /// Number of proposals by response type.
     pub proposals: std::collections::BTreeMap<String, u64>,
 }
 

@@ -1,11 +1,12 @@
-//! The orchestrator of a node: gives out the work of schedules, and runs their tasks.
+//! The per-node scheduler runtime: dispatches scheduled work and executes its tasks.
 //!
-//! One node at a time gives out work: the holder of a lock. The lock only saves effort. The
-//! ledger judges every proposal, so two such nodes at once start nothing twice.
+//! Nodes elect one *driver*, which dispatches work, by competing for a lock. The lock only avoids
+//! redundant proposals. The ledger validates every proposal, so two concurrent drivers cannot start
+//! a tick twice; see [`crate::ledger::schedules`].
 //!
-//! An orchestrator has two threads. The first one gives out work and does it, the second one
-//! only sends renewals. Neither waits for an answer of the ledger: answers come on other
-//! threads, and wake the first one.
+//! An orchestrator has two threads. The main thread dispatches work and manages this node's
+//! attempts. The renewal thread only renews run leases. Neither blocks on the ledger: responses
+//! arrive on other threads, which wake the main thread.
 
 mod clock_report;
 mod context;
@@ -53,27 +54,27 @@ use crate::base::{Config, Error, Result, SessionId, Status, Token, process};
 use crate::engine::Engine;
 use crate::ledger::schedules::{OrchAnswer, OrchOp, Schedule, check_labels};
 
-/// Longest sleep of the orchestrator's threads: the wall clock may be set meanwhile.
+/// Maximum sleep of the orchestrator's threads. Bounds the delay in noticing a wall clock step.
 const LONGEST: Duration = Duration::from_secs(1);
 
-/// Function of the host that names the shards for a schedule, each with the names of the nodes
-/// that have it; or returns the reason why it cannot.
+/// Host callback that returns a schedule's shards, each with the names of the nodes that hold it,
+/// or an error message.
 pub type HostTopology = dyn Fn(&Schedule) -> std::result::Result<ShardList, String> + Send + Sync;
-/// Function of the host that returns the reason why a run must not start now; `None` if it may.
-/// It is given the schedule and the target.
+/// Host precondition for starting a run; unrelated to write gates. Receives the schedule and the
+/// target. Returns `None` to allow the start, or the reason to postpone it.
 pub type HostGate = dyn Fn(&Schedule, &str) -> Option<String> + Send + Sync;
 
-/// Function that advances a virtual clock by this time, or by less once the condition is true.
+/// Advances a virtual clock by the given duration, stopping early once the condition is true.
 pub(in crate::node) type ClockAdvancer = dyn Fn(Duration, &dyn Fn() -> bool) + Send + Sync;
 
-/// Handler for a kind of task.
+/// Handler for one task kind.
 #[derive(Clone)]
 pub enum Handler {
-    /// Function that may block. It is called on a thread of its own, or with
-    /// [`super::Env::manual`] inside [`Orchestrator::step`]. A panic fails the try.
+    /// A function that may block. Runs on its own thread or, with [`super::Env::manual`], inside
+    /// [`Orchestrator::step`]. A panic fails the try.
     Blocking(Arc<dyn Fn(&TaskContext) -> TaskResult + Send + Sync>),
-    /// Function that returns at once. It is called on the orchestrator's thread.
-    /// [`TaskContext::finish`] is called later, on any thread.
+    /// A function that must return immediately. Runs on the orchestrator's main thread. The task
+    /// completes when any thread calls [`TaskContext::finish`].
     Deferred(Arc<dyn Fn(TaskContext) + Send + Sync>),
 }
 
@@ -87,29 +88,29 @@ impl std::fmt::Debug for Handler {
 #[derive(Clone, Debug, serde::Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct OrchestratorOptions {
-    /// Labels of this node, which schedules may ask for.
+    /// Labels of this node, matched against a schedule's `requires`.
     pub labels: BTreeMap<String, String>,
-    /// Version of this node, for which schedules may set a minimum.
+    /// Version of this node, compared with a schedule's `min_version`.
     pub version: u32,
-    /// Most runs at once on this node; 0 for no bound.
+    /// Maximum number of concurrent runs on this node; 0 for no limit.
     pub capacity: u32,
-    /// Allows this node to give out work.
+    /// Allows this node to become the driver, which dispatches work.
     pub drive: bool,
-    /// Duration of the ramp-up, which begins when this node begins to give out work. Until its
-    /// end the node starts at most [`OrchestratorOptions::ramp_starts`] runs a second and
-    /// worker.
+    /// Length of the ramp-up after this node becomes the driver. During ramp-up it starts at most
+    /// [`OrchestratorOptions::ramp_starts`] runs per second per worker.
     #[serde(rename = "ramp_up_ms", deserialize_with = "json::milliseconds")]
     pub ramp_up: Duration,
-    /// Most starts a second and worker during the ramp-up.
+    /// Maximum starts per second per worker during ramp-up.
     #[serde(skip)]
     pub ramp_starts: u32,
-    /// Weaker mode for a host that comes from ThemisDB. The orchestrator has schedules and ticks
-    /// of its own, kept in memory. Only the lock of [`Orchestrator::set_distributed_lock`]
-    /// coordinates the nodes; at first these are the locks of this session. A tick can run on
-    /// several nodes.
+    /// Unsafe option for hosts that migrate from ThemisDB: **a tick can run on several nodes**.
+    ///
+    /// The orchestrator keeps its own schedules and ticks in memory. Nodes coordinate only through
+    /// the lock service of [`Orchestrator::set_distributed_lock`], which defaults to this session's
+    /// locks.
     pub lock_only: bool,
-    /// Error that is added to this orchestrator's wall clock, ms, to show the effect of clock
-    /// skew. A named weaker mode unless it is 0.
+    /// Offset added to this orchestrator's wall clock to simulate clock skew, ms. A nonzero value
+    /// is reported as an unsafe option.
     pub wall_offset_ms: i64,
 }
 
@@ -128,52 +129,50 @@ impl Default for OrchestratorOptions {
     }
 }
 
-/// Registration as a worker in the ledger: the session, and the number of kinds of tasks.
+/// Worker registration state. A registration is identified by (session, number of task kinds).
 #[derive(Default)]
 struct WorkerRegistration {
     known: (SessionId, usize),
-    /// Registration that was sent and is not answered yet.
+    /// The registration request in flight, if any.
     asked: Option<(SessionId, usize)>,
 }
 
-/// End of a try (run, token, task and result), on its way to the orchestrator's thread.
+/// Result of a try, queued for the main thread: (run, token, task, result).
 type TaskEnd = (u64, Token, usize, TaskResult);
 
 pub(super) struct OrchestratorCore {
     session: Session,
     options: OrchestratorOptions,
-    /// Set if this node can give out work and do it. A client cannot.
+    /// Whether this node can dispatch and execute runs. False on clients.
     works: bool,
     manual: bool,
     pass: OnceLock<Arc<ClockAdvancer>>,
     handlers: Mutex<BTreeMap<String, Handler>>,
     gates: Mutex<Vec<Arc<HostGate>>>,
-    /// Number of calls of gates that have not returned.
+    /// Number of precondition checks in progress.
     gate_calls: Arc<AtomicU32>,
     shards: Mutex<ShardDirectory>,
     joined: Mutex<WorkerRegistration>,
     dial: Mutex<WallClockReport>,
     election: Mutex<PlannerElection<ScheduleDriver>>,
-    /// Second of BOOTTIME in which this node last planned, and the number of starts in it. Kept
-    /// when the driver is dropped, so that the ramp-up's bound also holds for a node that is
-    /// elected twice in a second.
+    /// Ramp-up counter: (BOOTTIME second, starts in that second). It outlives the driver, so the
+    /// rate limit holds even if this node is elected twice within a second.
     starts_in_second: Mutex<(u64, u64)>,
-    /// Attempts by run and token. Sorted, so that those that begin at the same time do so in the
-    /// same order in every run of a simulation.
+    /// Attempts by (run, token). An ordered map keeps simulation runs deterministic.
     runs: Mutex<BTreeMap<(u64, u64), AttemptState>>,
-    /// Attempts of this session that are not begun here: those that are over on this node, and
-    /// those that the session had when this orchestrator was opened, because another one may
-    /// have begun them. Their leases in the ledger run out.
+    /// Attempts of this session that must not start here: those that already finished on this node,
+    /// and those assigned before this orchestrator was opened, which a previous orchestrator may
+    /// have started. Their leases are left to expire.
     excluded_attempts: Mutex<BTreeSet<(u64, u64)>>,
-    /// Set while the session is reserved for this orchestrator.
+    /// Whether this orchestrator holds the session's `orchestrated` flag.
     claims_session: AtomicBool,
     ends: Mutex<Vec<TaskEnd>>,
-    /// Service of the lock that is taken around each run.
+    /// Lock service for the optional lock around each run.
     locks: Mutex<Option<Arc<RunLockService>>>,
-    /// Answers of gates and of the lock service, on their way to the orchestrator's thread.
+    /// Results of precondition checks and lock calls, queued for the main thread.
     lock_ends: Mutex<Vec<((u64, u64), HostAnswer)>>,
     churn: Mutex<ChangeRateLimiter>,
-    /// Session and version at which the runs were read last.
+    /// Session and state version at which the assigned runs were last read.
     seen: Mutex<(SessionId, u64)>,
     figures: Mutex<OrchestratorMetrics>,
     wake: Arc<WakeSignal>,
@@ -181,15 +180,16 @@ pub(super) struct OrchestratorCore {
     closed: AtomicBool,
 }
 
-/// The orchestrator of a session. Clones are the same orchestrator; any thread may use it.
-/// Dropping the last clone closes it without waiting: its runs are told to stop, and the leases
-/// of those that go on run out.
+/// A session's scheduler handle. Thread-safe; clones refer to the same orchestrator.
+///
+/// Dropping the last clone closes the orchestrator without waiting. Its runs are signaled to stop,
+/// and the leases of any that keep running expire.
 #[derive(Clone)]
 pub struct Orchestrator(Arc<OpenOrchestrator>);
 
 pub(in crate::node) struct OpenOrchestrator {
     shared: Arc<OrchestratorCore>,
-    /// With `lock_only`: the node in memory that keeps the schedules.
+    /// In `lock_only` mode, the private in-memory node that stores the schedules.
     own: Option<Node>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -203,7 +203,7 @@ impl std::fmt::Debug for Orchestrator {
 }
 
 impl OrchestratorCore {
-    /// Allows another orchestrator to work under this session.
+    /// Releases the session so that another orchestrator can be opened on it.
     fn leave_place(&self) {
         if self.claims_session.swap(false, SeqCst) {
             self.session.state.orchestrated.store(false, SeqCst);
@@ -240,13 +240,15 @@ impl NodeSubsystem for OpenOrchestrator {
 }
 
 impl Session {
-    /// Opens an orchestrator that works under this session's name. With `manual` it has no
-    /// threads, and the caller runs it with [`Orchestrator::step`].
+    /// Opens an orchestrator that uses this session's name. If `manual` is set, it starts no
+    /// threads and the caller drives it with [`Orchestrator::step`].
     ///
     /// # Errors
-    /// The errors common to all calls; [`Status::InvalidArgument`] for labels that cannot be used;
-    /// [`Status::Misuse`] over a host's lock service, and while another orchestrator of this session
-    /// is open; [`Status::Io`] when the system gives no thread.
+    /// - [`Status::InvalidArgument`] for invalid labels, or for `lock_only` with `manual`.
+    /// - [`Status::Misuse`] if the node is backed by a host's lock service, or if this session
+    ///   already has an open orchestrator.
+    /// - [`Status::Io`] if a thread cannot be spawned.
+    /// - The errors common to all calls.
     pub fn orchestrator(&self, options: OrchestratorOptions, manual: bool) -> Result<Orchestrator> {
         self.context.check()?;
         check_labels(&options.labels)?;
@@ -262,8 +264,8 @@ impl Session {
         Ok(orchestrator)
     }
 
-    /// Opens an orchestrator over a ledger of its own, with this session's locks around the
-    /// runs.
+    /// Opens a `lock_only` orchestrator: a private in-memory ledger, with this session's locks
+    /// around the runs.
     fn alone(&self, options: OrchestratorOptions, manual: bool) -> Result<Orchestrator> {
         if manual {
             return Err(Error::invalid(
@@ -286,9 +288,9 @@ impl Session {
         own: Option<Node>,
     ) -> Result<Orchestrator> {
         self.context.engine.check_stores("schedules")?;
-        // A client reads and writes schedules. Only members read what is due.
+        // Clients can read and write schedules, but only members can see which runs are due.
         let works = !self.context.engine.is_client();
-        // Two orchestrators of one session would both begin the runs that are given to it.
+        // Two orchestrators on one session would both start the runs assigned to that session.
         if works && self.state.orchestrated.swap(true, SeqCst) {
             return Err(Error::new(
                 Status::Misuse,
@@ -329,7 +331,7 @@ impl Session {
             renewals: Arc::default(),
             closed: AtomicBool::new(false),
         });
-        // A client neither gives out work nor does it, so it needs no threads.
+        // A client neither dispatches nor executes runs, so it needs no threads.
         let threads_wanted = !manual && !shared.is_client();
         let weak = Arc::downgrade(&shared);
         self.context.subsystems.listen(Box::new(move |session| ring(&weak, session)));
@@ -348,8 +350,8 @@ impl Session {
     }
 }
 
-/// Wakes the orchestrator if a change in the ledger concerns it: a change of its session's runs,
-/// or with 0 one for the node that gives out work. Returns false once the orchestrator is gone.
+/// Wakes the orchestrator if a ledger change concerns its session or the driver (session 0).
+/// Returns false once the orchestrator has been dropped.
 fn ring(shared: &Weak<OrchestratorCore>, session: SessionId) -> bool {
     let Some(shared) = shared.upgrade() else { return false };
     if session.0 == 0 || session == shared.session.id() {
@@ -358,7 +360,8 @@ fn ring(shared: &Weak<OrchestratorCore>, session: SessionId) -> bool {
     true
 }
 
-/// Body of the orchestrator's threads. It holds the orchestrator only while it works.
+/// Loop of both orchestrator threads. Holds a strong reference only during a step, so that a
+/// sleeping thread does not keep the orchestrator alive.
 fn turn(
     shared: &Weak<OrchestratorCore>,
     wake: &WakeSignal,
@@ -387,7 +390,7 @@ impl OrchestratorCore {
         self.engine().is_client()
     }
 
-    /// Reading of this node's wall clock, UTC ms. Schedules go by [`OrchestratorCore::present_ms`].
+    /// Returns the raw wall clock, UTC ms. Scheduling uses [`OrchestratorCore::present_ms`].
     fn wall_ms(&self) -> i64 {
         let now_ms = i64::try_from(self.clock().realtime_ns() / NS_PER_MS).unwrap_or(i64::MAX);
         now_ms.saturating_add(self.options.wall_offset_ms)
@@ -422,9 +425,9 @@ impl OrchestratorCore {
         self.engine().submit_op(SessionId(0), op, Box::new(|_| {}));
     }
 
-    /// Sends an operation to the ledger, for `session` or with number 0 for no session. `done`
-    /// receives the answer once, on any thread, possibly before this call returns. It is not
-    /// called if the orchestrator is gone by then.
+    /// Submits an operation on behalf of `session` (0 for none). `done` receives the response once,
+    /// on any thread, possibly before this call returns. It is not called if the orchestrator has
+    /// been dropped by then.
     fn ask_ledger(
         self: &Arc<Self>,
         session: SessionId,
@@ -439,8 +442,7 @@ impl OrchestratorCore {
         });
     }
 
-    /// Runs one round of the first thread's work. Returns the time until the next one is due,
-    /// ns.
+    /// Runs one iteration of the main thread. Returns the time until the next iteration, ns.
     fn step(self: &Arc<Self>) -> u64 {
         if !self.works {
             return u64::MAX;
@@ -449,7 +451,7 @@ impl OrchestratorCore {
         self.join();
         let work = self.run_step();
         let drive = self.drive_step();
-        // Work that this node has just been given is begun at once.
+        // Immediately start any run that the driver has just assigned to this node.
         let work = work.min(self.run_step());
         self.renewals.raise();
         work.min(drive)
@@ -459,8 +461,8 @@ impl OrchestratorCore {
         self.closed.load(SeqCst)
     }
 
-    /// Registers this worker in the ledger, if it is not registered under its present session
-    /// with all its handlers.
+    /// Registers this node as a worker, unless the registration already covers its current session
+    /// and handlers.
     fn join(self: &Arc<Self>) {
         let kinds: Vec<String> = lock(&self.handlers).keys().cloned().collect();
         let now = (self.session.id(), kinds.len());
@@ -491,7 +493,7 @@ impl OrchestratorCore {
                 lock(&self.joined).known = who;
                 self.wake.raise();
                 if self.is_closed() {
-                    // The orchestrator was closed before its registration was answered.
+                    // The orchestrator closed while the registration was in flight.
                     self.leave();
                 }
             }
@@ -506,7 +508,7 @@ impl OrchestratorCore {
         }
     }
 
-    /// Stops taking work and giving it out, without waiting.
+    /// Resigns as driver and deregisters as a worker, without waiting.
     fn leave(&self) {
         if !self.works || self.session.context.check().is_err() {
             return;
@@ -528,31 +530,35 @@ impl OrchestratorCore {
 }
 
 impl Orchestrator {
-    /// Runs one round of an orchestrator made with `manual`: gives out what is due, begins and
-    /// ends runs, and sends renewals. Handlers that block are called inside it. Answers that the
-    /// ledger gives later are taken in the next round. Returns the time until that is due.
+    /// Runs one iteration of a `manual` orchestrator: dispatches due work, starts and finishes
+    /// runs, and sends lease renewals. Returns the time until the next call is due.
+    ///
+    /// Blocking handlers run inside this call. Ledger responses that arrive later are handled by
+    /// the next call.
     pub fn step(&self) -> Duration {
         let shared = &self.0.shared;
         let mut next = shared.step();
-        // A task that has ended in this round may allow the next one to begin.
+        // A task that finished in this iteration may unblock the next task.
         while !lock(&shared.ends).is_empty() || !lock(&shared.lock_ends).is_empty() {
             next = shared.step();
         }
         Duration::from_nanos(next.min(shared.renew_step()))
     }
 
-    /// Sets the function by which handlers that wait or rest let virtual time pass. Only the
-    /// first call counts.
+    /// Sets the function that advances virtual time when a handler sleeps. Only the first call has
+    /// an effect.
     pub(in crate::node) fn let_pass(&self, pass: Arc<ClockAdvancer>) {
         let _ = self.0.shared.pass.set(pass);
     }
 
-    /// Closes the orchestrator: it takes no more work and tells its runs to stop. The ends of
-    /// runs that stop within `timeout` are recorded. Closing twice is no error.
+    /// Closes the orchestrator: stops accepting work and signals its runs to stop. Records the
+    /// outcome of each run that stops within `timeout`. Idempotent.
     ///
     /// # Errors
-    /// [`Status::Timeout`] when handlers did not stop in time: their runs are lost when their
-    /// leases end. [`Status::WouldDeadlock`] in a handler or a callback; nothing is closed then.
+    /// - [`Status::Timeout`] if handlers did not stop in time. Their runs are lost when their
+    ///   leases expire.
+    /// - [`Status::WouldDeadlock`] if called from a blocking handler or a callback. The
+    ///   orchestrator stays open.
     pub fn close(&self, timeout: Duration) -> Result<()> {
         let shared = &self.0.shared;
         super::delivery::check_may_block()?;
@@ -575,8 +581,7 @@ impl Orchestrator {
                     OrchOp::Leave,
                     Box::new(move |_| _ = tell.send(())),
                 );
-                // Runs are told before the wait, which takes all the time while there is no
-                // majority.
+                // Signal the runs first: without a quorum, this wait uses up the whole timeout.
                 shared.tell_all(Stop::Closing);
                 let _ = receive_within(&told, deadline.left());
             }
@@ -599,7 +604,7 @@ impl Orchestrator {
         shared.renewals.stop();
         for thread in std::mem::take(&mut *lock(&self.0.threads)) {
             if thread.thread().id() != std::thread::current().id() {
-                // A panic of that thread has been logged already.
+                // A panic in that thread has already been logged.
                 let _ = thread.join();
             }
         }

@@ -1,12 +1,12 @@
-//! Phases of an attempt on this node, and the transitions between them.
+//! State machine of an attempt on this node.
 //!
 //! ```text
 //! Confirming -> AskingGates -> TakingLock -> Running -> Stopping -> ReleasingLock -> Reporting
 //! ```
 //!
-//! Phases that an attempt does not need are left out. An attempt whose lease is lost leaves the
-//! node without a report. Gates are here the host's functions that may put a run off, and not
-//! write gates.
+//! An attempt skips the phases that it does not need. An attempt that loses its lease is dropped
+//! without reporting an outcome. "Gates" in identifiers here are host preconditions, not write
+//! gates.
 
 use std::sync::Arc;
 
@@ -15,104 +15,102 @@ use super::run_lock::{RunLockGuard, RunLockService};
 use crate::base::clock::NS_PER_MS;
 use crate::ledger::schedules::{AttemptEnd, Schedule};
 
-/// Time after which an operation without an answer is sent again, ns.
+/// Retry interval for an unacknowledged operation, ns.
 pub(super) const RESEND_NS: u64 = 300 * NS_PER_MS;
-/// Longest time that the host may take to answer, ns.
+/// Timeout for host callbacks, ns.
 pub(super) const GATE_LIMIT_NS: u64 = 5_000 * NS_PER_MS;
-/// Time for which a run waits after a gate has held it back, ms.
+/// Retry delay after a failed precondition, ms.
 pub(super) const POSTPONE_MS: u32 = 5_000;
 
-/// End of an attempt, as it is reported to the ledger.
+/// Outcome of an attempt, as reported to the ledger.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RunEnd {
     pub(super) end: AttemptEnd,
     pub(super) message: String,
 }
 
-/// Phase of an attempt on this node.
 #[derive(Default)]
 pub(super) enum RunPhase {
-    /// The ledger has not acknowledged the first renewal. Only an attempt that it confirms is
-    /// begun.
+    /// Waiting for the ledger to acknowledge the first renewal. No host code runs before that.
     Confirming,
-    /// The host's gates are being asked whether the run may begin.
+    /// Waiting for the host's preconditions.
     AskingGates {
-        /// Time of the question, BOOTTIME ns.
+        /// When the check started, BOOTTIME ns.
         since_ns: u64,
     },
-    /// The lock service is being asked for the run's lock.
+    /// Waiting for the lock service to grant the run lock.
     TakingLock,
-    /// The tasks run. An attempt that is told to stop before its tasks began passes here too, on
-    /// its way to [`RunPhase::Stopping`].
+    /// Tasks are executing. An attempt that is stopped before any task starts also passes through
+    /// this phase on its way to [`RunPhase::Stopping`].
     Running { lock: Option<RunLockGuard> },
-    /// The handlers have been told to stop.
+    /// The handlers have been signaled to stop.
     Stopping {
         lock: Option<RunLockGuard>,
-        /// Start of the grace time, BOOTTIME ns.
+        /// Start of the grace period, BOOTTIME ns.
         since_ns: u64,
     },
-    /// The attempt has ended, and its lock is being given back.
+    /// The attempt has finished, and its run lock is being released.
     ReleasingLock { end: RunEnd },
-    /// The end is being recorded in the ledger.
+    /// The outcome is being written to the ledger.
     Reporting {
         end: RunEnd,
-        /// Time at which the end was last sent, BOOTTIME ns.
+        /// When the outcome was last sent, BOOTTIME ns.
         sent_ns: Option<u64>,
     },
-    /// The attempt is over on this node.
+    /// Terminal state.
     #[default]
     Over,
 }
 
-/// Answer to a call about an attempt's gates or its lock.
+/// Result of a precondition check or a run lock call.
 pub(super) enum HostAnswer {
-    /// No gate holds the run back.
+    /// All preconditions passed.
     GatesOpen,
     LockTaken(RunLockGuard),
     LockReleased,
-    /// The attempt ends before it has begun.
+    /// The attempt finishes with this outcome without running any task.
     Refused(RunEnd),
 }
 
 /// Progress of an attempt's tasks.
 pub(super) enum RunProgress {
-    /// No task runs, and none will start.
+    /// No task is running, and none will start.
     Over(RunEnd),
     Unfinished {
         /// Tasks that can start now.
         ready: Vec<usize>,
-        /// Time until a limit or a pause of a task ends, ns.
+        /// Time until the next time limit or retry backoff expires, ns.
         next_ns: u64,
     },
 }
 
-/// Facts that decide about the next phase of an attempt.
+/// Inputs to a state transition.
 pub(super) struct RunFacts<'a> {
     pub(super) run: u64,
     pub(super) schedule: &'a Schedule,
-    /// Present time, BOOTTIME ns.
+    /// Current time, BOOTTIME ns.
     pub(super) now_ns: u64,
     pub(super) stop: Stop,
-    /// Remaining time of the lease in the holder's own view, ns.
+    /// The holder's conservative estimate of the remaining lease time, ns.
     pub(super) lease_left_ns: u64,
     /// Set once the ledger has acknowledged the first renewal.
     pub(super) confirmed: bool,
-    /// Time until the first renewal has to be sent, or sent again, ns.
+    /// Time until the first renewal must be sent or resent, ns.
     pub(super) renewal_due_ns: u64,
-    /// Set if the host has gates.
+    /// Whether the host has registered preconditions.
     pub(super) gated: bool,
-    /// Lock service for runs, if there is one.
+    /// Lock service for run locks, if configured.
     pub(super) locks: Option<&'a Arc<RunLockService>>,
     pub(super) answer: Option<HostAnswer>,
-    /// Progress of the tasks. Only the phases in which tasks run depend on it.
+    /// Task progress. Used only in the phases that run tasks.
     pub(super) progress: RunProgress,
 }
 
-/// Action that follows from a transition. It is carried out with no lock held.
+/// Side effect of a transition. The caller executes it with no mutex held.
 pub(super) enum RunAction {
-    /// Look at the attempt again at once, in its new phase.
+    /// Run the next transition immediately.
     LookAgain,
-    /// Look at the attempt again after this time, ns, or when the thread is woken.
+    /// Run the next transition after this many ns, or when the thread is woken.
     Wait(u64),
     /// Send the first renewal.
     Confirm,
@@ -121,33 +119,33 @@ pub(super) enum RunAction {
     ReleaseLock(RunLockGuard),
     StartTasks {
         tasks: Vec<usize>,
-        /// Time until the attempt needs another look, ns.
+        /// Time until the next transition is due, ns.
         next_ns: u64,
     },
-    /// Send the end to the ledger.
+    /// Send the outcome to the ledger.
     Report {
         end: RunEnd,
-        /// Set if the end was sent before, and has no answer yet.
+        /// Whether this is a retransmission.
         again: bool,
     },
-    /// Remove an attempt that was not begun. It is taken up again if the ledger still lists it.
+    /// Remove an attempt that never started. It is adopted again if the ledger still lists it.
     Discard,
-    /// Remove the attempt, and never begin it again.
+    /// Remove the attempt and never start it again.
     Forget,
 }
 
 impl RunPhase {
-    /// Returns whether handlers can be running.
+    /// Returns whether handlers may be running.
     pub(super) fn runs_tasks(&self) -> bool {
         matches!(self, RunPhase::Running { .. } | RunPhase::Stopping { .. })
     }
 
-    /// Returns whether the attempt has ended. It no longer holds the run then.
+    /// Returns whether the attempt has finished and no longer owns the run.
     pub(super) fn has_ended(&self) -> bool {
         matches!(self, RunPhase::ReleasingLock { .. } | RunPhase::Reporting { .. } | RunPhase::Over)
     }
 
-    /// Returns the lock of a run whose tasks run.
+    /// Returns the run lock, if tasks are running under one.
     pub(super) fn lock_mut(&mut self) -> Option<&mut RunLockGuard> {
         match self {
             RunPhase::Running { lock } | RunPhase::Stopping { lock, .. } => lock.as_mut(),
@@ -155,8 +153,8 @@ impl RunPhase {
         }
     }
 
-    /// Returns the next phase, and the action that leads on from there. A lock that comes with an
-    /// answer after the end is dropped, which gives it back.
+    /// Returns the next phase and the action to execute. A lock granted after the attempt has
+    /// finished is dropped, which releases it.
     pub(super) fn next(self, mut facts: RunFacts<'_>) -> (RunPhase, RunAction) {
         let (now_ns, stop, answer) = (facts.now_ns, facts.stop, facts.answer.take());
         match self {
@@ -204,7 +202,7 @@ impl RunPhase {
                 }
             },
             RunPhase::Stopping { lock, since_ns } => stopping(lock, since_ns, facts),
-            // The end is reported even if the lock could not be given back: it runs out.
+            // Report the outcome even if the release failed: the lock will expire.
             RunPhase::ReleasingLock { end } if answer.is_some() => {
                 (RunPhase::Reporting { end, sent_ns: None }, RunAction::LookAgain)
             }
@@ -227,7 +225,7 @@ impl RunPhase {
     }
 }
 
-/// Returns the phase after the host's gates: the run's lock is taken, if it needs one.
+/// Transition after the preconditions pass: acquires the run lock if one is required.
 fn after_gates(facts: RunFacts<'_>) -> (RunPhase, RunAction) {
     match facts.locks {
         Some(locks) if facts.stop == Stop::No => {
@@ -237,8 +235,8 @@ fn after_gates(facts: RunFacts<'_>) -> (RunPhase, RunAction) {
     }
 }
 
-/// Returns the phase after a look at handlers that have been told to stop. The attempt ends when
-/// they have stopped, or when the grace time is over.
+/// Transition for an attempt whose handlers were signaled to stop. The attempt finishes when they
+/// have stopped or the grace period expires.
 fn stopping(
     lock: Option<RunLockGuard>,
     since_ns: u64,
@@ -250,7 +248,8 @@ fn stopping(
     let grace_ns = u64::from(facts.schedule.grace_ms) * NS_PER_MS;
     let left_ns = grace_ns.saturating_sub(facts.now_ns.saturating_sub(since_ns));
     if left_ns > 0 {
-        // Nothing else starts any more, and a handler that stops wakes the thread.
+        // No task can start now, and a handler that stops wakes the thread. Ignore a lost lease:
+        // its remaining time of 0 would cause a busy loop.
         let lease_ns = if facts.stop == Stop::Lost { u64::MAX } else { facts.lease_left_ns.max(1) };
         return (RunPhase::Stopping { lock, since_ns }, RunAction::Wait(left_ns.min(lease_ns)));
     }
@@ -265,9 +264,8 @@ fn stopping(
     ended(RunEnd { end: AttemptEnd::Stuck, message }, lock, facts.stop)
 }
 
-/// Returns the phase after the end of an attempt. The lock is given back before the end is
-/// reported. The end of a lost attempt is not reported, and its lock is dropped, which gives it
-/// back in the background.
+/// Transition for a finished attempt. The run lock is released before the outcome is reported. A
+/// lost attempt reports nothing and drops its lock, which releases it in the background.
 fn ended(end: RunEnd, lock: Option<RunLockGuard>, stop: Stop) -> (RunPhase, RunAction) {
     match lock {
         _ if stop == Stop::Lost => (RunPhase::Over, RunAction::Forget),
@@ -276,7 +274,7 @@ fn ended(end: RunEnd, lock: Option<RunLockGuard>, stop: Stop) -> (RunPhase, RunA
     }
 }
 
-/// Returns the end of an attempt whose gates have not answered in time.
+/// Returns the outcome for a precondition timeout.
 fn late_gate() -> RunEnd {
     RunEnd {
         end: AttemptEnd::Postponed { retry_ms: POSTPONE_MS },
@@ -298,7 +296,7 @@ mod tests {
 
     const S: u64 = 1_000 * NS_PER_MS;
 
-    /// Lock service that grants every lock, and reports each one that is given back.
+    /// Lock service that grants every lock and reports each release.
     struct ReportingLocks(Mutex<Sender<u64>>);
 
     impl LockService for ReportingLocks {
@@ -324,7 +322,7 @@ mod tests {
         }
     }
 
-    /// An attempt, and the facts that its next transitions are given.
+    /// Test harness: an attempt's phase and the inputs to its next transitions.
     struct Walk {
         phase: RunPhase,
         schedule: Schedule,
@@ -337,7 +335,7 @@ mod tests {
     }
 
     impl Walk {
-        /// Begins in this phase, on a node with gates and a lock service.
+        /// Starts in `phase`, with preconditions and a lock service configured.
         fn from(phase: RunPhase) -> Walk {
             let (send, released) = channel();
             let workers = crate::base::worker_pool::WorkerPool::unbounded("test");
@@ -389,7 +387,7 @@ mod tests {
             self.step(Some(answer), going(&[]))
         }
 
-        /// Returns whether the lock has been given back, which may take a thread some time.
+        /// Waits for the background release and returns whether it happened.
         fn is_released(&self) -> bool {
             self.released.recv_timeout(*crate::waiting::LIMIT) == Ok(7)
         }
@@ -436,7 +434,7 @@ mod tests {
             panic!("the end is not sent again");
         };
         assert_eq!(sent, end(AttemptEnd::Succeeded));
-        // Another attempt may have the run now.
+        // Another attempt may own the run by now.
         walk.stop = Stop::Lost;
         assert!(matches!(walk.look(), RunAction::Forget));
     }
@@ -484,7 +482,7 @@ mod tests {
         walk.stop = Stop::Cancelled;
         assert!(matches!(walk.look(), RunAction::LookAgain));
         assert!(matches!(walk.step(None, over(AttemptEnd::Cancelled)), RunAction::LookAgain));
-        // The answer no longer counts.
+        // The late precondition result is ignored.
         let RunAction::Report { end: sent, .. } = walk.answer(HostAnswer::GatesOpen) else {
             panic!("the end is not reported");
         };
@@ -521,7 +519,7 @@ mod tests {
         assert_eq!(end.message, "told to stop (timed_out), and did not within the grace");
     }
 
-    // It kept a processor busy until the handler ended.
+    // Regression test: the main thread used to spin until the handler returned.
     #[test]
     fn a_lost_run_whose_handler_goes_on_is_not_looked_at_again_at_once() {
         let mut walk = Walk::from(RunPhase::Running { lock: None });

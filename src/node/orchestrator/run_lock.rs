@@ -1,8 +1,8 @@
-//! Lock around each run, as ThemisDB's orchestrator takes it. A run that does not get its lock
-//! is skipped.
+//! Optional distributed lock around each run, compatible with ThemisDB's orchestrator. A run is
+//! skipped if another holder has its lock.
 //!
-//! A tick can run on several nodes, one after the other, where this lock is the only
-//! coordination (`lock_only`); docs/orchestrator.md shows how often.
+//! A lock prevents concurrent runs, not repeated ones. If it is the only coordination
+//! (`lock_only`), a tick can run on several nodes in turn; docs/orchestrator.md shows how often.
 
 use std::collections::{HashMap, HashSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -20,13 +20,13 @@ use crate::node::session::Session;
 use crate::orchestrator::themis;
 use crate::plug::{AcquireOutcome, Capabilities, LockService, ReportedHolder};
 
-/// Longest time that a lock service may take to answer.
+/// Timeout for lock service calls.
 const LIMIT: Duration = Duration::from_secs(5);
-/// Time for which a run waits if nobody can tell whether its lock is free, ms.
+/// Retry delay when the state of the lock cannot be determined, ms.
 const RETRY_MS: u32 = 5_000;
 
-/// Lock service for runs. It is called once at a time for each lock, and is not asked for a lock
-/// that this node holds.
+/// Wraps the lock service for run locks. Serializes calls per key, and never tries to acquire a
+/// lock that this node already holds.
 pub(super) struct RunLockService {
     service: Arc<dyn LockService>,
     caps: Capabilities,
@@ -35,10 +35,9 @@ pub(super) struct RunLockService {
     held: Mutex<HashSet<String>>,
 }
 
-/// Answer to the request for a run's lock.
 pub(super) enum RunLockOutcome {
     Held(RunLockGuard),
-    /// Held by the node of this name; `<unknown>` if the service does not name one.
+    /// Held by the named node; `<unknown>` if the service does not report the holder.
     Peer(String),
     Unknown(Error),
 }
@@ -63,13 +62,13 @@ impl RunLockService {
         lock(&self.keys).entry(key.to_owned()).or_default().clone()
     }
 
-    /// Returns the longest time for which the service grants a lock, ns.
+    /// Returns the service's maximum TTL, ns.
     fn most_ns(&self) -> u64 {
         u64::try_from(self.caps.ttl_max.as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// Takes a lock for the time `wanted`, from `now_ns` on. If the service grants less at once,
-    /// the rest is asked for while the run goes on.
+    /// Acquires a lock for the duration `wanted`, starting at `now_ns`. If that exceeds the
+    /// service's maximum TTL, `RunLockGuard::prolong` renews the lock during the run.
     pub(super) fn take(
         self: &Arc<Self>,
         key: &str,
@@ -121,21 +120,21 @@ impl RunLockService {
     }
 }
 
-/// Lock that a run holds. When dropped, it is given back in the background.
+/// A held run lock. Dropping the guard releases the lock in the background.
 pub(super) struct RunLockGuard {
     locks: Arc<RunLockService>,
     key: String,
     token: u64,
     given: bool,
-    /// Time until which the lock is wanted, BOOTTIME ns.
+    /// Time until which the lock is needed, BOOTTIME ns.
     wanted_ns: u64,
-    /// Time at which the lock was taken or last extended, BOOTTIME ns.
+    /// When the lock was acquired or last renewed, BOOTTIME ns.
     taken_ns: u64,
 }
 
 impl RunLockGuard {
-    /// Extends the lock if it is wanted for longer than the service grants at once. Does so in
-    /// the background, or here for an orchestrator without threads.
+    /// Renews the lock at half its TTL if it is needed beyond its current expiry. Renews in the
+    /// background, or inline if `manual` is set.
     pub(super) fn prolong(&mut self, now_ns: u64, manual: bool) {
         let most_ns = self.locks.most_ns();
         let ends_ns = self.taken_ns.saturating_add(most_ns);
@@ -179,6 +178,8 @@ impl Drop for RunLockGuard {
             return;
         }
         let (locks, key, token) = (self.locks.clone(), self.key.clone(), self.token);
+        // Build the new guard inside the job. If `submit` fails and drops the job, a captured guard
+        // would re-enter this destructor.
         let held =
             move || RunLockGuard { locks, key, token, given: false, wanted_ns: 0, taken_ns: 0 };
         if let Err(error) = self.locks.workers.submit(Box::new(move || held().give())) {
@@ -191,15 +192,13 @@ fn refused(end: AttemptEnd, message: String) -> HostAnswer {
     HostAnswer::Refused(RunEnd { end, message })
 }
 
-/// Returns the time for which a run's lock is taken: by ThemisDB's formula for its schedules,
-/// for others as for a window of a day.
+/// Returns the run lock TTL: ThemisDB's formula, with a 24-hour window for other schedules.
 fn ttl_of(schedule: &Schedule) -> Duration {
     Duration::from_millis(u64::try_from(themis::ttl_of(schedule)).unwrap_or(0))
 }
 
 impl OrchestratorCore {
-    /// Runs a slow call on a worker thread, and passes its result to the orchestrator's
-    /// thread.
+    /// Runs a blocking call on the thread pool and queues its result for the main thread.
     pub(super) fn aside(
         self: &Arc<Self>,
         key: (u64, u64),
@@ -228,7 +227,7 @@ impl OrchestratorCore {
         }
     }
 
-    /// Requests a run's lock.
+    /// Starts acquiring a run lock asynchronously.
     pub(super) fn take_lock(
         self: &Arc<Self>,
         key: (u64, u64),
@@ -261,7 +260,7 @@ impl OrchestratorCore {
         });
     }
 
-    /// Gives a run's lock back. The run's end is recorded after that.
+    /// Starts releasing a run lock. The run's outcome is reported after the release completes.
     pub(super) fn give_lock(self: &Arc<Self>, key: (u64, u64), held: RunLockGuard) {
         self.aside(key, move || {
             held.give();
@@ -271,8 +270,8 @@ impl OrchestratorCore {
 }
 
 impl Orchestrator {
-    /// Refuses a schedule whose runs would need their lock for longer than the service of this node
-    /// grants.
+    /// Rejects a schedule whose run lock TTL exceeds the maximum of this node's lock service,
+    /// unless the service supports renewal.
     pub(super) fn check_lock(&self, schedule: &Schedule) -> Result<()> {
         let Some(locks) = lock(&self.0.shared.locks).clone() else { return Ok(()) };
         let (ttl, most) = (ttl_of(schedule), locks.caps.ttl_max);
@@ -288,15 +287,16 @@ impl Orchestrator {
         ))
     }
 
-    /// Sets the service of the lock that is taken around each run on this node, or removes it.
-    /// Runs that go on keep their locks.
+    /// Sets or removes the service that provides a lock around each run on this node. Runs in
+    /// progress keep their locks.
     ///
-    /// Without [`super::OrchestratorOptions::lock_only`] ticks are claimed in the ledger as
-    /// always, and the lock is needed in addition: a run that does not get it is skipped, and
-    /// its tick with it.
+    /// Unless [`super::OrchestratorOptions::lock_only`] is set, ticks are still claimed in the
+    /// ledger and the lock is an additional requirement. If the lock is already held, the run is
+    /// skipped and its tick is not retried.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for capabilities that contradict each other; [`Status::Closed`].
+    /// [`Status::InvalidArgument`] if the service's capabilities are inconsistent;
+    /// [`Status::Closed`].
     pub fn set_distributed_lock(&self, service: Option<Arc<dyn LockService>>) -> Result<()> {
         self.0.shared.check()?;
         let workers = self.0.shared.session.context.workers.clone();
@@ -307,8 +307,8 @@ impl Orchestrator {
     }
 }
 
-/// Lock service made of a session's locks. They are renewed only for a run that wants its lock
-/// for longer than the longest ttl.
+/// Adapts a session's locks to `LockService`. The locks are renewed only when a run needs them for
+/// longer than the maximum TTL.
 struct SessionLockService(Session);
 
 impl Session {

@@ -1,5 +1,16 @@
-//! Runs the attempts that this node was given: starts their handlers, watches their limits,
-//! renews their leases, and records their ends.
+//! Executes the attempts assigned to this node: starts their handlers, enforces their time limits,
+//! renews their leases and reports their outcomes.
+//!
+//! # Run leases
+//!
+//! A worker must stop relying on its lease before the ledger can reassign the run. The worker does
+//! not know when the ledger granted the lease, and its replica may be stale, so it sends a renewal
+//! and waits for the acknowledgment before it runs any host code. It then renews every TTL / 3.
+//!
+//! The worker measures the lease from the time it *sent* the last acknowledged renewal, minus a
+//! margin for clock drift. The ledger measures the full TTL from that renewal's log entry, which is
+//! later, so the local lease expires first. Handlers then see `Stop::Lost`. A handler that keeps
+//! running is fenced by its stale token.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -21,31 +32,29 @@ use crate::ledger::schedules::{
 use crate::ledger::{ComponentOutcome, Outcome};
 use crate::orchestrator::dag::{DagDecision, TaskStage, advance, pause_ms, tries_again};
 
-/// Progress of one task of an attempt.
 #[derive(Default)]
 struct TaskProgress {
     tries: u32,
-    /// Time of the next try, BOOTTIME ns, after one has failed.
+    /// Earliest time of the next try after a failure, BOOTTIME ns.
     again_ns: Option<u64>,
-    /// Start of the present try, BOOTTIME ns.
+    /// Start of the current try, BOOTTIME ns.
     began_ns: u64,
     checkpoint: Vec<u8>,
 }
 
-/// State of an attempt.
 pub(super) struct AttemptState {
     attempt: Arc<RunAttempt>,
     phase: RunPhase,
     steps: Vec<TaskStage>,
     tasks: Vec<TaskProgress>,
-    /// Message of the first task that has failed.
+    /// Error message of the first failed task.
     message: String,
     closes_ms: i64,
 }
 
 impl AttemptState {
-    /// Tells the attempt to stop when a time limit, the end of a window or a failed task asks for
-    /// it. Returns the time until the next check, ns.
+    /// Signals the attempt to stop if a time limit has expired, its window has closed, or a task
+    /// has failed under `halt_on_failure`. Returns the time until the next check, ns.
     fn check_limits(&self, now: Moment, wall_ms: i64) -> u64 {
         let (attempt, definition) = (&self.attempt, &self.attempt.schedule);
         let mut next = attempt.left_ns(now);
@@ -85,7 +94,7 @@ impl AttemptState {
         self.steps[task] = TaskStage::Running;
     }
 
-    /// Returns the progress of the tasks. `limit_ns` is the time until the next limit, ns.
+    /// Advances the task DAG. `limit_ns` is the time until the next limit expires.
     fn progress(&mut self, stop: Stop, limit_ns: u64, now: Moment) -> RunProgress {
         let mut ready = match advance(&self.attempt.schedule, &mut self.steps, stop != Stop::No) {
             DagDecision::Over(ok) => return RunProgress::Over(self.end(stop, ok)),
@@ -101,11 +110,11 @@ impl AttemptState {
         RunProgress::Unfinished { ready, next_ns: limit_ns.min(pause_ns.unwrap_or(u64::MAX)) }
     }
 
-    /// Returns the end of the attempt once no task runs and none will start.
+    /// Returns the attempt's outcome once no task is running and none will start.
     fn end(&self, stop: Stop, ok: bool) -> RunEnd {
         let end = match stop {
             _ if ok => AttemptEnd::Succeeded,
-            // Another node does it instead.
+            // No task has started, so requeue the run for another node.
             Stop::Closing if self.tasks.iter().all(|task| task.tries == 0) => {
                 AttemptEnd::Postponed { retry_ms: 0 }
             }
@@ -125,7 +134,7 @@ impl AttemptState {
     }
 }
 
-/// Run given to this node, as read from the ledger.
+/// A run assigned to this node, as read from the ledger.
 pub(super) struct AssignedRun {
     run: u64,
     token: Token,
@@ -142,11 +151,11 @@ pub(super) struct AssignedRun {
 type AttemptTable = BTreeMap<(u64, u64), AttemptState>;
 
 impl OrchestratorCore {
-    /// Runs one round for all attempts. Returns the time until the next one is due, ns.
+    /// Advances all attempts. Returns the time until the next round, ns.
     pub(super) fn run_step(self: &Arc<Self>) -> u64 {
         self.find_runs();
         self.take_ends();
-        // An answer for a run that is gone is dropped, which gives its lock back.
+        // Results for attempts that no longer exist are dropped, which releases their locks.
         let mut answers: BTreeMap<(u64, u64), HostAnswer> =
             std::mem::take(&mut *lock(&self.lock_ends)).into_iter().collect();
         let now = self.now();
@@ -158,8 +167,8 @@ impl OrchestratorCore {
         next
     }
 
-    /// Reads this worker's runs from the ledger: begins new ones, and stops those that are
-    /// cancelled or lost.
+    /// Reconciles local attempts with the ledger: adopts new assignments, and stops attempts that
+    /// were cancelled or lost.
     fn find_runs(self: &Arc<Self>) {
         let session = self.session.id();
         let seen = *lock(&self.seen);
@@ -206,8 +215,8 @@ impl OrchestratorCore {
         }
     }
 
-    /// Removes an attempt that is over on this node. The ledger, or this node's copy of it, may
-    /// list the attempt for longer, so it is remembered and never begun again.
+    /// Removes a finished attempt and excludes it from adoption, because the ledger or the local
+    /// replica may still list it as assigned.
     fn forget(&self, runs: &mut AttemptTable, key: (u64, u64)) {
         runs.remove(&key);
         lock(&self.excluded_attempts).insert(key);
@@ -238,7 +247,7 @@ impl OrchestratorCore {
         }
     }
 
-    /// Takes the results that handlers have reported.
+    /// Processes the results that handlers have reported.
     fn take_ends(self: &Arc<Self>) {
         let ends = std::mem::take(&mut *lock(&self.ends));
         for (run, token, task, result) in ends {
@@ -273,6 +282,7 @@ impl OrchestratorCore {
                     }
                     let several = definition.tasks.len() > 1;
                     drop(runs);
+                    // For a single-task run, `Finish` already carries the result.
                     if several {
                         self.submit(OrchOp::TaskEnd { run, token, task: task as u16, ok });
                     }
@@ -281,8 +291,8 @@ impl OrchestratorCore {
         }
     }
 
-    /// Leads an attempt through its phases as far as it gets now. Returns the time until it needs
-    /// another look, ns.
+    /// Advances an attempt's state machine until it has to wait. Returns the time until the next
+    /// transition is due, ns.
     fn look_at(
         self: &Arc<Self>,
         key: (u64, u64),
@@ -296,7 +306,7 @@ impl OrchestratorCore {
                 RunAction::Wait(next_ns) => return next_ns,
                 RunAction::Confirm => {
                     self.confirm(&attempt, now);
-                    // A ledger in memory has answered already.
+                    // An in-memory ledger responds synchronously.
                     if !attempt.is_confirmed() {
                         return RESEND_NS;
                     }
@@ -331,8 +341,7 @@ impl OrchestratorCore {
         u64::MAX
     }
 
-    /// Moves an attempt to its next phase. Returns the action that follows; `None` if the attempt
-    /// is gone.
+    /// Runs one transition and returns its action, or `None` if the attempt no longer exists.
     fn next_action(
         &self,
         key: (u64, u64),
@@ -378,18 +387,18 @@ impl OrchestratorCore {
         let (phase, action) = std::mem::take(&mut running.phase).next(facts);
         running.phase = phase;
         if let RunAction::StartTasks { tasks, .. } = &action {
-            // Marked before another thread can look at the attempt.
+            // Mark the tasks as running under the mutex, so that no other thread starts them too.
             tasks.iter().for_each(|task| running.begin_try(*task, now));
         }
         if running.phase.has_ended() {
-            // Closed before anybody learns of the end, above all the next holder of the run's
-            // lock.
+            // Invalidate the local lease before anyone can observe the outcome, in particular the
+            // next holder of the run lock.
             attempt.close();
         }
         Some((attempt, action))
     }
 
-    /// Sends the first renewal of an attempt. Its lease counts from when the renewal was sent.
+    /// Sends an attempt's first renewal. The local lease is measured from the send time.
     fn confirm(self: &Arc<Self>, attempt: &Arc<RunAttempt>, now: Moment) {
         attempt.renewing.store(true, SeqCst);
         attempt.sent_ns.store(now.boottime_ns, SeqCst);
@@ -398,14 +407,14 @@ impl OrchestratorCore {
         let done = Box::new(move |answer: crate::base::Result<Outcome>| {
             let Some(shared) = weak.upgrade() else { return };
             match answer {
-                // The first renewal may have been sent several times. Its first answer counts.
+                // The first renewal may be sent more than once. Only the first response matters.
                 _ if attempt.is_confirmed() => {}
                 Ok(Outcome::Component(ComponentOutcome::Schedules(OrchAnswer::Renewed {
                     ..
                 }))) => {
                     if attempt.confirm(now) {
-                        // The attempt counts as started now. Only gates and locks of the host
-                        // can still delay it.
+                        // The attempt counts as started, although host preconditions and the run
+                        // lock may still delay its tasks.
                         let lag_ms = shared.present_ms().saturating_sub(attempt.tick_ms).max(0);
                         lock(&shared.figures).started(lag_ms as u64);
                     }
@@ -421,7 +430,6 @@ impl OrchestratorCore {
         self.engine().submit_op(crate::base::SessionId(0), op, done);
     }
 
-    /// Starts the handlers of these tasks.
     fn start_tasks(self: &Arc<Self>, key: (u64, u64), tasks: &[usize]) {
         let mut starts = Vec::with_capacity(tasks.len());
         if let Some(running) = lock(&self.runs).get(&key) {
@@ -470,20 +478,20 @@ impl OrchestratorCore {
         }
     }
 
-    /// Reports the end of a try to the orchestrator's thread.
+    /// Queues the result of a try for the main thread.
     pub(super) fn ended(&self, run: u64, token: Token, task: usize, result: TaskResult) {
         lock(&self.ends).push((run, token, task, result));
         self.wake.raise();
     }
 
-    /// Keeps a checkpoint that a handler has saved, for the next try of the task.
+    /// Caches a saved checkpoint for the task's next try.
     pub(super) fn keep_checkpoint(&self, run: u64, token: Token, task: usize, data: &[u8]) {
         if let Some(running) = lock(&self.runs).get_mut(&(run, token.0)) {
             running.tasks[task].checkpoint = data.to_vec();
         }
     }
 
-    /// Sends the end of an attempt to the ledger.
+    /// Sends an attempt's outcome to the ledger.
     fn report(self: &Arc<Self>, key: (u64, u64), RunEnd { end, message }: RunEnd) {
         let op = OrchOp::Finish {
             run: key.0,
@@ -495,8 +503,7 @@ impl OrchestratorCore {
         let weak = Arc::downgrade(self);
         let done = Box::new(move |answer: crate::base::Result<Outcome>| {
             let Some(shared) = weak.upgrade() else { return };
-            // Either the end is recorded, or another attempt has the run: there is nothing left
-            // to send.
+            // Any response is final: either the outcome was recorded or the token is stale.
             if let Ok(Outcome::Component(ComponentOutcome::Schedules(_))) = answer {
                 shared.forget(&mut lock(&shared.runs), key);
             }
@@ -505,8 +512,8 @@ impl OrchestratorCore {
         self.engine().submit_op(crate::base::SessionId(0), op, done);
     }
 
-    /// Sends the renewals that are due, without waiting for answers. Returns the time until the
-    /// next one is due, ns.
+    /// Sends the renewals that are due without waiting for responses. Returns the time until the
+    /// next renewal, ns.
     pub(super) fn renew_step(self: &Arc<Self>) -> u64 {
         let now = self.now();
         let attempts: Vec<Arc<RunAttempt>> = lock(&self.runs)
@@ -546,6 +553,7 @@ impl OrchestratorCore {
                         cancel,
                         ..
                     }))) => {
+                        // `now` precedes the send, so a slow response cannot overextend the lease.
                         own.renewed(now);
                         if cancel {
                             own.tell(Stop::Cancelled);
@@ -580,7 +588,7 @@ impl OrchestratorCore {
 }
 
 thread_local! {
-    /// Address of the orchestrator whose handler this thread runs; 0 for none.
+    /// Address of the orchestrator whose blocking handler is running on this thread; 0 for none.
     static INSIDE: Cell<usize> = const { Cell::new(0) };
 }
 
@@ -591,7 +599,7 @@ fn within<R>(orchestrator: usize, handler: impl FnOnce() -> R) -> R {
     result
 }
 
-/// Returns whether this thread runs a handler of the orchestrator.
+/// Returns whether this thread is inside one of the orchestrator's blocking handlers.
 pub(super) fn is_inside(orchestrator: &Arc<OrchestratorCore>) -> bool {
     INSIDE.get() == Arc::as_ptr(orchestrator) as usize
 }

@@ -1,5 +1,5 @@
-//! The operations of ThemisDB's maintenance orchestrator, on top of this library's: its
-//! schedules and jobs as JSON, and its rules.
+//! Compatibility API for ThemisDB's maintenance orchestrator: schedules and jobs in its JSON
+//! format, with its validation rules.
 
 use std::collections::HashMap;
 
@@ -15,17 +15,16 @@ use crate::orchestrator::themis::{self, ThemisSchedule};
 
 /// The interval of `max_schedule_changes_per_interval`, ms.
 const INTERVAL_MS: u64 = 60_000;
-/// Most schedules, runs or history lines that are read for one list.
+/// Maximum number of schedules, runs or history records read per list.
 const LIST_MAX: u32 = 100_000;
 
-/// Number of changes of each schedule, by id, with the start of the interval in which they are
-/// counted (local clock, ms).
+/// Fixed-window rate limiter: maps a schedule ID to (window start in local ms, change count).
 #[derive(Default)]
 pub(super) struct ChangeRateLimiter(HashMap<String, (u64, u64)>);
 
 impl ChangeRateLimiter {
-    /// Counts a change of a schedule, and fails if it is one more than `most` in an interval; 0
-    /// allows any number.
+    /// Counts a change to a schedule. Fails if the current window already has `most` changes; 0
+    /// means no limit.
     fn count(&mut self, id: &str, most: u64, now_ms: u64) -> Result<()> {
         self.0.retain(|_, (since, _)| now_ms.saturating_sub(*since) < INTERVAL_MS);
         let (_, count) = self.0.entry(id.to_owned()).or_insert((now_ms, 0));
@@ -48,23 +47,23 @@ impl Orchestrator {
         lock(&shared.churn).count(id, themis::changes_allowed(allowed).into(), shared.local_ms())
     }
 
-    /// Writes a schedule given in ThemisDB's JSON form; [`themis`] says how its fields are
-    /// translated. `expected` as in [`Orchestrator::put`].
+    /// Writes a schedule in ThemisDB's JSON format. See [`themis`] for the field mapping and
+    /// [`Orchestrator::put`] for `expected`.
     ///
     /// # Errors
-    /// As [`Orchestrator::put_json`]; [`Status::Limit`] for more changes on this node within a
-    /// minute than the schedule allows.
+    /// As [`Orchestrator::put_json`]; [`Status::Limit`] if the schedule's limit on changes per
+    /// minute is exceeded on this node.
     pub fn put_themis(&self, text: &str, expected: Option<u64>) -> Result<u64> {
         let schedule = themis::from_json(&json::parse_object("schedule", text)?)?;
         self.count_change(&schedule.id, &schedule)?;
         self.put(&schedule, expected)
     }
 
-    /// Replaces the schedule `id`, given in ThemisDB's JSON form; returns its revision. The id
-    /// and the creator stay, whatever the new form says.
+    /// Replaces schedule `id` with a definition in ThemisDB's JSON format and returns its revision.
+    /// The ID and creator are preserved, even if `text` specifies different values.
     ///
     /// # Errors
-    /// As [`Orchestrator::put_themis`]; [`Status::InvalidArgument`] when there is none.
+    /// As [`Orchestrator::put_themis`]; [`Status::InvalidArgument`] if the schedule does not exist.
     pub fn replace_themis(&self, id: &str, text: &str) -> Result<u64> {
         let ScheduleInfo { definition: old, revision, .. } = self.schedule(id)?;
         let new = themis::replaced(&old, &json::parse_object("schedule", text)?)?;
@@ -72,11 +71,10 @@ impl Orchestrator {
         self.put(&new, Some(revision))
     }
 
-    /// Changes some fields of a schedule, given in ThemisDB's JSON form; returns its revision.
+    /// Applies a partial update in ThemisDB's JSON format and returns the schedule's revision.
     ///
     /// # Errors
-    /// As [`Orchestrator::replace_themis`]; [`Status::Fenced`] when somebody else writes at the
-    /// same time.
+    /// As [`Orchestrator::replace_themis`]; [`Status::Fenced`] on a concurrent write.
     pub fn patch_themis(&self, id: &str, patch: &str) -> Result<u64> {
         let patch = json::parse_object("patch", patch)?;
         let ScheduleInfo { definition: schedule, revision, .. } = self.schedule(id)?;
@@ -85,7 +83,7 @@ impl Orchestrator {
         self.put(&new, Some(revision))
     }
 
-    /// Converts a schedule to ThemisDB's form.
+    /// Converts a schedule to ThemisDB's format.
     pub(super) fn export_themis(&self, info: &ScheduleInfo) -> Result<ThemisSchedule> {
         let next = Calendar::new(&info.definition)?.next(self.0.shared.present_ms());
         Ok(ThemisSchedule::export(info, next))

@@ -1,4 +1,4 @@
-//! The host's calls of an orchestrator: handlers, schedules, runs, budgets and status.
+//! The orchestrator's public API for handlers, schedules, runs and budgets.
 
 use crate::base::sync::lock;
 use crate::engine::LedgerReader;
@@ -13,28 +13,28 @@ use crate::ledger::schedules::{
 use crate::orchestrator::calendar::Calendar;
 use crate::orchestrator::{read, themis};
 
-/// Most fire times in one answer.
+/// Maximum number of fire times per response.
 const LIST_MAX: usize = 100_000;
 
-/// Options of a run that is requested outside of the calendar.
+/// Options for a manually triggered run.
 #[derive(Clone, Debug, Default, serde::Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RunNow {
-    /// The target; empty for a singleton.
+    /// Node or shard name; empty for a singleton.
     pub target: String,
-    /// Idempotency key: all requests with one key are one run; empty for none.
+    /// Idempotency key: requests with the same key and target create one run. Empty for none.
     pub key: String,
-    /// Ignores the schedule's windows. Blackouts, pauses, overlap, budgets and locks still
-    /// count.
+    /// Ignores the schedule's windows. Blackouts, pauses, overlap limits, budgets and locks still
+    /// apply.
     pub force: bool,
-    /// The tick that the run stands for, UTC ms; `None` for now.
+    /// Nominal time of the run, UTC ms; `None` for now.
     pub tick_ms: Option<i64>,
-    /// Parameters that replace the schedule's.
+    /// Overrides the schedule's parameters, if set.
     pub params: Option<String>,
 }
 
 impl OrchestratorCore {
-    /// Returns the named weaker modes that are on.
+    /// Describes the unsafe options that are enabled.
     pub(super) fn weaker_modes(&self) -> Vec<String> {
         let mut modes = Vec::new();
         if self.options.lock_only {
@@ -65,23 +65,22 @@ impl Orchestrator {
         Error::invalid("schedule", format_args!("there is none called {id:?}{hint}"))
     }
 
-    /// Poisons the orchestrator's node, for an interface to another language that has caught a
-    /// panic.
+    /// Poisons the orchestrator's node. Language bindings call this after catching a panic.
     pub fn poison_node(&self, why: &str) {
         self.0.shared.session.poison_node(why);
     }
 
-    /// Name of the session under which the orchestrator works.
+    /// Returns the name of the orchestrator's session.
     pub fn node(&self) -> &str {
         self.0.shared.session.name()
     }
 
-    /// Sets the handler for a kind of task, in place of an earlier one. Tasks that are running
-    /// keep theirs.
+    /// Registers the handler for a task kind, replacing any previous handler. Running tasks are
+    /// unaffected.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for the name; [`Status::Misuse`] at a client, which runs
-    /// nothing.
+    /// [`Status::InvalidArgument`] if `kind` is not a valid name; [`Status::Misuse`] on a client,
+    /// which cannot run tasks.
     pub fn register(&self, kind: &str, handler: Handler) -> Result<()> {
         let shared = self.shared()?;
         if !shared.works {
@@ -99,18 +98,20 @@ impl Orchestrator {
         Ok(())
     }
 
-    /// Kinds of tasks that have a handler here.
+    /// Returns the task kinds that have a handler on this node.
     pub fn handlers(&self) -> Vec<String> {
         lock(&self.0.shared.handlers).keys().cloned().collect()
     }
 
-    /// Writes a schedule and returns its revision. Writing an equal definition keeps the present
-    /// revision. `expected` is the revision to replace: `Some(0)` if there must be none, `None`
-    /// for any.
+    /// Creates or replaces a schedule and returns its revision. Writing an identical definition
+    /// keeps the current revision.
+    ///
+    /// `expected` makes the write conditional on the current revision. `Some(0)` requires that the
+    /// schedule does not exist, and `None` writes unconditionally.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] naming the field; [`Status::Fenced`] with the present revision
-    /// when `expected` is not it.
+    /// [`Status::InvalidArgument`], naming the field; [`Status::Fenced`], with the current
+    /// revision, if `expected` does not match.
     pub fn put(&self, schedule: &Schedule, expected: Option<u64>) -> Result<u64> {
         self.shared()?;
         schedule.check()?;
@@ -121,8 +122,8 @@ impl Orchestrator {
         Ok(revision)
     }
 
-    /// Logs a warning if no worker can do a task of this schedule so far: its author may have
-    /// mistyped the kind.
+    /// Logs a warning if no registered worker can execute the schedule, for example because a task
+    /// kind is misspelled.
     fn warn_of_unknown_tasks(&self, schedule: &Schedule) {
         let (own, wanted) = (self.handlers(), schedule.clone());
         if schedule.tasks.iter().all(|task| own.contains(&task.kind)) {
@@ -147,18 +148,19 @@ impl Orchestrator {
         }
     }
 
-    /// As [`Orchestrator::put`], for a schedule in JSON form.
+    /// As [`Orchestrator::put`], for a schedule in JSON.
     ///
     /// # Errors
-    /// As [`Orchestrator::put`]; [`Status::InvalidArgument`] saying what is wrong with the JSON.
+    /// As [`Orchestrator::put`]; [`Status::InvalidArgument`] for malformed JSON.
     pub fn put_json(&self, text: &str, expected: Option<u64>) -> Result<u64> {
         self.put(&read::schedule(text)?, expected)
     }
 
-    /// Removes a schedule and its history. Its runs are cancelled.
+    /// Removes a schedule and its history, and cancels its runs.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] when there is none, [`Status::Fenced`] as [`Orchestrator::put`].
+    /// [`Status::InvalidArgument`] if the schedule does not exist; [`Status::Fenced`] as for
+    /// [`Orchestrator::put`].
     pub fn remove(&self, id: &str, expected: Option<u64>) -> Result<()> {
         match self.shared()?.execute(OrchOp::Remove { schedule: id.to_owned(), expected })? {
             OrchAnswer::Done => Ok(()),
@@ -167,12 +169,12 @@ impl Orchestrator {
         }
     }
 
-    /// Switches a schedule on or off. Ticks that come while it is off are not made up for.
+    /// Enables or disables a schedule. Ticks that pass while it is disabled never run.
     ///
     /// # Errors
     /// As [`Orchestrator::remove`].
     pub fn enable(&self, id: &str, enabled: bool) -> Result<()> {
-        // Repeated when somebody else writes between the read and the write.
+        // Compare-and-swap loop: retry if another writer changes the schedule after the read.
         loop {
             let ScheduleInfo { definition: mut schedule, revision, .. } = self.schedule(id)?;
             if schedule.enabled == enabled {
@@ -205,10 +207,11 @@ impl Orchestrator {
         self.shared()?.engine().ask(query)
     }
 
-    /// Requests a run now and returns its number. Works on any node.
+    /// Triggers a manual run and returns its ID. Can be called on any node.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for an unknown schedule, or a target of a schedule that has none.
+    /// [`Status::InvalidArgument`] if the schedule does not exist, or if a target is specified for
+    /// a singleton schedule.
     pub fn run_now(&self, id: &str, how: &RunNow) -> Result<u64> {
         let shared = self.shared()?;
         if !how.target.is_empty()
@@ -233,8 +236,8 @@ impl Orchestrator {
         }
     }
 
-    /// Requests a run for each tick in a range, both ends included, and returns their numbers. A
-    /// repeated call makes no run a second time while the first one is in the history.
+    /// Triggers a run for each tick in `from_ms..=to_ms` (UTC ms) and returns the run IDs.
+    /// Repeating the call does not duplicate a run that is active or still in the history.
     ///
     /// # Errors
     /// As [`Orchestrator::run_now`]; [`Status::InvalidArgument`] for more than 10 000 ticks.
@@ -258,10 +261,11 @@ impl Orchestrator {
         ticks.into_iter().map(|tick| self.run_now(id, &how(tick))).collect()
     }
 
-    /// Asks a run to stop. Works on any node. A run that still waits for a worker ends at once.
+    /// Requests cancellation of a run. Can be called on any node. A run that is waiting for a
+    /// worker is cancelled immediately.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] when no run of this number is going on.
+    /// [`Status::InvalidArgument`] if no active run has this ID.
     pub fn cancel(&self, run: u64, reason: &str) -> Result<()> {
         let shared = self.shared()?;
         match shared.execute(OrchOp::Cancel {
@@ -278,11 +282,11 @@ impl Orchestrator {
         }
     }
 
-    /// Pauses a schedule, or all with `None`, until `until_ms` (UTC ms; `i64::MAX` for no end).
-    /// No run is started meanwhile; those under way go on.
+    /// Pauses a schedule, or all schedules if `id` is `None`, until `until_ms` (UTC ms; `i64::MAX`
+    /// for indefinitely). No run starts during the pause. Runs in progress continue.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] when there is no such schedule.
+    /// [`Status::InvalidArgument`] if the schedule does not exist.
     pub fn pause(&self, id: Option<&str>, note: &str, until_ms: i64) -> Result<()> {
         self.done(
             OrchOp::Pause { schedule: id.map(str::to_owned), note: schedules::cut(note), until_ms },
@@ -290,7 +294,7 @@ impl Orchestrator {
         )
     }
 
-    /// Ends a pause. The schedule's misfire policy applies to the ticks that were missed.
+    /// Lifts a pause. The schedule's misfire policy applies to the ticks missed during the pause.
     ///
     /// # Errors
     /// As [`Orchestrator::pause`].
@@ -298,13 +302,14 @@ impl Orchestrator {
         self.done(OrchOp::Unpause { schedule: id.map(str::to_owned) }, id)
     }
 
-    /// Forgets that future ticks of a schedule, or of all with `None`, were judged too early, by
-    /// a clock that was ahead. They are then started when their time comes. Those that were
-    /// already started run a second time. Use it for a schedule that would otherwise rest until
-    /// then.
+    /// Rewinds the future watermarks of a schedule, or of all schedules if `id` is `None`.
+    ///
+    /// Use this when a clock that ran ahead has started or skipped future ticks, which leaves the
+    /// schedule idle until real time catches up. After the reset, these ticks run at their
+    /// scheduled times. Ticks that were already started run a second time.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] when there is no such schedule.
+    /// [`Status::InvalidArgument`] if the schedule does not exist.
     pub fn reset(&self, id: Option<&str>) -> Result<()> {
         self.done(OrchOp::Reset { schedule: id.map(str::to_owned) }, id)
     }
@@ -312,7 +317,7 @@ impl Orchestrator {
     /// Sets the limit of a budget, which is a cluster-wide semaphore; 0 removes the budget.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for the name.
+    /// [`Status::InvalidArgument`] if the name is invalid.
     pub fn set_budget(&self, name: &str, limit: u32) -> Result<()> {
         self.done(OrchOp::Budget { name: name.to_owned(), limit }, None)
     }
@@ -325,11 +330,10 @@ impl Orchestrator {
         }
     }
 
-    /// Returns the next fire times of a schedule after `after_ms` (`None` for now), UTC ms, at
-    /// most `count`.
+    /// Returns up to `count` fire times of a schedule after `after_ms` (`None` for now), UTC ms.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] when there is none.
+    /// [`Status::InvalidArgument`] if the schedule does not exist.
     pub fn next_fires(&self, id: &str, after_ms: Option<i64>, count: usize) -> Result<Vec<i64>> {
         let shared = self.shared()?;
         let calendar = Calendar::new(&self.schedule(id)?.definition)?;
@@ -342,8 +346,8 @@ impl Orchestrator {
         Ok(fires)
     }
 
-    /// Returns a warning for each of ThemisDB's schedules whose lock may end before its runs do.
-    /// A client has no copy of the ledger, and returns none.
+    /// Returns a warning for each ThemisDB schedule whose run lock may expire mid-run. Always empty
+    /// on a client, which has no ledger replica.
     pub(super) fn short_locks(&self) -> Vec<String> {
         let look = |state: &OrchestratorState, _| {
             state.changed_since(0).0.filter_map(themis::short_lock).collect()
@@ -351,8 +355,7 @@ impl Orchestrator {
         self.0.shared.engine().orch(look).unwrap_or_default()
     }
 
-    /// Returns the digest of the journal: of everything that was started and that has ended, in
-    /// order.
+    /// Returns the journal digest: an order-sensitive hash of all run starts and outcomes.
     ///
     /// # Errors
     /// The errors common to all calls.

@@ -1,5 +1,5 @@
-//! Compares the calendar with test vectors from Python's zoneinfo, and its windows with a check
-//! of every minute.
+//! Checks ticks against test vectors from Python's zoneinfo, and windows against a brute-force
+//! minute-by-minute model.
 
 use std::collections::BTreeSet;
 
@@ -129,8 +129,7 @@ fn window() -> impl Strategy<Value = TimeWindow> {
     })
 }
 
-/// Returns every civil minute of the window in the days around `start`, counted from each of its
-/// openings.
+/// Enumerates every local minute that the window covers in the days around `start`.
 fn minutes(window: &TimeWindow, start: i64) -> BTreeSet<DateTime> {
     let first = Timestamp::from_second(start)
         .unwrap()
@@ -168,7 +167,7 @@ proptest! {
         let schedule = Schedule { windows: windows.clone(), blackouts: blackouts.clone(), zone: name.to_owned(), ..Schedule::default() };
         let calendar = Calendar::new(&schedule).unwrap();
         let zone = super::zone(name).unwrap();
-        // Half of the cases begin on a day on which clocks change.
+        // Half of the cases start near a DST transition.
         let changes = [1_774_742_400, 1_792_886_400, 1_772_928_000, 1_793_491_200, 1_775_347_200, 1_791_072_000];
         let start = if day % 2 == 0 { changes[(day as usize / 2) % changes.len()] - 43_200 } else { 1_767_225_600 + day * 86_400 };
         let wide: Vec<_> = windows.iter().map(|w| minutes(w, start)).collect();
@@ -204,8 +203,8 @@ fn what_runs_every_hour_knows_no_change_of_the_clocks() {
         })
         .unwrap()
     };
-    // From 2026-10-24T22:00Z to 2026-10-25T04:00Z the clocks go back at 01:00Z. The second start
-    // is in March, when they go forward.
+    // The first range, 2026-10-24T22:00Z to 2026-10-25T04:00Z, contains the DST fold at 01:00Z. The
+    // second contains the DST gap in March.
     for start in [1_792_879_200_000i64, 1_774_731_600_000] {
         for (cron, minutes) in
             [("*/15 * * * *", 15), ("30 * * * *", 60), ("@hourly", 60), ("0 30 * * * *", 60)]
@@ -218,7 +217,7 @@ fn what_runs_every_hour_knows_no_change_of_the_clocks() {
             }
         }
     }
-    // A fixed hour comes once a day, also on days when that hour exists twice or not at all.
+    // A fixed hour fires once a day, even when that hour occurs twice or does not exist.
     for start in [1_792_879_200_000, 1_774_731_600_000] {
         let calendar = berlin("30 2 * * *");
         let first = calendar.next(start).unwrap();

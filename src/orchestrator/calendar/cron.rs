@@ -1,8 +1,7 @@
-//! Cron expressions in a time zone.
+//! Time-zone-aware cron expressions.
 //!
-//! Time is divided into spans in which the zone's offset from UTC is constant. Within a span
-//! every civil time that the croner library matches is a tick. At the ends of a span the gap and
-//! fold policies decide.
+//! The timeline is split into spans with a constant UTC offset. Within a span, every local time
+//! that `croner` matches is a tick. At span boundaries, the gap and fold policies apply.
 
 use croner::parser::{CronParser, Seconds, Year};
 use jiff::Timestamp;
@@ -12,7 +11,7 @@ use jiff::tz::{Offset, TimeZone};
 use crate::base::{Error, Result};
 use crate::ledger::schedules::{FoldPolicy, GapPolicy};
 
-/// Most spans that a search looks at: 40 years with two changes of the clocks each.
+/// Maximum number of spans to search: 40 years at two DST transitions per year.
 const STRETCHES_MAX: usize = 80;
 
 #[derive(Debug)]
@@ -23,14 +22,13 @@ pub(super) struct ZonedCron {
     fold: FoldPolicy,
 }
 
-/// A span of time with a constant offset from UTC, in seconds. `from` belongs to the span, `to`
-/// does not.
+/// A half-open interval `from..to` with a constant UTC offset. All fields are in seconds.
 #[derive(Clone, Copy, Debug)]
 struct OffsetSpan {
     from: i64,
     to: i64,
     offset: i64,
-    /// Offsets before and after the span. They are the same as `offset` at the ends of time.
+    /// Offsets of the previous and next spans; equal to `offset` if there is no such span.
     before: i64,
     after: i64,
 }
@@ -51,18 +49,17 @@ fn fields(expression: &str) -> Vec<&str> {
     fields[first..].to_vec()
 }
 
-/// Returns whether an expression runs every hour, and not at fixed hours of the day. Changes of
-/// the clocks do not affect such an expression.
+/// Returns whether the hour field is a wildcard rather than a list of fixed hours. By default, such
+/// an expression keeps its interval across DST transitions.
 fn is_hourly(expression: &str) -> bool {
     expression.trim().eq_ignore_ascii_case("@hourly")
         || fields(expression).get(1).is_some_and(|hours| hours.starts_with('*'))
 }
 
-/// Refuses a step that is larger than its field: `*/90` would run once an hour, not every 90
-/// minutes.
+/// Rejects a step that exceeds its field's range: `*/90` would fire hourly, not every 90 minutes.
 ///
 /// # Errors
-/// [`crate::base::Status::InvalidArgument`] with the step and what to write instead.
+/// [`crate::base::Status::InvalidArgument`], naming the step and suggesting an alternative.
 pub(super) fn check_steps(expression: &str) -> Result<()> {
     let sizes = [
         ("minutes", 60),
@@ -130,19 +127,19 @@ impl ZonedCron {
             told => told,
         };
         let cron = ZonedCron { pattern, zone, gap, fold };
-        // A date such as 30 February never comes.
+        // Reject expressions that never match, such as 30 February.
         if cron.civil_from(0).is_none() {
             return Err(Error::invalid("cron", format_args!("{expression:?} never comes")));
         }
         Ok(cron)
     }
 
-    /// Returns the first matching civil time at or after `from`, in seconds as if it were UTC.
+    /// Returns the first matching local time at or after `from`, in seconds as if it were UTC.
     fn civil_from(&self, from: i64) -> Option<i64> {
         self.pattern.find_next_occurrence(&civil(from)?, true).ok().and_then(seconds)
     }
 
-    /// Returns the last matching civil time at or before `to`, in seconds as if it were UTC.
+    /// Returns the last matching local time at or before `to`, in seconds as if it were UTC.
     fn civil_to(&self, to: i64) -> Option<i64> {
         self.pattern.find_previous_occurrence(&civil(to)?, true).ok().and_then(seconds)
     }
@@ -167,8 +164,8 @@ impl ZonedCron {
         })
     }
 
-    /// Returns the first civil time of a span that can be a tick, and the end, which is
-    /// excluded.
+    /// Returns the half-open range of local times that can be ticks in a span. Excludes repeated
+    /// local times that the fold policy assigns to the adjacent span.
     fn civil_range(&self, s: &OffsetSpan) -> (i64, i64) {
         let first = if s.offset < s.before && self.fold == FoldPolicy::First {
             s.from + s.before
@@ -183,8 +180,8 @@ impl ZonedCron {
         (first, end)
     }
 
-    /// Returns whether a match fell into the gap before this span and moves to the span's
-    /// beginning.
+    /// Returns whether a match falls into the DST gap before this span and is shifted to the span's
+    /// start.
     fn shifted(&self, s: &OffsetSpan) -> bool {
         let gap = (s.from.saturating_add(s.before), s.from.saturating_add(s.offset));
         self.gap == GapPolicy::Shift

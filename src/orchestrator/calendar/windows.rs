@@ -1,4 +1,4 @@
-//! Windows and blackouts: parts of the civil day, to the minute.
+//! Windows and blackouts: ranges of local time, with one-minute resolution.
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -7,7 +7,7 @@ use crate::ledger::schedules::{Schedule, Throttle, TimeWindow, WindowStatus};
 
 const MINUTE: i64 = 60;
 const DAY: i64 = 86_400;
-/// Number of days that a search looks ahead: a week, and room for changes of the clocks.
+/// Search horizon in days: one week plus a margin for DST transitions.
 const AHEAD: i64 = 9;
 
 #[derive(Debug)]
@@ -24,7 +24,7 @@ enum WindowKind {
     Blackout,
 }
 
-/// Returns whether a civil time, in seconds, lies within the window.
+/// Returns whether a local time, in seconds, is within the window.
 fn contains(window: &TimeWindow, civil: i64) -> bool {
     let (day, minute) = (civil.div_euclid(DAY), civil.rem_euclid(DAY) / MINUTE);
     // 1 January 1970 was a Thursday.
@@ -71,8 +71,8 @@ impl ScheduleWindows {
         }
     }
 
-    /// Returns the first instant after `at` at which the kind changes: an edge of a window, or a
-    /// change of the clocks.
+    /// Returns the first time after `at` at which the status changes. The only candidates are
+    /// window boundaries and DST transitions.
     fn next_change(&self, at: i64, kind: WindowKind) -> Option<i64> {
         let mut offsets = vec![self.offset(at)];
         let mut candidates = Vec::new();
