@@ -1,7 +1,7 @@
-//! Admission of operations to a log.
+//! Validation of operations before they are appended to the log.
 //!
-//! Every field has a bound in bytes, and every entry is decoded again before it is written. So
-//! every entry of a log can be applied, put into a snapshot and read back.
+//! Every field has a size limit, and every entry is test-decoded before it is written. This
+//! guarantees that any logged entry can be applied, included in a snapshot and restored.
 
 use crate::base::codec::{self, EnvelopeKind};
 use crate::base::ids::NODE_ID_MAX;
@@ -10,7 +10,7 @@ use crate::base::{Error, FeatureLevel, Key, Result, Status};
 use super::bounds::{ENTRY_MAX, KEYS_MAX, METADATA_MAX, OPERATION_MAX, bytes, count};
 use super::command::{LogEntry, Op, Request, Spec, WHY_MAX};
 
-/// Metadata that make an [`Op::Annotate`] an operation of the latest level, in unit tests only.
+/// Test-only metadata that makes an [`Op::Annotate`] require the latest feature level.
 #[cfg(test)]
 pub(crate) const LATEST: &[u8] = b"an operation that only the latest release has";
 
@@ -23,10 +23,11 @@ fn spec(spec: &Spec) -> Result<()> {
 }
 
 impl Request {
-    /// Returns whether a second application leaves the same state and gives the same answer.
+    /// Returns whether the request is idempotent: applying it twice gives the same state and the
+    /// same outcome.
     pub fn may_repeat(&self) -> bool {
-        // A second release has no effect, but it answers that there was nothing to release. That
-        // answer is wrong for a retry, so releases are not in this list.
+        // Sequenced requests are deduplicated by their session. An unsequenced release is not
+        // idempotent: the retry changes nothing, but wrongly reports that the lock was not held.
         self.seq != 0
             || match &self.op {
                 Op::OpenSession { .. }
@@ -41,8 +42,8 @@ impl Request {
 }
 
 impl Op {
-    /// Returns whether the operation makes the state grow. Such operations are refused while
-    /// disk space is short.
+    /// Returns whether the operation grows the state. Such operations are rejected while disk
+    /// space is low.
     pub fn is_new_work(&self) -> bool {
         match self {
             Op::OpenSession { .. } | Op::Acquire { .. } | Op::AcquireAll { .. } => true,
@@ -51,8 +52,8 @@ impl Op {
         }
     }
 
-    /// Returns the level of the release that added the operation. An operation that is added here
-    /// after the first release gets a line of its own.
+    /// Returns the feature level that introduced the operation. Every operation added after the
+    /// first release needs its own match arm here.
     pub fn since(&self) -> FeatureLevel {
         match self {
             #[cfg(test)]
@@ -64,15 +65,15 @@ impl Op {
 }
 
 impl Request {
-    /// Returns the number of bytes that the request takes in a log.
+    /// Returns the encoded size of the request, in bytes.
     pub fn weight(&self) -> usize {
         codec::length(self)
     }
 
-    /// Checks that every field is within its bound, whatever the state.
+    /// Checks the size limit of every field. The check does not depend on the ledger's state.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] with the name of the field and its bound.
+    /// [`Status::InvalidArgument`], naming the field and its limit.
     pub fn check(&self) -> Result<()> {
         match &self.op {
             Op::OpenSession { name, .. } | Op::TakeOver { name, .. } => {
@@ -85,7 +86,7 @@ impl Request {
             Op::Annotate { metadata, .. } => bytes("metadata", metadata, METADATA_MAX),
             Op::HandOver { to, .. } => bytes("to", to, NODE_ID_MAX),
             Op::Component(op) => op.check(),
-            // Keys have a bound of their own, see `Key::new`.
+            // `Key::new` already limits the key length.
             Op::Release { .. }
             | Op::Renew { .. }
             | Op::ForceRelease { .. }
@@ -96,11 +97,10 @@ impl Request {
         }
     }
 
-    /// Checks every field as [`Request::check`] does, and the length of the whole request.
-    /// Returns that length, in bytes.
+    /// Runs [`Request::check`], then checks the total encoded size. Returns that size, in bytes.
     ///
     /// # Errors
-    /// As [`Request::check`].
+    /// Same as [`Request::check`].
     pub fn admit(&self) -> Result<usize> {
         self.check()?;
         let weight = self.weight();
@@ -115,11 +115,11 @@ impl Request {
 }
 
 impl LogEntry {
-    /// Appends the entry to `out` in its form in a log. Leaves `out` unchanged after an error.
+    /// Encodes the entry in the log format and appends it to `out`. On error, `out` is unchanged.
     ///
     /// # Errors
-    /// [`Status::Limit`] when the entry is too long or cannot be decoded again. Such an entry
-    /// must not be written to a log.
+    /// [`Status::Limit`] if the entry is too large or does not survive an encode/decode round trip.
+    /// Such an entry must not be written to the log.
     pub fn log_into(&self, out: &mut Vec<u8>) -> Result<()> {
         let start = out.len();
         let refuse = |out: &mut Vec<u8>, why: String| {
@@ -139,6 +139,7 @@ impl LogEntry {
                 ),
             );
         }
+        // A committed entry that cannot be decoded could not be applied by any replica.
         match codec::decode::<LogEntry>(EnvelopeKind::Entry, &out[start..], ENTRY_MAX) {
             Ok(again) if again == *self => Ok(()),
             Ok(_) => refuse(out, "an operation reads otherwise than it was written".to_owned()),

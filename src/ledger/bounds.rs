@@ -1,25 +1,25 @@
-//! Bounds of the fields of operations, and their checks.
+//! Size limits for the fields of operations.
 
 use crate::base::{Error, Result};
 
-/// Most bytes of an operation in the log.
+/// Maximum encoded size of one operation, in bytes.
 pub const OPERATION_MAX: usize = 1_000_000;
-/// Most bytes of an entry, which holds many short operations or one long one.
+/// Maximum size of a log entry, in bytes. An entry holds many small operations or one large one.
 pub const ENTRY_MAX: usize = 2 << 20;
-/// Most bytes of the metadata of a grant.
+/// Maximum size of a grant's metadata, in bytes.
 pub const METADATA_MAX: usize = 1024;
-/// Most keys in one request.
+/// Maximum number of keys in one request.
 pub const KEYS_MAX: usize = 256;
-/// Most bytes of a cron expression.
+/// Maximum length of a cron expression, in bytes.
 pub const CRON_MAX: usize = 1024;
-/// Most labels of a worker, and most that a schedule asks for.
+/// Maximum number of labels that a worker can have or a schedule can require.
 pub const LABELS_MAX: usize = 64;
-/// Most kinds of tasks that a worker has handlers for.
+/// Maximum number of task kinds that one worker can handle.
 pub const KINDS_MAX: usize = 1024;
-/// Most items in `retry_on` of a task, and most bytes of each item.
+/// Limits of a task's `retry_on` list: the number of items, and the bytes per item.
 pub const RETRY_ON_MAX: (usize, usize) = (64, 256);
-/// Most bytes of a message, note or reason in an operation. The ledger keeps the first
-/// [`super::schedules::MESSAGE_MAX`] of them.
+/// Maximum length of a message, note or reason in an operation, in bytes. The ledger stores only
+/// the first [`super::schedules::MESSAGE_MAX`] bytes.
 pub const TEXT_MAX: usize = 64 << 10;
 
 pub(super) fn bytes(field: &str, text: &(impl AsRef<[u8]> + ?Sized), max: usize) -> Result<()> {
@@ -39,7 +39,7 @@ pub(super) fn count(field: &str, number: usize, max: usize) -> Result<()> {
     }
 }
 
-/// Number of entries that a limit allows on this machine.
+/// Converts a query limit to `usize`, saturating on overflow.
 pub(crate) fn entries(limit: u64) -> usize {
     usize::try_from(limit).unwrap_or(usize::MAX)
 }

@@ -1,5 +1,5 @@
-//! All fields of operations that have a length, each with an operation that uses it. For tests
-//! and fuzzing.
+//! A table of all variable-length operation fields, each with a builder for an operation that uses
+//! the field. Used by tests and fuzzers.
 
 use std::collections::BTreeMap;
 
@@ -27,33 +27,33 @@ use super::schedules::{
 use crate::base::ids::NODE_ID_MAX;
 use crate::base::{Key, SessionId, Token};
 
-/// A field with a bounded length.
+/// A field with a length limit.
 pub(crate) struct BoundedField {
-    /// Name of the field, with which a refusal begins.
+    /// The field name, with which the error message must start.
     pub name: &'static str,
-    /// Longest value that is accepted, in bytes or in items of a list.
+    /// The maximum accepted length, in bytes or list items.
     pub most: usize,
-    /// Makes an operation in which the field has this length and everything else is valid.
+    /// Builds an otherwise valid operation in which the field has the given length.
     pub op: fn(usize) -> Op,
 }
 
 /// The session that [`preparation`] opens.
 pub(crate) const SESSION: SessionId = SessionId(1 << 24);
-/// Nonce with which that session is opened.
+/// The nonce of that session.
 pub(crate) const SECRET: u128 = 1;
-/// Token of the session's lock.
+/// The token of that session's lock.
 const LOCK: Token = Token(1);
 const RUN: u64 = 1;
 const ATTEMPT: Token = Token(2);
 
-/// Makes a request of the session that [`preparation`] opens.
+/// Wraps `op` in a request from the session that [`preparation`] opens.
 pub(crate) fn asked(op: Op) -> Request {
     let of_nobody = matches!(op, Op::OpenSession { .. } | Op::TakeOver { .. } | Op::Tick);
     Request { session: if of_nobody { SessionId(0) } else { SESSION }, seq: 0, op }
 }
 
-/// Returns operations that prepare an empty ledger, so that the operations of [`FIELDS`] find
-/// the lock, the schedule and the run that they name.
+/// Returns the operations that create the lock, schedule and run to which [`FIELDS`] refers. Apply
+/// them to an empty ledger.
 pub(crate) fn preparation() -> Vec<Request> {
     let spec = Spec { ttl_ms: 3_600_000, ..Spec::default() };
     let join = OrchOp::Join {
@@ -186,7 +186,8 @@ pub(super) fn catalog(op: CatalogOp) -> Op {
     Op::Component(ComponentOp::Catalog(op))
 }
 
-/// Makes a batch whose number follows from its first name, so that it is not taken for another one.
+/// Builds a catalog batch. Its ID is derived from the length of the first name and the number of
+/// steps, so that it is not deduplicated as a retry of another batch.
 pub(super) fn batch(steps: Vec<CatalogStep>) -> Op {
     let id = steps.first().map_or(0, |step| step.name().name.len() as u128);
     catalog(CatalogOp::Commit { id: id << 64 | steps.len() as u128, steps, seed: 1 })
@@ -202,7 +203,7 @@ fn edited(name: &str, edit: ObjectEdit) -> CatalogStep {
     CatalogStep::Alter { name, edit, expected: None, if_exists: true }
 }
 
-/// Makes steps with this many bytes of names and payloads.
+/// Builds steps whose names and payloads total `bytes` bytes.
 fn steps_of(mut bytes: usize) -> Vec<CatalogStep> {
     let mut steps = Vec::new();
     while bytes > 0 {
@@ -214,7 +215,7 @@ fn steps_of(mut bytes: usize) -> Vec<CatalogStep> {
     steps
 }
 
-/// Every field with a length, of every operation. Keys are bounded by their own type.
+/// The variable-length fields of all operations. Keys are omitted: `Key` enforces its own limit.
 pub(crate) const FIELDS: &[BoundedField] = &[
     BoundedField {
         name: "name",

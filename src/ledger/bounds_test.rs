@@ -1,5 +1,5 @@
-//! Every operation that may be proposed can be decoded, applied, put into a snapshot and read
-//! back.
+//! Checks that every admitted operation can be decoded, applied, included in a snapshot and
+//! restored.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use proptest::prelude::*;
@@ -12,7 +12,7 @@ use super::{
 use crate::base::Status;
 use crate::base::codec::{self, EnvelopeKind};
 
-/// Proposes and applies a request. Returns false when it is refused.
+/// Proposes and applies a request. Returns false if admission rejects it.
 fn propose(ledger: &mut Ledger, request: Request, refused: &str) -> bool {
     if let Err(error) = request.admit() {
         assert_eq!(error.status(), Status::InvalidArgument);
@@ -64,7 +64,7 @@ fn every_field_is_taken_at_its_bound_and_refused_beyond() {
     }
 }
 
-// The whole operation is too long, though each of its fields is within its bound.
+// Each field is within its limit, but the operation exceeds the total size limit.
 #[test]
 fn an_operation_has_a_bound_as_a_whole() {
     let Some(Op::Component(super::ComponentOp::Schedules(super::schedules::OrchOp::Define {

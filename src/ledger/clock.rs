@@ -1,43 +1,53 @@
-//! The ledger's clock. All replicas compute it from the stamps of the log entries, and no
-//! replica reads a clock of its own.
+//! The ledger clock: a replicated, monotonic measure of elapsed time.
 //!
-//! The clock moves by the difference between two stamps of one process in one term. So the time
-//! between two leaders is not counted, and a change of leader shortens no lease. One bad stamp
-//! moves the clock by one step at most. The clock never runs ahead of real time, so no lease
-//! ends early.
+//! All replicas must expire a lease at the same log entry, so none of them can consult a local
+//! clock. Instead, the proposer puts a [`Stamp`] from its own monotonic clock into every entry, and
+//! each replica derives the ledger clock from the stamps:
+//!
+//! 1. If a stamp has the same term and process as the previous one, the clock advances by their
+//!    difference, clamped to `Params::max_step_ms`.
+//! 2. Otherwise the two stamps are not comparable. The new stamp becomes the anchor for the next
+//!    step, and the clock does not advance.
+//! 3. A stamp whose term differs from the term of its log entry is ignored.
+//!
+//! The clock counts only time that a proposer has measured, so it can fall behind real time but
+//! never runs ahead. A lease may therefore expire late, but never early. In particular, a leader
+//! change shortens no lease, and a bad stamp or a suspended leader advances the clock by at most
+//! one step.
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::mutant::mutant;
 
-/// Time added to every ttl, ms. Stamps are rounded down to whole milliseconds, so the difference
-/// of two stamps may be up to 1 ms longer than the time between them. A grant made at clock `c`
-/// with ttl `t` ends when the clock reads `c + t + HIDDEN_MS`.
+/// Rounding margin added to every TTL, in ms. Stamps are truncated to whole milliseconds, so the
+/// difference between two stamps can exceed the real interval by up to 1 ms. A grant issued at
+/// ledger time `c` with TTL `t` expires at `c + t + HIDDEN_MS`.
 pub(super) const HIDDEN_MS: u64 = 1;
 
-/// Reading of the proposer's clock. The clock is a running sum: each step adds the smaller of
-/// the times that CLOCK_MONOTONIC and CLOCK_MONOTONIC_RAW have measured. The ledger's clock
-/// follows the stamps, see [`ReplicatedClock`].
+/// A timestamp from the proposer's clock, which drives the ledger clock ([`ReplicatedClock`]).
+///
+/// The proposer's clock is a running sum. Each step adds the elapsed time according to
+/// `CLOCK_MONOTONIC` or `CLOCK_MONOTONIC_RAW`, whichever is smaller.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Stamp {
-    /// Term in which the stamp was taken.
+    /// The Raft term in which the stamp was taken.
     pub term: u64,
-    /// Random number of the process that took it: two processes never share a running sum.
+    /// Random ID of the proposing process. Stamps from different processes are not comparable.
     pub instance: u64,
-    /// The running sum, ms.
+    /// The running sum, in ms.
     pub ticks_ms: u64,
 }
 
-/// Reading of the ledger's clock.
+/// A reading of the ledger clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LedgerTime {
-    /// The reading, ms.
+    /// The ledger time, in ms.
     pub now_ms: u64,
-    /// Run in which it was taken.
+    /// The clock run to which the reading belongs.
     pub run: ClockRun,
 }
 
-/// Run of the ledger's clock: a span in which it has counted all time. Between two runs an unknown
-/// time has passed. No run comes twice.
+/// Identifies a period during which the ledger clock counted all elapsed time. An unknown amount
+/// of real time passes between two runs. Run identifiers are never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClockRun {
     term: u64,
@@ -45,15 +55,15 @@ pub struct ClockRun {
     clamped: u64,
 }
 
-/// State of the ledger's clock, which is the same on all replicas.
+/// The state of the ledger clock. It is identical on all replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct ReplicatedClock {
     term: u64,
     boot: u64,
     last_ticks: u64,
-    /// Reading of the clock, ms.
+    /// The ledger time, in ms.
     now: u64,
-    /// Number of steps that were cut to the maximum.
+    /// Number of steps that were clamped to the maximum step.
     clamped: u64,
 }
 
@@ -67,12 +77,12 @@ impl ReplicatedClock {
         LedgerTime { now_ms: self.now, run }
     }
 
-    /// Returns the stamp from which the next step counts.
+    /// Returns the stamp from which the next step is measured.
     pub(super) fn anchor(&self) -> Stamp {
         Stamp { term: self.term, instance: self.boot, ticks_ms: self.last_ticks }
     }
 
-    /// Forgets the last stamp. Time passes again from the next one on.
+    /// Discards the anchor. The next stamp sets a new anchor and does not advance the clock.
     pub(super) fn interrupt(&mut self) {
         *self = ReplicatedClock { now: self.now, clamped: self.clamped, ..Default::default() };
     }
@@ -81,13 +91,13 @@ impl ReplicatedClock {
         self.clamped
     }
 
-    /// Moves the clock by the stamp of an entry that has the term `log_term` in the log.
+    /// Advances the clock using the stamp of a log entry whose Raft term is `log_term`.
     pub(super) fn advance(&mut self, stamp: &Stamp, log_term: u64, max_step: u64) {
         if stamp.term != log_term && !mutant!("clock-counts-old-terms") {
-            // The entry was stamped in an older term and appended later, so the time in between
-            // is unknown.
+            // The entry was stamped in an older term and appended later, after an unknown delay.
             return;
         }
+        // The term alone does not identify a clock: the proposer may have restarted within it.
         if stamp.term != self.term
             || (stamp.instance != self.boot && !mutant!("clock-anchored-by-term"))
         {
@@ -96,8 +106,8 @@ impl ReplicatedClock {
         }
         let passed = stamp.ticks_ms.saturating_sub(self.last_ticks);
         self.clamped += u64::from(passed > max_step);
-        // The full reading is remembered even if the step is cut, so the rest is never added
-        // later.
+        // Store the full reading even if the step is clamped, so that the excess is never counted
+        // later. `max` keeps an out-of-order stamp from counting an interval twice.
         self.last_ticks = self.last_ticks.max(stamp.ticks_ms);
         self.now += if mutant!("clock-step-uncut") { passed } else { passed.min(max_step) };
     }

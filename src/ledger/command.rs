@@ -1,8 +1,8 @@
-//! Operations of the ledger and the log entries that carry them. The answers are in
+//! Ledger operations and the log entries that contain them. For their results, see
 //! [`super::outcome`] and [`super::event`].
 //!
-//! Every type here has a stored form. Variants and fields are append-only under one codec
-//! version. All times are milliseconds of the ledger's own clock.
+//! All types here are persisted. Within a codec version, variants and fields are append-only. All
+//! times are in milliseconds on the ledger clock.
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Key, SessionId, Token};
@@ -10,79 +10,79 @@ use crate::base::{Key, SessionId, Token};
 use super::clock::Stamp;
 use super::components::ComponentOp;
 
-/// One log entry: a stamp and the operations that were proposed together, in the order in which
-/// they are applied.
+/// A log entry: a timestamp and a batch of operations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct LogEntry {
-    /// Time of the proposal.
+    /// When the entry was proposed.
     pub stamp: Stamp,
-    /// The operations.
+    /// The operations, in the order in which they are applied.
     pub ops: Vec<Request>,
 }
 
-/// An operation and the session that asks for it.
+/// An operation together with the requesting session.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Request {
-    /// Session that asks; 0 where none is needed: [`Op::OpenSession`], [`Op::TakeOver`],
-    /// [`Op::ForceRelease`], [`Op::Revoke`], [`Op::Tick`], and most of [`Op::Component`].
+    /// The requesting session. May be 0 for operations that need none: [`Op::OpenSession`],
+    /// [`Op::TakeOver`], [`Op::ForceRelease`], [`Op::Revoke`], [`Op::Tick`] and most of
+    /// [`Op::Component`].
     pub session: SessionId,
-    /// Number of this operation within its session, increasing. A request with the same number
-    /// as an earlier one gets the same answer and has no second effect. 0 asks for no such
-    /// memory.
+    /// Increasing per-session sequence number, used to deduplicate retries. A request that repeats
+    /// a sequence number returns the cached outcome and is not applied again. 0 disables
+    /// deduplication.
     pub seq: u64,
     /// The operation.
     pub op: Op,
 }
 
-/// Sharing mode of a lock.
+/// The sharing mode of a lock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LockMode {
-    /// One holder.
+    /// A single holder.
     #[default]
     Exclusive,
-    /// Any number of shared holders, or one exclusive one.
+    /// Any number of shared holders. Conflicts with an exclusive holder.
     Shared,
-    /// A semaphore: this grant takes `count` of `limit` permits. All users of one name state the
-    /// same limit.
+    /// A counting semaphore: the grant takes `count` of its `limit` units. All users of the key
+    /// must specify the same limit.
     Permits {
-        /// Permits taken by this grant, at least 1.
+        /// Number of units that this grant takes; at least 1.
         count: u32,
-        /// Total number of permits.
+        /// The semaphore's capacity.
         limit: u32,
     },
 }
 
-/// Renewals that keep a grant alive.
+/// How a grant is renewed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub enum RenewalMode {
-    /// Renewals of the session. The grant lives while the last of them is younger than the
-    /// grant's ttl.
+    /// Each session renewal also renews the grant. The grant expires if the session is not renewed
+    /// within the grant's TTL.
     #[default]
     Session,
-    /// Only [`Op::Renew`] of this grant. The grant never outlives its session.
+    /// Only [`Op::Renew`] renews the grant. The grant still cannot outlive its session.
     Manual,
-    /// As `Session`, for the lease of a gate. If the lease is revoked, the ledger does not reassign
-    /// it until the holder has released it or it has expired.
+    /// Like `Session`, but for a gate's lease. If the lease is revoked, the ledger does not
+    /// reassign it until the holder releases it or it expires.
     Gate,
 }
 
-/// The terms of a grant.
+/// The requested parameters of a grant.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Spec {
-    /// Exclusive, shared or permits.
+    /// Exclusive, shared or semaphore.
     pub mode: LockMode,
-    /// Time that the grant lives without a renewal, ms.
+    /// The grant's TTL, in ms.
     pub ttl_ms: u32,
-    /// Renewals that keep the grant alive.
+    /// How the grant is renewed.
     pub renew: RenewalMode,
-    /// Lock-delay: time for which nobody gets the key after this grant was lost to expiry or
-    /// force, ms. There is no delay after a release.
+    /// The lock-delay, in ms: how long the key stays unavailable after this grant expires or is
+    /// forcibly released. It does not apply after a normal release.
     pub lock_delay_ms: u32,
-    /// Allows the same session to take the same exclusive lock again. It must then release the
-    /// lock as many times as it took it.
+    /// Lets the holding session acquire the same exclusive lock again. Each acquisition needs a
+    /// matching release.
     pub reentrant: bool,
-    /// Bytes chosen by the holder, shown to everybody who asks about the lock.
+    /// Opaque holder-defined data, visible to anyone who queries the lock.
     pub metadata: Vec<u8>,
 }
 
@@ -99,101 +99,101 @@ impl Default for Spec {
     }
 }
 
-/// Most bytes of the reason given with [`Op::Revoke`].
+/// Maximum length of the reason in [`Op::Revoke`], in bytes.
 pub const WHY_MAX: usize = 256;
 
-/// Longest wait for a lock, ms. `None` or 0: do not wait. `u64::MAX`: wait as long as the
-/// session lives.
+/// Lock wait timeout, in ms. `None` or 0 means do not wait. `u64::MAX` means wait for the lifetime
+/// of the session.
 pub type WaitLimit = Option<u64>;
 
-/// An operation.
+/// A ledger operation.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Op {
-    /// Opens a session, or finds the living session that was opened with the same nonce.
+    /// Opens a session. If a live session has the same nonce, returns that session instead.
     OpenSession {
-        /// Random number chosen by the caller. It makes the opening idempotent.
+        /// Random value chosen by the caller, which makes the operation idempotent.
         nonce: u128,
-        /// Name of the session for people: a node id.
+        /// Human-readable session name: a node ID.
         name: String,
-        /// Time that the session lives without a renewal, ms.
+        /// The session TTL, in ms.
         ttl_ms: u32,
     },
-    /// Renews the session for another ttl.
+    /// Renews the session for another TTL.
     RenewSession,
-    /// Ends the session. Its locks are released without a lock-delay, and its waits end.
+    /// Closes the session, releases its locks without a lock-delay and aborts its waiting requests.
     CloseSession,
-    /// Takes one lock.
+    /// Acquires one lock.
     Acquire {
         /// The lock.
         key: Key,
-        /// The terms.
+        /// The grant parameters.
         spec: Spec,
-        /// Longest wait.
+        /// The wait timeout.
         wait_ms: WaitLimit,
-        /// Number that the caller gives to this request. It identifies the request in a
-        /// cancellation and in the event of its grant.
+        /// Caller-assigned request ID. It identifies the request in a cancellation and in the
+        /// grant event.
         req: u64,
     },
-    /// Takes several locks at once, or none of them. `keys[i]` gets the token `first + i`.
+    /// Acquires several locks atomically: all or none. `keys[i]` receives the token `first + i`.
     AcquireAll {
         /// The locks, without duplicates.
         keys: Vec<Key>,
-        /// Terms of every grant.
+        /// The grant parameters, which apply to every key.
         spec: Spec,
-        /// Longest wait for all of them.
+        /// The wait timeout for the whole request.
         wait_ms: WaitLimit,
-        /// As in `Acquire`.
+        /// The request ID, as in `Acquire`.
         req: u64,
     },
-    /// Cancels the request `req` for these keys. A wait ends, and a grant is released. If the
-    /// request has not arrived yet, it is refused when it arrives.
+    /// Cancels request `req` on these keys: dequeues it if it is waiting, and releases the grant if
+    /// it was granted. If the request has not arrived yet, it is rejected on arrival.
     Cancel {
-        /// Keys of the request.
+        /// The keys of the request.
         keys: Vec<Key>,
-        /// Number of the request.
+        /// The request ID.
         req: u64,
     },
     /// Releases one lock. Has no effect unless `token` is this session's current grant of `key`.
     Release {
         /// The lock.
         key: Key,
-        /// Token of the grant.
+        /// The grant's fencing token.
         token: Token,
     },
-    /// Releases every lock of the session. Its waits go on.
+    /// Releases all locks that the session holds. Its waiting requests stay queued.
     ReleaseAll,
-    /// Renews one grant from now on, with a new ttl. Has no effect unless `token` is this
+    /// Renews one grant with a new TTL, measured from now. Has no effect unless `token` is this
     /// session's current grant of `key`.
     Renew {
         /// The lock.
         key: Key,
-        /// Token of the grant.
+        /// The grant's fencing token.
         token: Token,
-        /// The new ttl, ms.
+        /// The new TTL, in ms.
         ttl_ms: u32,
     },
-    /// Takes a lock away from its holders. Meant for operators.
+    /// Forcibly releases a lock. Intended for operators.
     ForceRelease {
         /// The lock.
         key: Key,
-        /// Token of the only grant to take away; `None` for every grant.
+        /// The token of the grant to release; `None` releases all grants of the lock.
         token: Option<Token>,
-        /// Lock-delay that follows, ms; `None` for the grant's own lock-delay.
+        /// The lock-delay to apply, in ms; `None` uses the grant's own lock-delay.
         delay_ms: Option<u32>,
     },
-    /// Moves the clock and does nothing else.
+    /// A no-op that only advances the ledger clock.
     Tick,
-    /// Asks the holders of a lock to give it back. Each holder is told by
+    /// Requests that the holders of a lock release it. Each holder is notified with
     /// [`super::event::Event::RevokeRequested`].
     Revoke {
         /// The lock.
         key: Key,
-        /// Token of the only grant to ask for; `None` for every grant.
+        /// The token of the grant to revoke; `None` revokes all grants of the lock.
         token: Option<Token>,
-        /// Reason for the holder to read, at most [`WHY_MAX`] bytes.
+        /// The reason shown to the holder; at most [`WHY_MAX`] bytes.
         why: String,
-        /// Time after which a lock that was not given back is taken away, ms from now; `None`
-        /// for never. An earlier time that was set before stays.
+        /// Grace period after which the lock is forcibly released, in ms; `None` never forces a
+        /// release. An existing deadline can be brought forward, but not postponed.
         force_after_ms: Option<u32>,
     },
     /// Replaces the metadata of a grant. Has no effect unless `token` is this session's current
@@ -201,43 +201,43 @@ pub enum Op {
     Annotate {
         /// The lock.
         key: Key,
-        /// Token of the grant.
+        /// The grant's fencing token.
         token: Token,
         /// The new metadata.
         metadata: Vec<u8>,
     },
-    /// Opens a session that replaces a living one, which ends as superseded. The caller proves
-    /// that it owns the old session by knowing its nonce.
+    /// Opens a session that supersedes a live one. The caller proves ownership of the old session
+    /// by presenting its nonce.
     TakeOver {
-        /// The nonce with which the old session was opened.
+        /// The old session's nonce.
         old: u128,
-        /// Nonce of the new session. It makes the take-over idempotent.
+        /// The new session's nonce, which makes the takeover idempotent.
         nonce: u128,
-        /// As in `OpenSession`.
+        /// The session name, as in `OpenSession`.
         name: String,
-        /// As in `OpenSession`.
+        /// The session TTL, as in `OpenSession`.
         ttl_ms: u32,
-        /// Moves the old session's locks to the new one, each under a new token. Without it the
-        /// locks are lost and their lock-delays begin.
+        /// If true, the old session's locks are transferred to the new session, each with a new
+        /// token. If false, the locks are lost and their lock-delays start.
         keep: bool,
-        /// The caller has evidence that the old session's process has exited. Otherwise that
-        /// process may still be writing, so its gate leases do not move, and stay unavailable for
-        /// one TTL.
+        /// Whether the caller has evidence that the old session's process has exited. If not, that
+        /// process may still be writing, so its gate leases are not transferred and stay
+        /// unavailable for one TTL.
         predecessor_exited: bool,
     },
-    /// Gives an exclusive lock, however many times it is held, to a waiting session with the
-    /// name `to`, ahead of earlier waiters. Has no effect unless `token` is this session's
-    /// current grant of `key`.
+    /// Transfers an exclusive lock to the waiting session named `to`, bypassing earlier waiters.
+    /// The reentrancy depth is ignored. Has no effect unless `token` is this session's current
+    /// grant of `key`.
     HandOver {
         /// The lock.
         key: Key,
-        /// Token of the grant.
+        /// The grant's fencing token.
         token: Token,
-        /// Name of the session. If several waiting sessions have it, the first in the queue gets
-        /// the lock.
+        /// The successor's session name. If several waiters have this name, the first one in the
+        /// queue receives the lock.
         to: String,
     },
-    /// An operation of a component. The component decides whether it needs a session, but a request
-    /// with a sequence number always does.
+    /// A component operation. The component decides whether a session is required, except that a
+    /// request with a sequence number always requires one.
     Component(ComponentOp),
 }

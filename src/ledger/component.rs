@@ -1,10 +1,9 @@
-//! [`Component`]: a part of the replicated state with operations, queries and deadlines of its
-//! own.
+//! [`Component`]: a sub-state-machine of the ledger with its own operations, queries and deadlines.
 //!
-//! A component lives behind a mutex of its own, beside the sessions and locks, and sees the rest of
-//! the ledger through a context. Its operations arrive through the log like all others. It is
-//! registered in [`super::components`] and nowhere else: engines, the wire protocol and snapshots
-//! carry every component in the same way.
+//! Each component has its own mutex, separate from the sessions and locks, and accesses the rest of
+//! the ledger through a context. Its operations are replicated through the log like any other.
+//! Components are registered only in [`super::components`]. Engines, the wire protocol and
+//! snapshots handle all of them generically.
 
 use std::sync::Mutex;
 
@@ -17,48 +16,49 @@ use super::refusal::Refusal;
 use super::rights::ClientUsage;
 use super::schedules::OrchestratorState;
 
-/// A part of the replicated state. All results depend only on the state, the operation and the
-/// context, so that every replica comes to the same state.
+/// A part of the replicated state. Implementations must be deterministic: results may depend only
+/// on the state, the operation and the context.
 ///
-/// Items with `where Self: Sized` are left out of `dyn Component`, by which the ledger reaches all
-/// components alike.
+/// Items marked `where Self: Sized` are unavailable on `dyn Component`, which the ledger uses to
+/// iterate over all components.
 pub trait Component: Send {
     /// An operation that changes the state.
     type Op
     where
         Self: Sized;
-    /// Answer to an operation.
+    /// The result of an operation.
     type Outcome
     where
         Self: Sized;
-    /// A question about the state.
+    /// A read-only query.
     type Query
     where
         Self: Sized;
-    /// Answer to a question.
+    /// The result of a query.
     type QueryResult
     where
         Self: Sized;
-    /// One part of the state in a snapshot.
+    /// One snapshot part.
     type Image
     where
         Self: Sized;
 
-    /// Checks the bounds of an operation before it goes into the log, whatever the state.
+    /// Checks an operation's size limits before it is logged, independently of the state.
     ///
     /// # Errors
-    /// [`crate::base::Status::InvalidArgument`] with the name of the field.
+    /// [`crate::base::Status::InvalidArgument`], naming the field.
     fn check(op: &Self::Op) -> Result<()>
     where
         Self: Sized;
 
-    /// Returns whether a second application leaves the same state and gives the same answer.
+    /// Returns whether the operation is idempotent: applying it twice gives the same state and the
+    /// same outcome.
     fn may_repeat(op: &Self::Op) -> bool
     where
         Self: Sized;
 
-    /// Returns whether an operation makes the state grow. Such operations are refused while disk
-    /// space is short.
+    /// Returns whether the operation grows the state. Such operations are rejected while disk space
+    /// is low.
     fn is_new_work(_op: &Self::Op) -> bool
     where
         Self: Sized,
@@ -66,8 +66,8 @@ pub trait Component: Send {
         true
     }
 
-    /// Returns the level of the release that added an operation. A cluster proposes the operation
-    /// once all members have this level.
+    /// Returns the feature level that introduced the operation. A cluster proposes the operation
+    /// only after all members support this level.
     fn since(_op: &Self::Op) -> FeatureLevel
     where
         Self: Sized,
@@ -75,8 +75,8 @@ pub trait Component: Send {
         FeatureLevel::FIRST
     }
 
-    /// Returns the lock that the asking session has to hold for an operation. The context says
-    /// whether it does.
+    /// Returns the lock that the requesting session must hold for this operation. The ledger checks
+    /// the lock and passes the result in the context.
     fn required_lock(_op: &Self::Op) -> Option<&GranterLock>
     where
         Self: Sized,
@@ -84,8 +84,8 @@ pub trait Component: Send {
         None
     }
 
-    /// Returns further locks whose holders an operation needs to know. The context has them, in
-    /// this order.
+    /// Returns additional locks whose holders the operation needs to know. The context lists the
+    /// holders in the same order.
     fn locks_read(&self, _op: &Self::Op) -> Vec<Key>
     where
         Self: Sized,
@@ -96,7 +96,7 @@ pub trait Component: Send {
     /// Applies an operation.
     ///
     /// # Errors
-    /// The refusal of an operation that has changed nothing.
+    /// The reason for rejecting the operation. A rejected operation must not change the state.
     fn apply(
         &mut self,
         op: &Self::Op,
@@ -105,137 +105,140 @@ pub trait Component: Send {
     where
         Self: Sized;
 
-    /// Answers a question. Changes nothing.
+    /// Executes a read-only query.
     fn query(&self, query: &Self::Query, cx: &QueryContext<'_>) -> Self::QueryResult
     where
         Self: Sized;
 
-    /// Writes the state in parts that can be read back; nothing for an empty state.
+    /// Writes the state as size-limited snapshot parts. Writes nothing if the state is empty.
     ///
     /// # Errors
-    /// The error of `out`.
+    /// Any error returned by `out`.
     fn image(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()>
     where
         Self: Sized;
 
-    /// Adds a part that [`Component::image`] has written to the state.
+    /// Loads one part written by [`Component::image`].
     fn load(&mut self, image: Self::Image)
     where
         Self: Sized;
 
-    /// Returns whether a session may be granted a lock, and how soon. Asked only for locks of the
-    /// library's own, see [`Key::is_reserved`].
+    /// Returns whether a session may be granted a lock, and with what priority. Called only for
+    /// reserved keys; see [`Key::is_reserved`].
     fn eligibility(&self, _lock: &Key, _session: SessionId) -> Eligibility {
         Eligibility::Unrestricted
     }
 
-    /// Returns the key whose watches see every change of the component, and the revision of its
-    /// state, which they see as the key's token. Nobody can hold a lock of that name.
+    /// Returns the component's watch key and current revision. Watchers of that key are notified of
+    /// every change and receive the revision as the key's token. The key cannot be locked.
     fn watched(&self) -> Option<(&'static [u8], u64)> {
         None
     }
 
-    /// Returns the time at which something may run out next, on the ledger's clock, ms.
+    /// Returns the component's next expiry deadline, in ms on the ledger clock.
     fn deadline(&self) -> Option<u64> {
         None
     }
 
-    /// Returns whether the state names a session that has ended. A component that overrides
-    /// [`Component::forget_session`] has to override this too: otherwise it is never called.
+    /// Returns whether the state references a terminated session. A component that overrides
+    /// [`Component::forget_session`] must also override this method, or `forget_session` is never
+    /// called.
     fn names_ended_session(&self, _lives: &dyn Fn(SessionId) -> bool) -> bool {
         false
     }
 
-    /// Ends what has run out, at most `limit` items, and forgets sessions that have ended.
+    /// Expires up to `limit` overdue items and removes references to terminated sessions.
     fn expire(&mut self, _limit: u32, _cx: &mut ComponentContext<'_>) {}
 
-    /// Forgets a session that an operation has just ended. This cannot wait for
-    /// [`Component::expire`]: the time of its next call is no part of the state, and differs on a
-    /// replica that was restored from a snapshot.
+    /// Removes references to a session that the current operation has terminated.
+    ///
+    /// This cannot be deferred to [`Component::expire`]. The timing of the next `expire` call is
+    /// not replicated state and differs on a replica restored from a snapshot, so replicas would
+    /// diverge.
     fn forget_session(&mut self, _session: SessionId, _cx: &mut ComponentContext<'_>) {}
 }
 
-/// Answer of the components to the question whether a session may be granted a lock.
+/// Whether the components allow a session to be granted a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Eligibility {
-    /// The lock is granted as any other.
+    /// The normal granting rules apply.
     Unrestricted,
-    /// The session may have the lock. Among waiting sessions the lowest rank gets it, whenever it
-    /// came.
+    /// The session is eligible. The waiter with the lowest rank is granted the lock, regardless of
+    /// arrival order.
     Rank(u32),
-    /// The session may not have the lock now. It may wait for it.
+    /// The session is not currently eligible, but may wait for the lock.
     Excluded,
 }
 
-/// Holder of a lock.
+/// The holder of a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LockHolder {
-    /// Session that holds the lock.
+    /// The session that holds the lock.
     pub session: SessionId,
-    /// Its token.
+    /// The grant's fencing token.
     pub token: Token,
 }
 
-/// Parts of the ledger that components may use.
+/// The ledger services that are available to components.
 pub trait LedgerAccess {
-    /// Returns the parameters of the ledger.
+    /// Returns the ledger parameters.
     fn params(&self) -> &Params;
 
-    /// Returns whether a session lives at `now`.
+    /// Returns whether a session is live at `now`.
     fn session_lives(&self, session: SessionId, now: u64) -> bool;
 
-    /// Returns the name of a session; empty if it is not known any more.
+    /// Returns a session's name, or an empty string if the session no longer exists.
     fn session_name(&self, session: SessionId) -> String;
 
-    /// Takes the next token.
+    /// Allocates the next fencing token.
     fn take_token(&self) -> Token;
 
-    /// Returns the use that the sessions of each name make of the ledger, ordered by name.
+    /// Returns the resource usage for each session name, sorted by name.
     fn usages(&self) -> Vec<ClientUsage>;
 
-    /// Returns the schedules, which a batch of the catalog can change. Locked after the catalog.
+    /// Returns the scheduler state, which a catalog batch can modify. Lock order: the catalog
+    /// first, then this mutex.
     fn schedules(&self) -> &Mutex<OrchestratorState>;
 }
 
-/// View of the ledger that a component has while it answers a question.
+/// A component's view of the ledger while it executes a query.
 pub struct QueryContext<'a> {
-    /// The ledger's clock, ms.
+    /// The ledger time, in ms.
     pub(super) now: u64,
     pub(super) ledger: &'a dyn LedgerAccess,
 }
 
-/// View of the ledger that a component has while it applies an operation.
+/// A component's view of the ledger while it applies an operation.
 pub struct ComponentContext<'a> {
-    /// The ledger's clock, ms.
+    /// The ledger time, in ms.
     pub(super) now: u64,
-    /// The session that the request names, even if it has ended; 0 for none.
+    /// The session ID in the request, even if that session has terminated; 0 if there is none.
     pub(super) session: SessionId,
-    /// The asking session and its name; `None` when there is none or it has ended.
+    /// The requesting session and its name; `None` if there is no session or it has terminated.
     pub(super) asker: Option<(SessionId, String)>,
-    /// Result of the check of [`Component::required_lock`]. The error is the token of the lock's
-    /// first holder; 0 if nobody holds it.
+    /// Whether the session holds [`Component::required_lock`]. The error contains the token of the
+    /// lock's first holder, or 0 if the lock is free.
     pub(super) lock_check: std::result::Result<(), Token>,
-    /// First holders of the locks of [`Component::locks_read`]; `None` for a free one.
+    /// The first holder of each lock in [`Component::locks_read`]; `None` if the lock is free.
     pub(super) lock_holders: Vec<Option<LockHolder>>,
     pub(super) ledger: &'a dyn LedgerAccess,
-    /// Sessions whose nodes are woken after the operation.
+    /// Sessions to wake after the operation.
     pub(super) to_wake: Vec<SessionId>,
-    /// Locks whose waiters are looked at after the operation: some may be eligible now.
+    /// Locks whose wait queues are rechecked after the operation, because eligibility changed.
     pub(super) locks_to_serve: Vec<Key>,
-    /// Events that are added to the history after the operation.
+    /// Events to append to the history after the operation.
     pub(super) to_history: Vec<HistoryEvent>,
-    /// Session that has got an order to hand an office over.
+    /// The session to which the operation issued a switchover command.
     pub(super) has_order: Option<SessionId>,
 }
 
 impl ComponentContext<'_> {
-    /// Returns whether a session lives.
     pub(super) fn lives(&self, session: SessionId) -> bool {
         self.ledger.session_lives(session, self.now)
     }
 
-    /// Wakes the node of a session, because the state has changed for it. 0 stands for the node
-    /// that is elected to plan.
+    /// Notifies a session's node that state relevant to it has changed. Session 0 addresses the
+    /// elected scheduler planner.
     pub(super) fn wake(&mut self, session: SessionId) {
         self.to_wake.push(session);
     }

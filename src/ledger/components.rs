@@ -1,6 +1,7 @@
-//! Registration of the [`Component`]s. A new one gets a folder beside this file and a line in the
-//! list below; from then on its operations, queries and state go through the log, the wire and
-//! snapshots.
+//! The registry of [`Component`]s.
+//!
+//! To add a component, create a module next to this file and add a line to the list at the bottom.
+//! The macro then generates its support in the log, the wire protocol and snapshots.
 
 use std::sync::Mutex;
 
@@ -21,12 +22,12 @@ use super::rights::Rights;
 use super::routes::Routes;
 use super::schedules::OrchestratorState;
 
-/// Runs the operations of a component with the part of the ledger that its context needs.
+/// Builds the context for a component operation and applies the operation.
 pub(super) trait ComponentRunner {
     /// Applies an operation.
     ///
     /// # Errors
-    /// The component's refusal.
+    /// The component's reason for rejecting the operation.
     fn run<C: Component>(
         &mut self,
         component: &Mutex<C>,
@@ -34,26 +35,26 @@ pub(super) trait ComponentRunner {
     ) -> std::result::Result<C::Outcome, Refusal>;
 }
 
-/// Generates the enums that carry the components' operations, outcomes, queries and images.
+/// Generates the enums that wrap each component's operations, outcomes, queries and snapshot parts.
 macro_rules! components {
     ($($name:ident($field:ident: $state:ty),)*) => {
-        /// The components' states, each behind a lock.
+        /// The state of all components, each behind its own mutex.
         #[derive(Default)]
         pub(crate) struct Components {
             $(pub(crate) $field: Mutex<$state>,)*
         }
 
         impl Components {
-            /// Returns every component, in the order of the list.
+            /// Iterates over all components in registration order.
             pub(super) fn all(&self) -> impl Iterator<Item = &Mutex<dyn Component>> {
                 let all: [&Mutex<dyn Component>; _] = [$(&self.$field,)*];
                 all.into_iter()
             }
 
-            /// Runs an operation on its component.
+            /// Dispatches an operation to its component.
             ///
             /// # Errors
-            /// The component's refusal.
+            /// The component's reason for rejecting the operation.
             pub(super) fn run(
                 &self,
                 op: &ComponentOp,
@@ -66,7 +67,7 @@ macro_rules! components {
                 })
             }
 
-            /// Answers a query of a component.
+            /// Dispatches a query to its component.
             pub(crate) fn query(
                 &self,
                 query: &ComponentQuery,
@@ -79,10 +80,10 @@ macro_rules! components {
                 }
             }
 
-            /// Writes the state of every component in parts.
+            /// Writes the snapshot parts of all components.
             ///
             /// # Errors
-            /// The error of `out`.
+            /// Any error returned by `out`.
             pub(super) fn image(
                 &self,
                 out: &mut dyn FnMut(ComponentImage) -> Result<()>,
@@ -91,7 +92,7 @@ macro_rules! components {
                 Ok(())
             }
 
-            /// Adds a part to the state of its component.
+            /// Loads a snapshot part into its component.
             pub(super) fn load(&self, image: ComponentImage) {
                 match image {
                     $(ComponentImage::$name(part) => lock(&self.$field).load(part),)*
@@ -99,14 +100,14 @@ macro_rules! components {
             }
         }
 
-        /// An operation of a component.
+        /// An operation on a component.
         #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
         pub enum ComponentOp {
             $(#[doc = concat!("An operation of [`", stringify!($state), "`].")]
             $name(<$state as Component>::Op),)*
         }
 
-        /// Answer to a [`ComponentOp`], in the variant of the same name.
+        /// The outcome of a [`ComponentOp`]. The variant matches that of the operation.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
         pub enum ComponentOutcome {
             $(#[doc = concat!("An answer of [`", stringify!($state), "`].")]
@@ -120,28 +121,28 @@ macro_rules! components {
         })*
 
         impl ComponentOp {
-            /// As [`Component::check`].
+            /// Dispatches to [`Component::check`].
             pub(super) fn check(&self) -> Result<()> {
                 match self {
                     $(ComponentOp::$name(op) => <$state>::check(op),)*
                 }
             }
 
-            /// As [`Component::may_repeat`].
+            /// Dispatches to [`Component::may_repeat`].
             pub(super) fn may_repeat(&self) -> bool {
                 match self {
                     $(ComponentOp::$name(op) => <$state>::may_repeat(op),)*
                 }
             }
 
-            /// As [`Component::is_new_work`].
+            /// Dispatches to [`Component::is_new_work`].
             pub(super) fn is_new_work(&self) -> bool {
                 match self {
                     $(ComponentOp::$name(op) => <$state>::is_new_work(op),)*
                 }
             }
 
-            /// As [`Component::since`].
+            /// Dispatches to [`Component::since`].
             pub(super) fn since(&self) -> FeatureLevel {
                 match self {
                     $(ComponentOp::$name(op) => <$state>::since(op),)*
@@ -156,14 +157,14 @@ macro_rules! components {
             $name(<$state as Component>::Query),)*
         }
 
-        /// Result of a [`ComponentQuery`], in the variant of the same name.
+        /// The result of a [`ComponentQuery`]. The variant matches that of the query.
         #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
         pub enum ComponentResult {
             $(#[doc = concat!("A result of [`", stringify!($state), "`].")]
             $name(<$state as Component>::QueryResult),)*
         }
 
-        /// One part of a component's state in a snapshot.
+        /// A snapshot part of one component.
         #[derive(Debug, Encode, Decode)]
         pub(super) enum ComponentImage {
             $($name(<$state as Component>::Image),)*

@@ -39,7 +39,7 @@ fn open(nonce: u64) -> Op {
 }
 
 /// A ledger in which [`SESSION`] holds N exclusive locks, N shared grants of one lock, and N
-/// permits.
+/// semaphore units.
 struct ScaledLedger {
     ledger: Ledger,
     size: u64,
@@ -99,13 +99,13 @@ impl ScaledLedger {
         }
     }
 
-    /// Opens a session, and returns the nonce with which it can be taken over.
+    /// Opens a session and returns its nonce, which a takeover requires.
     fn new_secret(&mut self) -> u128 {
         self.new_session();
         self.last_nonce.into()
     }
 
-    /// Takes a lock, and so becomes its last holder, which a linear search would find last.
+    /// Acquires a lock as its last holder, which is the worst case for a linear search.
     fn hold(&mut self, name: &str, mode: LockMode) -> Token {
         match self.apply(SESSION, acquire(name, mode, None, u64::MAX)) {
             Outcome::Granted { token, .. } => token,
@@ -127,7 +127,7 @@ impl ScaledLedger {
         Op::from(PromiseOp::Promote { by, office: key(name), holder: "h".into(), epoch: 0 })
     }
 
-    /// Returns a prefix of the ten last locks, which a scan would reach last.
+    /// Returns a prefix that matches the last ten locks, which is the worst case for a scan.
     fn last_keys(&self) -> Vec<u8> {
         format!("lock/{:05}", self.size / 10 - 1).into()
     }
@@ -368,7 +368,7 @@ fn measure_all(size: u64) -> Vec<Cost> {
     for row in operations() {
         let op = (row.build)(&mut fixture);
         assert!((row.is_match)(&op) || op == Op::Tick, "{}", row.name);
-        // These two end all locks of their session, so their results would be of size N.
+        // These operations release all of a session's locks, which takes O(N) for `SESSION`.
         let ends_locks = matches!(op, Op::CloseSession | Op::ReleaseAll);
         let session = if ends_locks { fixture.new_session() } else { SESSION };
         let (_, steps) = work::measure(|| fixture.apply(session, op));

@@ -1,78 +1,77 @@
-//! Events: what happens in the ledger apart from the answers to operations.
+//! Notifications that the ledger emits in addition to the outcomes of operations.
 
 use crate::base::{Key, SessionId, Token};
 
 use super::outcome::{TerminationReason, WaitEnd};
 use super::view::HolderChange;
 
-/// An event of the ledger. The events of one lock come in the order in which they happened.
+/// A ledger event. Events for the same lock are emitted in the order in which they occurred.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A waiting request was granted.
     Granted {
-        /// Session that made the request.
+        /// The requesting session.
         session: SessionId,
-        /// Number of the request.
+        /// The request ID.
         req: u64,
-        /// Token of the grant; of the first key for a request for several keys.
+        /// The fencing token. For a multi-key request, the token of the first key.
         token: Token,
-        /// Time that the grant lives from now without a renewal, ms.
+        /// The grant's remaining TTL, in ms.
         remaining_ms: u64,
     },
-    /// A waiting request ended without a grant.
+    /// A waiting request was dequeued without being granted.
     WaitEnded {
-        /// Session that made the request.
+        /// The requesting session.
         session: SessionId,
-        /// Number of the request.
+        /// The request ID.
         req: u64,
-        /// Reason for the end.
+        /// Why the request was dequeued.
         why: WaitEnd,
     },
     /// A holder lost its lock without releasing it.
     Lost {
-        /// Session that held the lock.
+        /// The session that held the lock.
         session: SessionId,
         /// The lock.
         key: Key,
-        /// Token of the lost grant.
+        /// The lost grant's fencing token.
         token: Token,
-        /// Reason for the loss.
+        /// Why the lock was lost.
         why: TerminationReason,
     },
-    /// A holder is asked to give its lock back.
+    /// A holder is requested to release its lock.
     RevokeRequested {
-        /// Session that holds the lock.
+        /// The session that holds the lock.
         session: SessionId,
         /// The lock.
         key: Key,
-        /// Token of the grant.
+        /// The grant's fencing token.
         token: Token,
-        /// Name of the session that asks; empty for an operator without a session.
+        /// The requesting session's name; empty for an operator without a session.
         by: String,
-        /// Reason that the asking session gives.
+        /// The requester's reason.
         why: String,
-        /// Time until the lock is taken away, ms; `None` for never.
+        /// Time until the lock is forcibly released, in ms; `None` if no release is scheduled.
         force_after_ms: Option<u64>,
     },
-    /// The holders of a watched key, or their metadata, have changed. See
-    /// [`super::WatchRegistry`].
+    /// The holders of a watched key or their metadata changed. See [`super::WatchRegistry`].
     Changed(Box<HolderChange>),
-    /// A session has ended, and all its locks and waits with it.
+    /// A session terminated. All its grants and waiting requests have been removed.
     SessionEnded {
         /// The session.
         session: SessionId,
-        /// Reason for the end.
+        /// Why the session terminated.
         why: TerminationReason,
     },
-    /// The state of a component has changed for a node, which has to read it. The event only
-    /// wakes a thread: a missed one is made up for by the next read.
+    /// Component state relevant to a node changed, and the node should reread it. This is only a
+    /// wakeup: if it is missed, the node sees the change on its next read.
     Wake {
-        /// Session of the node; 0 for the node that is elected to plan.
+        /// The node's session; 0 addresses the elected scheduler planner.
         session: SessionId,
     },
-    /// A session has got an order to hand an office over, which its node has to read.
+    /// A switchover command was issued to a session. The session's node must fetch the command.
     OfficeOrdered {
-        /// The session, which holds the office.
+        /// The session that holds the gate's lease.
         session: SessionId,
     },
 }

@@ -1,8 +1,9 @@
-//! The replicated state machine: sessions, locks, queues, tokens and time.
+//! The ledger: the replicated state machine for sessions, locks, wait queues, fencing tokens and
+//! time.
 //!
-//! The result of applying an entry depends only on the state and the entry. No clock is read and
-//! nothing is random. Neither the order of a hash table nor the division into stripes is visible
-//! from outside.
+//! Applying a log entry is deterministic: the result depends only on the state and the entry. The
+//! ledger reads no local clock and uses no randomness. Neither hash table iteration order nor the
+//! number of lock-table stripes is observable.
 
 mod admission;
 mod bounds;

@@ -1,8 +1,8 @@
-//! Answers of the ledger to operations.
+//! The outcomes of ledger operations.
 //!
-//! Every type here has a stored form, because sessions remember answers for retries. Variants
-//! and fields are append-only under one codec version. All times are milliseconds of the
-//! ledger's own clock.
+//! All types here are persisted, because sessions cache outcomes to deduplicate retries. Within a
+//! codec version, variants and fields are append-only. All times are in milliseconds on the ledger
+//! clock.
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::{SessionId, Token, WireError};
@@ -11,144 +11,147 @@ use super::components::ComponentOutcome;
 use super::offices::PromiseOutcome;
 use super::refusal::Refusal;
 
-/// Result of an operation, in the form that is sent between processes.
+/// The result of an operation, as sent between processes.
 pub type OpResult = std::result::Result<Outcome, WireError>;
 
-/// Reason why an acquisition was not granted: the first holder and the lock-delay.
+/// What blocked an acquisition: the lock's first holder and its lock-delay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Obstacle {
-    /// Token of the first holder; 0 when nobody holds the key, and a lock-delay or a queue is in
-    /// the way.
+    /// The first holder's token; 0 if the key has no holder and is blocked by a lock-delay or by
+    /// earlier waiters.
     pub token: Token,
-    /// Session of the first holder.
+    /// The first holder's session.
     pub session: SessionId,
-    /// Time that the first holder's grant has left, ms.
+    /// The remaining TTL of the first holder's grant, in ms.
     pub remaining_ms: u64,
-    /// Time that the lock-delay has left, ms; 0 for none.
+    /// The remaining lock-delay, in ms; 0 if there is none.
     pub delay_ms: u64,
 }
 
-/// Reasons for which a wait ends without a grant.
+/// Why a waiting request was dequeued without being granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum WaitEnd {
-    /// The wait's time ran out.
+    /// The wait timed out.
     Timeout,
     /// The request was cancelled.
     Cancelled,
-    /// The session was not renewed in time, or another session took it over.
+    /// The session expired or was superseded.
     SessionExpired,
     /// The session was closed.
     SessionClosed,
 }
 
-/// Reasons for which a holder loses its lock or a session ends.
+/// Why a holder lost its lock, or why a session terminated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum TerminationReason {
     /// The grant was not renewed in time.
     Expired,
     /// The session was not renewed in time.
     SessionExpired,
-    /// An operator took the lock away.
+    /// An operator forcibly released the lock.
     Forced,
     /// The session was closed by its owner.
     Closed,
-    /// The holder was asked to give the lock back and did not do so in time.
+    /// The lock was revoked, and the holder did not release it within the grace period.
     Revoked,
-    /// The session's owner came back as another process, whose session replaced this one.
+    /// The session was superseded: a new process of the same owner took it over, or the session
+    /// failed to confirm the revocation of a gate lease in time.
     Superseded,
 }
 
-/// Answer to an operation. Its tag is a whole word, so that the compiler copies the value in
-/// words.
+/// The outcome of an operation.
+///
+/// The discriminant occupies a full word so that the compiler copies the value word by word.
 #[repr(u64)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Outcome {
-    /// Answer to `OpenSession`, and to a `TakeOver` that was already done.
+    /// The session is open. Returned by `OpenSession` and by a retry of a completed `TakeOver`.
     Session {
-        /// Number of the session.
+        /// The session ID.
         id: SessionId,
-        /// Time that the session lives from now without a renewal, ms.
+        /// The session's remaining TTL, in ms.
         remaining_ms: u64,
     },
     /// A session or a grant was renewed.
     Renewed {
-        /// Time that it lives from now, ms.
+        /// The remaining TTL, in ms.
         remaining_ms: u64,
-        /// Reading of the ledger's clock, ms; 0 where there is none. The difference between two
-        /// renewals tells the caller how much time has passed by a clock other than its own.
+        /// The ledger time, in ms; 0 if unavailable. By comparing two renewals, the caller can
+        /// measure elapsed time independently of its own clock.
         clock_ms: u64,
     },
     /// The session is closed.
     Closed,
-    /// The session holds the lock. After `AcquireAll` it holds every lock, and `token` is that
-    /// of the first key.
+    /// The lock was granted. For `AcquireAll`, all locks were granted and `token` belongs to the
+    /// first key.
     Granted {
         /// The fencing token.
         token: Token,
-        /// Time that the grant lives from now without a renewal, ms.
+        /// The grant's remaining TTL, in ms.
         remaining_ms: u64,
-        /// Number of times that the session now holds the lock: 1, or more with reentrancy.
+        /// The reentrancy depth; 1 for the first acquisition.
         depth: u32,
     },
-    /// The lock was not granted, and the request did not ask to wait.
+    /// The lock is unavailable, and the request did not allow waiting.
     Held(Obstacle),
-    /// The request waits. An [`super::Event`] tells how the wait ends.
+    /// The request was queued. An [`super::Event`] reports the final result.
     Queued {
-        /// Number of requests before it in the queue of its (first) key.
+        /// Number of waiters ahead of this request. For a multi-key request, this refers to the
+        /// first unavailable key.
         position: u32,
     },
-    /// The wait ended without a grant.
+    /// The request was dequeued without being granted.
     WaitEnded(WaitEnd),
     /// The lock was released.
     Released {
-        /// Number of times that the session still holds the lock: 0, or more with reentrancy.
+        /// The remaining reentrancy depth; 0 if the session no longer holds the lock.
         left: u32,
     },
-    /// Locks were released by `ReleaseAll` or taken away by `ForceRelease`.
+    /// Locks were released by `ReleaseAll` or `ForceRelease`.
     ReleasedMany {
-        /// Number of locks.
+        /// Number of grants released.
         count: u64,
     },
-    /// The token is not that of a current grant of this session, so nothing was done.
+    /// The token does not match a current grant of this session. Nothing was changed.
     NotHolder {
-        /// Token of the present (first) holder; 0 for none.
+        /// The token of the current first holder; 0 if there is none.
         current: Token,
     },
     /// The request was cancelled.
     Cancelled {
-        /// True if the request had been granted; the grant was released.
+        /// True if the request had already been granted, in which case the grant was released.
         was_granted: bool,
     },
-    /// The clock was moved.
+    /// The tick was applied.
     Ticked,
-    /// The operation was refused and nothing was done.
+    /// The operation was rejected. Nothing was changed.
     Refused(Refusal),
-    /// The holders were asked to give the lock back.
+    /// The holders were requested to release the lock.
     Revoking {
-        /// Number of holders that were asked.
+        /// Number of grants being revoked.
         count: u64,
     },
-    /// The grant has the new metadata.
+    /// The grant's metadata was replaced.
     Annotated,
-    /// Answer to `TakeOver`: the new session.
+    /// `TakeOver` succeeded and opened a new session.
     TakenOver {
-        /// Number of the session.
+        /// The new session's ID.
         id: SessionId,
-        /// Time that the session lives from now without a renewal, ms.
+        /// The session's remaining TTL, in ms.
         remaining_ms: u64,
-        /// Largest token of the grants that came from the old session. The new session's later
-        /// grants have larger tokens.
+        /// Upper bound on the tokens of the transferred grants. All later grants to the new
+        /// session have larger tokens.
         upto: Token,
     },
-    /// No session with the name given to `HandOver` waits for this lock alone, so nothing was
-    /// done.
+    /// `HandOver` found no eligible single-key waiter with the given name, or the caller's gate
+    /// lease has been revoked. Nothing was changed.
     NoSuccessor,
-    /// The outcome of a component's operation.
+    /// The outcome of a component operation.
     Component(ComponentOutcome),
 }
 
 impl Outcome {
-    /// Returns the outcome without the token of a lock's present holder.
+    /// Redacts the current holder's token from the outcome.
     pub(crate) fn without_holder(self) -> Outcome {
         match self {
             Outcome::NotHolder { .. } => Outcome::NotHolder { current: Token(0) },

@@ -1,33 +1,33 @@
-//! Parameters that are fixed when a ledger is made and are the same on every replica.
+//! Ledger parameters, which are fixed at creation and identical on all replicas.
 
 use super::bounds::{KEYS_MAX, METADATA_MAX};
 use crate::base::codec::{Decode, Encode};
 
-/// Parameters of a ledger. They are part of its state, are set once, and are carried by
+/// Immutable ledger parameters. They are part of the replicated state and are included in
 /// snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Params {
-    /// Longest step by which one entry moves the clock, ms. When the proposer was suspended, the
-    /// clock still moves by one step only, so holders have time to renew.
+    /// Maximum amount by which one log entry advances the clock, in ms. If the proposer was
+    /// suspended, the clock advances by only this much, which leaves holders time to renew.
     pub max_step_ms: u64,
-    /// Most grants, waits and sessions that one entry ends because their time has run out. The
-    /// next entry continues with the rest.
+    /// Maximum number of grants, waiters and sessions that one log entry expires. Later entries
+    /// process the remainder.
     pub slice: u32,
-    /// Most answers that a session remembers for retries.
+    /// Maximum number of outcomes that a session caches to deduplicate retries.
     pub window: u32,
-    /// Most grants and waits, together.
+    /// Maximum total number of grants and waiters.
     pub max_locks: u64,
-    /// Most sessions, at most 2^24.
+    /// Maximum number of sessions; at most 2^24.
     pub max_sessions: u64,
-    /// Most waiters in the queue of one key.
+    /// Maximum length of a key's wait queue.
     pub max_waiters_per_key: u32,
-    /// Most bytes of metadata in one grant.
+    /// Maximum size of a grant's metadata, in bytes.
     pub max_metadata: u32,
-    /// Most keys in one request.
+    /// Maximum number of keys in one request.
     pub max_keys: u32,
-    /// Shortest ttl, ms.
+    /// Minimum TTL, in ms.
     pub min_ttl_ms: u32,
-    /// Longest ttl and lock-delay, ms.
+    /// Maximum TTL and maximum lock-delay, in ms.
     pub max_ttl_ms: u32,
 }
 

@@ -1,12 +1,11 @@
-//! Cuts the content of a snapshot into parts that can be read back.
+//! Splits snapshot content into parts that are small enough to decode.
 
 use crate::base::codec::{self, Encode};
 
-/// Size at which a part is full, in bytes. A longer item has a part of its own.
+/// Target size of a part, in bytes. A larger item is written as a part by itself.
 pub(super) const PART_BYTES: usize = 2 << 20;
 
-/// Passes the items to `out` in order, in parts of at most `most` items and [`PART_BYTES`]
-/// bytes.
+/// Passes `items` to `out` in order, in parts of at most `most` items and [`PART_BYTES`] bytes.
 pub(super) fn split<T: Encode, E>(
     items: impl IntoIterator<Item = T>,
     most: usize,

@@ -1,4 +1,4 @@
-//! Queries of the whole ledger: one vocabulary for every engine, and for clients of a cluster.
+//! Read-only ledger queries, shared by all engines and by cluster clients.
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Error, Key, Result, SessionId, Status};
@@ -8,40 +8,40 @@ use super::view::{
     BusiestLocks, GrantId, GrantStatus, LedgerCounts, LockView, SessionGrant, SessionInfo,
 };
 
-/// Maximum number of locks or grants in one query of a client. It bounds the time for which a query
-/// occupies the member's Raft thread.
+/// Maximum number of locks or grants in one client query. This bounds how long a query occupies
+/// the member's Raft thread.
 pub const PAGE_MAX: u64 = 4_096;
 
-/// Part of the ledger that is asked for.
+/// A read-only query of the ledger.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Query {
     /// A lock, with its holders and waiters.
     Lock(Key),
-    /// Locks in the order of their names. If fewer come than the limit, there are no more.
+    /// Locks, sorted by key. A result with fewer than `limit` locks is the last page.
     Locks {
-        /// Prefix of the names.
+        /// The key prefix to match.
         prefix: Vec<u8>,
-        /// Name after which the list begins.
+        /// Pagination cursor: only keys after this one are returned.
         after: Option<Key>,
         /// Maximum number of locks.
         limit: u64,
     },
-    /// The living sessions, ordered by number.
+    /// All live sessions, sorted by ID.
     Sessions,
-    /// Counts of the ledger.
+    /// Ledger statistics.
     Counts,
-    /// The oldest grants of a session, ordered by token.
+    /// A session's oldest grants, sorted by token.
     Held {
         /// The session.
         session: SessionId,
         /// Maximum number of grants.
         limit: u64,
     },
-    /// A part of a component's state.
+    /// A query of a component.
     Component(ComponentQuery),
-    /// The locks that most requests wait for.
+    /// The locks with the most waiters.
     Busiest {
-        /// Prefix of the names.
+        /// The key prefix to match.
         prefix: Vec<u8>,
         /// Maximum number of locks.
         limit: u64,
@@ -51,10 +51,10 @@ pub enum Query {
 }
 
 impl Query {
-    /// Checks that the query asks for at most [`PAGE_MAX`] locks or grants.
+    /// Checks that the query requests at most [`PAGE_MAX`] locks or grants.
     ///
     /// # Errors
-    /// [`Status::Limit`].
+    /// [`Status::Limit`] if it requests more.
     pub(crate) fn check_page_size(&self) -> Result<()> {
         let size = match self {
             Query::Locks { limit, .. }
@@ -71,22 +71,22 @@ impl Query {
     }
 }
 
-/// Result of a [`Query`], in the variant of the same name.
+/// The result of a [`Query`]. The variant matches that of the query.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum QueryResult {
-    /// The lock; `None` when it has no holder, no waiter and no lock-delay.
+    /// The lock; `None` if it has no holders, waiters or lock-delay.
     Lock(Option<LockView>),
     /// The locks.
     Locks(Vec<LockView>),
     /// The sessions.
     Sessions(Vec<SessionInfo>),
-    /// The counts.
+    /// The ledger statistics.
     Counts(LedgerCounts),
     /// The grants.
     Held(Vec<SessionGrant>),
     /// The component's result.
     Component(ComponentResult),
-    /// The busiest locks.
+    /// The most contended locks.
     Busiest(BusiestLocks),
     /// One status per grant, in the order of the query.
     Grants(Vec<GrantStatus>),

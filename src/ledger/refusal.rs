@@ -1,74 +1,74 @@
-//! Refusals of operations.
+//! The reasons for which the ledger rejects an operation.
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Error, Status};
 
-/// A limit of the ledger.
+/// Identifies a ledger limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum LimitKind {
-    /// Grants and waits, together.
+    /// The total number of grants and waiters.
     Locks,
-    /// Sessions.
+    /// The number of sessions.
     Sessions,
-    /// Waiters in the queue of one key.
+    /// The length of a key's wait queue.
     WaitersPerKey,
-    /// Bytes of metadata of one grant.
+    /// The size of a grant's metadata, in bytes.
     MetadataBytes,
-    /// Keys in one request.
+    /// The number of keys in one request.
     KeysPerRequest,
-    /// Offices whose holders have a promise.
+    /// The number of granter-issued leases, or the number of gate campaigns.
     Offices,
-    /// Locks that move to another session in one take-over.
+    /// The number of locks that one session takeover transfers.
     LocksPerTakeOver,
-    /// Jobs whose ticks are claimed.
+    /// The number of jobs with claimed ticks.
     Jobs,
 }
 
-/// Faults that make a request invalid, whatever the state.
+/// Why a request is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RequestFault {
-    /// The ttl is outside the ledger's bounds.
+    /// The TTL is out of range.
     Ttl,
-    /// The lock-delay is outside the ledger's bounds.
+    /// The lock-delay is out of range.
     LockDelay,
-    /// The request asks for no permits, or for more than the semaphore has.
+    /// The semaphore count is 0 or exceeds the limit, or the limit is too large.
     Permits,
-    /// The semaphore is in use with another limit.
+    /// The semaphore is in use with a different limit.
     PermitLimit,
-    /// The request names no keys, or one key twice.
+    /// The key list is empty, has duplicates, or includes a lock that is granted by rank.
     Keys,
-    /// Reentrancy was asked for with a lock that is not exclusive, or with several keys.
+    /// Reentrancy was requested for a non-exclusive lock or for several keys.
     Reentrant,
-    /// The session's name is empty or longer than a node id.
+    /// The session or holder name is empty or exceeds the maximum length of a node ID.
     Name,
-    /// The reason given is too long.
+    /// The revocation reason is too long.
     Why,
-    /// The time after which a lock is taken away is out of bounds.
+    /// The revocation grace period is out of range.
     ForceAfter,
-    /// The nonces of the old and the new session are the same.
+    /// The old and new sessions have the same nonce.
     Nonce,
     /// The lock to be handed over is not exclusive.
     Exclusive,
 }
 
-/// A refusal of an operation, which has changed nothing.
+/// Why an operation was rejected. A rejected operation has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Refusal {
-    /// The session has ended or was never opened.
+    /// The session has terminated or never existed.
     NoSession,
-    /// A limit is reached.
+    /// A limit was reached.
     Limit {
-        /// Kind of the limit.
+        /// Which limit was reached.
         kind: LimitKind,
-        /// Its value.
+        /// The value of the limit.
         max: u64,
     },
-    /// The request is not valid.
+    /// The request is invalid.
     Invalid(RequestFault),
     /// The request was cancelled before it arrived.
     Cancelled,
-    /// The session has forgotten the answer to an operation with this number. The operation may
-    /// have been applied.
+    /// The session no longer caches the outcome for this sequence number. The original request may
+    /// or may not have been applied.
     Forgotten,
 }
 

@@ -1,9 +1,8 @@
-//! Snapshots: the whole state as a stream of parts, written and read. Equal states give equal
-//! bytes, whatever their layout in memory.
+//! Writes and restores ledger snapshots as a stream of parts. The encoding is canonical: equal
+//! states produce equal bytes, regardless of their memory layout.
 //!
-//! Sessions are ordered by number, grants by token and waits by ticket. Inserting them in that
-//! order rebuilds every list and queue as it was. Timers are not stored, because they follow
-//! from the records.
+//! Sessions are sorted by ID, grants by token and waiters by ticket. Inserting them in that order
+//! reproduces every list and queue. Timers are not stored: they are rebuilt from the records.
 
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
 use crate::base::mutant::mutant;
@@ -22,10 +21,10 @@ use super::params::Params;
 use super::parts::{PART_BYTES, split};
 use super::state::{Ledger, LogId};
 
-/// Most records in one part.
+/// Maximum number of records in one part.
 const PART: usize = 512;
-/// Longest part that is read, in bytes. A single item, such as a schedule with its history, can
-/// exceed [`PART_BYTES`].
+/// Maximum size of a part accepted on restore, in bytes. It is larger than [`PART_BYTES`] because a
+/// single item, such as a schedule with its history, can exceed that size.
 const PART_MAX: usize = 64 << 20;
 
 #[derive(Debug, Encode, Decode)]
@@ -48,14 +47,14 @@ enum SnapshotPart {
     Delays(Vec<DelayImage>),
     Group(KeyGroupImage),
     Component(ComponentImage),
-    /// Ended sessions that have not been cleared away.
+    /// Terminated sessions that await cleanup.
     Dying(Vec<EndedSession>),
-    /// The digest of all earlier parts. Always the last part.
+    /// The checksum of everything before it. Always the last part.
     End {
         digest: u64,
     },
-    /// Level that a release needs to read the ledger. Always the first part; left out for the first
-    /// level, so that the first release can read the snapshot.
+    /// The feature level required to read the ledger. Always the first part. It is omitted at the
+    /// initial level, so that the first release can read the snapshot.
     Level(FeatureLevel),
 }
 
@@ -99,7 +98,7 @@ struct KeyGroupImage {
     keys: Vec<Key>,
 }
 
-/// A 64-bit digest of a byte stream, the same on every machine. Not fit for secrets.
+/// A portable 64-bit checksum of a byte stream. Not cryptographically secure.
 #[derive(Clone, Copy)]
 struct SnapshotDigest(u64);
 
@@ -127,11 +126,10 @@ impl SnapshotDigest {
 }
 
 impl Ledger {
-    /// Writes the state as a stream. Calls `out` with one piece after the other, each a whole
-    /// envelope.
+    /// Streams a snapshot to `out`, one complete codec envelope per call.
     ///
     /// # Errors
-    /// The error of `out`; [`Status::Internal`] when a part cannot be encoded.
+    /// Any error returned by `out`, or [`Status::Internal`] if a part cannot be encoded.
     pub fn snapshot(&self, out: &mut dyn FnMut(&[u8]) -> Result<()>) -> Result<()> {
         let mut buffer = Vec::new();
         let mut digest = SnapshotDigest::new();
@@ -147,12 +145,13 @@ impl Ledger {
         out(&codec::encode(EnvelopeKind::SnapshotPart, &SnapshotPart::End { digest: digest.0 })?)
     }
 
-    /// Returns a digest of the whole state. It is equal on all replicas that have applied the
-    /// same entries (I-13), whatever their layout and whatever snapshots they were restored from
-    /// (I-14). Takes time in proportion to the state.
+    /// Returns a hash of the entire state, in time proportional to its size.
+    ///
+    /// Replicas that have applied the same entries have the same hash (I-13), regardless of their
+    /// memory layout or the snapshots from which they were restored (I-14).
     ///
     /// # Errors
-    /// [`Status::Internal`] when a part cannot be encoded.
+    /// [`Status::Internal`] if a part cannot be encoded.
     pub fn state_hash(&self) -> Result<u64> {
         let mut digest = SnapshotDigest::new();
         self.snapshot(&mut |bytes| {
@@ -243,7 +242,7 @@ impl Ledger {
     }
 }
 
-/// Builds a ledger from the stream that [`Ledger::snapshot`] wrote, cut into pieces of any size.
+/// Rebuilds a ledger from the output of [`Ledger::snapshot`], supplied in chunks of any size.
 pub struct Restore {
     stripes: usize,
     rest: Vec<u8>,
@@ -275,12 +274,12 @@ fn corrupt(what: &'static str) -> Error {
 }
 
 impl Restore {
-    /// Begins a restore into a ledger with one stripe.
+    /// Starts restoring into a ledger with one stripe.
     pub fn new() -> Restore {
         Restore::with_stripes(1)
     }
 
-    /// Begins a restore into a ledger with this many stripes.
+    /// Starts restoring into a ledger with the given number of stripes.
     pub fn with_stripes(stripes: usize) -> Restore {
         Restore {
             stripes,
@@ -294,11 +293,11 @@ impl Restore {
         }
     }
 
-    /// Reads the next piece of the stream.
+    /// Consumes the next chunk of the stream.
     ///
     /// # Errors
-    /// [`Status::DataCorrupt`] or [`Status::DataVersion`]. The restore cannot be used after an
-    /// error.
+    /// [`Status::DataCorrupt`] or [`Status::DataVersion`]. After an error, the `Restore` must be
+    /// discarded.
     pub fn push(&mut self, piece: &[u8]) -> Result<()> {
         if self.rest.is_empty() {
             let used = self.take_all(piece)?;
@@ -331,6 +330,7 @@ impl Restore {
         if self.done {
             return Err(corrupt("something follows its end"));
         }
+        // The checksum in the `End` part does not cover that part itself.
         let before = self.digest.0;
         self.digest.add(envelope);
         let Some(ledger) = &mut self.ledger else {
@@ -381,10 +381,10 @@ impl Restore {
         Ok(())
     }
 
-    /// Returns the ledger after the whole stream was read.
+    /// Returns the restored ledger. Call this after pushing the entire stream.
     ///
     /// # Errors
-    /// [`Status::DataCorrupt`] when a part of the stream is missing.
+    /// [`Status::DataCorrupt`] if the stream is incomplete.
     pub fn finish(self) -> Result<Ledger> {
         let (Some(mut ledger), Some(header)) = (self.ledger, self.header) else {
             return Err(corrupt("it has no header"));

@@ -1,11 +1,11 @@
-//! Snapshots of large states, and headers that claim too much.
+//! Tests for snapshots of large states and for headers with inflated counts.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use super::*;
 use crate::ledger::schedules::{OrchAnswer, OrchOp, RunScope, Schedule, TEXT_BYTES_MAX, Task};
 use crate::ledger::{ComponentOutcome, LogEntry, Op, Outcome, Request, Stamp};
 
-/// Returns operations that write `count` schedules of about 950 KB each.
+/// Returns operations that define `count` schedules of about 950 KB each.
 fn large_schedules(count: usize) -> impl Iterator<Item = Request> {
     let task = |n: usize| Task {
         name: format!("t{n}"),
@@ -74,7 +74,7 @@ fn parts_are_cut_by_bytes() {
     assert_eq!(restore.finish().unwrap().state_hash().unwrap(), ledger.state_hash().unwrap());
 }
 
-// Budgets are in lists that exist once, not for each schedule. These lists are cut too.
+// Budgets are stored in global lists, not per schedule. Those lists must also be split into parts.
 #[test]
 fn many_budgets_are_cut_too() {
     let budget = |n: u32| Op::from(OrchOp::Budget { name: format!("{n:0>128}"), limit: 1 });
@@ -92,7 +92,8 @@ fn many_budgets_are_cut_too() {
     assert_eq!(restore.finish().unwrap().state_hash().unwrap(), ledger.state_hash().unwrap());
 }
 
-// I-13: the running replica still has timers of the ended sessions, the restored one does not.
+// I-13: the original replica still has timers for the terminated sessions, but the restored replica
+// has none. The two must not diverge.
 #[test]
 fn workers_whose_sessions_were_closed_or_taken_over_are_gone_everywhere() {
     let open = |nonce, ttl_ms| Op::OpenSession { nonce, name: format!("n{nonce}"), ttl_ms };
@@ -164,7 +165,8 @@ fn a_header_claims_and_gets_nothing() {
     assert_eq!(restore.finish().unwrap_err().status(), Status::DataCorrupt);
 }
 
-// A client could use up the memory of all members with schedules that are each within their bounds.
+// Without a total limit, a client could exhaust every member's memory with schedules that are
+// individually within their limits.
 #[test]
 fn schedules_and_their_runs_have_a_bound_together() {
     let mut ledger = Ledger::new(Params::default());

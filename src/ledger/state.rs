@@ -1,4 +1,5 @@
-//! [`Ledger`]: the whole replicated state. Entries go in, answers and events come out.
+//! [`Ledger`]: the complete replicated state. It applies log entries and produces outcomes and
+//! events.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -29,29 +30,29 @@ use super::view::{
 use super::view::{GrantId, GrantStatus};
 use super::{HashedKey, schedules};
 
-/// Number by which a recovery raises the last token: more tokens than can have been granted by
-/// entries that the state lacks.
+/// How far a forced recovery advances the token counter. This exceeds the number of tokens that
+/// the lost log entries can have issued.
 const RECOVERY_STEP: u64 = 1 << 32;
-/// Number by which a recovery raises the number of sessions, for the same reason.
+/// How far a forced recovery advances the session serial number, for the same reason.
 const RECOVERY_SESSIONS: u64 = 1 << 28;
 
-/// Position of an entry in the log.
+/// The position of an entry in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct LogId {
-    /// Term of the entry in the log.
+    /// The entry's Raft term.
     pub term: u64,
-    /// Index of the entry in the log.
+    /// The entry's log index.
     pub index: u64,
 }
 
-/// The replicated state. Used by one thread at a time.
+/// The replicated state machine. Only one thread may use it at a time.
 pub struct Ledger {
     pub(super) common: Common,
     pub(super) stripes: Vec<Stripe>,
     pub(super) clock: ReplicatedClock,
     pub(super) applied: LogId,
     pub(super) generation: u64,
-    /// Highest level of the operations that were applied.
+    /// The highest feature level of any applied operation.
     pub(super) level: FeatureLevel,
 }
 
@@ -65,13 +66,13 @@ impl std::fmt::Debug for Ledger {
 }
 
 impl Ledger {
-    /// Makes an empty ledger.
+    /// Creates an empty ledger.
     pub fn new(params: Params) -> Ledger {
         Ledger::with_stripes(params, 1)
     }
 
-    /// Makes an empty ledger that keeps its locks in `stripes` stripes (rounded up to a power of
-    /// two). Its behaviour does not depend on their number.
+    /// Creates an empty ledger whose lock table has `stripes` stripes, rounded up to a power of
+    /// two. The stripe count does not affect behaviour.
     pub fn with_stripes(params: Params, stripes: usize) -> Ledger {
         let count = stripes.clamp(1, 1 << 16).next_power_of_two();
         Ledger {
@@ -84,9 +85,10 @@ impl Ledger {
         }
     }
 
-    /// Applies the log's entry at `at`: moves the clock, ends a slice of what has run out, then
-    /// applies the operations in order. Appends one outcome for each operation to `outcomes`,
-    /// and everything else that happened to `events`.
+    /// Applies the log entry at position `at`.
+    ///
+    /// Advances the clock, expires one batch of overdue items, then applies the operations in
+    /// order. Appends one outcome per operation to `outcomes`, and all notifications to `events`.
     pub fn apply(
         &mut self,
         at: LogId,
@@ -133,7 +135,7 @@ impl Ledger {
         events.append(&mut world.cx.events);
     }
 
-    /// Answers a query. Remaining times are as of the last entry that was applied.
+    /// Executes a query. Remaining times are relative to the last applied entry.
     pub fn query(&self, query: &Query) -> QueryResult {
         match query {
             Query::Lock(key) => QueryResult::Lock(self.lock(key)),
@@ -157,32 +159,32 @@ impl Ledger {
         }
     }
 
-    /// Returns the rights of clients.
+    /// Returns the client ACL.
     pub(crate) fn rights(&self) -> Arc<RightsTable> {
         lock(&self.common.components.rights).table()
     }
 
-    /// Returns the use that the sessions of this name make of the ledger.
+    /// Returns the combined resource usage of all sessions with this name.
     pub(crate) fn usage(&self, name: &str) -> ClientUsage {
         self.common.sessions.names().usage(name)
     }
 
-    /// Returns the registry of the keys that are watched on this replica.
+    /// Returns this replica's watch registry.
     pub fn watched(&self) -> &Arc<WatchRegistry> {
         &self.common.watched
     }
 
-    /// Takes over the watches of the ledger that this one replaces.
+    /// Adopts the watch registry of `before`, the ledger that this one replaces.
     pub fn watch_as(&mut self, before: &Ledger) {
         self.common.watched = before.common.watched.clone();
     }
 
-    /// Returns the present holders of these keys, as the start of a watch.
+    /// Returns the initial state for a watch: the current holders of the matching keys.
     pub fn watch_start(&self, pattern: &KeyPattern) -> WatchStart {
         self.limited_watch_start(pattern, usize::MAX)
     }
 
-    /// As [`Ledger::watch_start`], but stops after `limit` keys per stripe.
+    /// Like [`Ledger::watch_start`], but returns at most `limit` keys per stripe.
     pub(crate) fn limited_watch_start(&self, pattern: &KeyPattern, limit: usize) -> WatchStart {
         let changes = match pattern {
             KeyPattern::Key(key) => {
@@ -196,7 +198,7 @@ impl Ledger {
         WatchStart { floor: self.common.watched.revision(), changes }
     }
 
-    /// Returns the grants of a session, ordered by token.
+    /// Returns a session's grants, sorted by token.
     #[cfg(test)]
     pub fn held_by(&self, session: SessionId) -> Vec<SessionGrant> {
         self.first_grants(session, usize::MAX)
@@ -216,7 +218,7 @@ impl Ledger {
         stripe.grant_status(&self.cx(), &probe, grant)
     }
 
-    /// Returns the position of the last entry that was applied.
+    /// Returns the position of the last applied entry.
     pub fn applied(&self) -> LogId {
         self.applied
     }
@@ -226,25 +228,24 @@ impl Ledger {
         &self.common.params
     }
 
-    /// Returns the reading of the ledger's clock, ms.
+    /// Returns the ledger time, in ms.
     pub fn clock_ms(&self) -> u64 {
         self.clock.now()
     }
 
-    /// Returns the reading of the ledger's clock, with the run to which it belongs.
+    /// Returns the ledger time together with its clock run.
     pub fn clock_reading(&self) -> LedgerTime {
         self.clock.reading()
     }
 
-    /// Returns the stamp from which the next step of the clock counts. Time passes only between
-    /// stamps of one process in one term.
+    /// Returns the stamp from which the next clock step is measured. The clock advances only
+    /// between stamps from the same process and term.
     pub fn anchor(&self) -> Stamp {
         self.clock.anchor()
     }
 
-    /// Returns a lower bound of the next time at which something may run out, on the ledger's
-    /// clock. At or before [`Ledger::clock_ms`] when another tick is needed now; `None` when
-    /// nothing can run out.
+    /// Returns a lower bound on the next expiry, in ledger time, or `None` if nothing can expire. A
+    /// value at or before [`Ledger::clock_ms`] means that another tick is needed immediately.
     pub fn next_deadline(&self) -> Option<u64> {
         match self.common.nearest() {
             NEVER => None,
@@ -253,29 +254,29 @@ impl Ledger {
         }
     }
 
-    /// Returns the feature level that a release needs to read the ledger.
+    /// Returns the minimum feature level required to read this ledger.
     pub fn level(&self) -> FeatureLevel {
         self.level
     }
 
-    /// Returns how many times the ledger was recovered by force.
+    /// Returns the number of forced recoveries that this ledger has undergone.
     pub fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// Prepares a state that may lack the latest entries for use after a forced recovery.
+    /// Makes the state safe to use after a forced recovery, which may have lost the latest entries.
     ///
-    /// Every later token is above `known` by at least `steps` times 2^32, and so above every token
-    /// that can have been granted by those entries; the same holds for the numbers of sessions. All
-    /// sessions end. A lock that was held gets a lock-delay as long as its longest lease, and its
-    /// own lock-delay after that.
-    /// The table of shards is frozen until an operator confirms it, and hosts of the catalog replace
-    /// what they have.
+    /// - Future tokens exceed `known` by at least `steps` * 2^32, so they exceed any token that the
+    ///   lost entries can have issued. Session serial numbers skip 2^28 for the same reason.
+    /// - All sessions are closed. Each held lock gets a lock-delay equal to its longest possible
+    ///   lease plus its own lock-delay.
+    /// - The shard table is frozen until an operator confirms it.
+    /// - Catalog hosts and gossip participants must reload their cached state.
     pub fn recover(&mut self, known: u64, steps: u64) {
         self.generation += 1;
         self.common.set_last_token(self.common.last_token().max(known) + steps * RECOVERY_STEP);
         self.common.sessions.index().serial += RECOVERY_SESSIONS;
-        // Nobody knows how long ago the last lease was renewed, so no time has passed since.
+        // The time of the last renewals is unknown, so assume that they have just happened.
         self.clock.interrupt();
         let mut world = AllStripes {
             stripes: &mut self.stripes,
@@ -287,30 +288,31 @@ impl Ledger {
         lock(&self.common.components.gossip).recover();
     }
 
-    /// Makes every later token larger than `last`.
+    /// Ensures that all future tokens exceed `last`.
     pub(crate) fn begin_after(&self, last: Token) {
         self.common.set_last_token(self.common.last_token().max(last.0));
     }
 
-    /// Makes every token larger than all that a lost ledger can have granted, of whose tokens `last`
-    /// is known. For a ledger that has granted nothing yet.
+    /// Ensures that future tokens exceed any token that a lost ledger can have issued. `last` is
+    /// the last known token of that ledger. Call this before granting anything.
     pub(crate) fn succeed(&self, last: u64) {
+        // The cap leaves headroom below 2^63, the upper bound on tokens.
         self.begin_after(Token(last.min(1 << 62) + RECOVERY_STEP));
     }
 
-    /// Returns the longest time for which any lease can outlive its last renewal, ms: the longest
-    /// ttl of a session.
+    /// Returns the longest time that any lease can outlive its last renewal, in ms. This is the
+    /// largest session TTL.
     pub fn longest_lease_ms(&self) -> u64 {
         self.sessions().iter().map(|session| u64::from(session.ttl_ms)).max().unwrap_or(0)
     }
 
-    /// Returns a lower bound of the TTLs that a session's renewals extend, ms; 0 for an unknown
-    /// one.
+    /// Returns a lower bound on the TTLs that depend on this session's renewals, in ms. Returns 0
+    /// for an unknown session.
     pub fn shortest_ttl_ms(&self, session: SessionId) -> u32 {
         self.common.sessions.find(session).map_or(0, |slot| slot.shortest())
     }
 
-    /// Returns the stripe that has `key`, and the key with its hash.
+    /// Hashes `key` and returns its stripe together with the hashed key.
     fn locate<'k>(&self, key: &'k Key) -> (&Stripe, HashedKey<'k>) {
         let probe = self.common.hash_key(key.borrowed());
         (&self.stripes[stripe_of(probe.hash, self.stripes.len())], probe)
@@ -320,27 +322,26 @@ impl Ledger {
         OpContext::new(&self.common, OpTime::At(self.clock.now()), false)
     }
 
-    /// Returns a lock with its holders, its waiters and its lock-delay; `None` when it has none
-    /// of them.
+    /// Returns a lock's holders, waiters and lock-delay, or `None` if it has none of these.
     pub fn lock(&self, key: &Key) -> Option<LockView> {
         let (stripe, probe) = self.locate(key);
         stripe.lock_info(&mut self.cx(), &probe)
     }
 
-    /// Returns the largest token that was ever granted.
+    /// Returns the largest token issued so far.
     pub fn last_token(&self) -> Token {
         Token(self.common.last_token())
     }
 
-    /// Returns whether releasing this grant is sure to end it: `session` owns it, and cannot take
-    /// it once more meanwhile, as it could a reentrant one. The time is not checked, because a grant
-    /// that has run out does not block the lock either.
+    /// Returns whether a release is certain to remove this grant: `session` owns the grant, and the
+    /// grant is not reentrant, so it cannot be reacquired in the meantime. Expiry is not checked,
+    /// because an expired grant does not block the lock either.
     pub fn frees(&self, key: &Key, session: SessionId, token: Token) -> bool {
         let (stripe, probe) = self.locate(key);
         stripe.frees(&self.cx(), &probe, session, token)
     }
 
-    /// Returns whether a request was made before, so that it has no second effect.
+    /// Returns whether the request is a retry, which will not be applied again.
     pub(crate) fn was_made(&self, request: &Request) -> bool {
         match &request.op {
             Op::OpenSession { nonce, .. } | Op::TakeOver { nonce, .. } => {
@@ -350,19 +351,19 @@ impl Ledger {
         }
     }
 
-    /// Returns whether the session has made a request with this number before. Repeating such a
-    /// request changes nothing.
+    /// Returns whether the session has already used this sequence number. Repeating such a request
+    /// has no effect.
     pub fn was_asked(&self, session: SessionId, seq: u64) -> bool {
         self.common.sessions.was_asked(session, seq)
     }
 
-    /// Returns the locks whose names begin with `prefix` and come after `after`, in the order of
-    /// their bytes. Looks at the first `limit` such names, so it returns at most `limit` locks.
+    /// Returns up to `limit` locks whose keys start with `prefix` and sort after `after`, in
+    /// bytewise key order.
     pub fn locks(&self, prefix: &[u8], after: Option<&Key>, limit: usize) -> Vec<LockView> {
         self.locks_in(&KeyRange::prefix(prefix).after(after), limit)
     }
 
-    /// As [`Ledger::locks`], for the keys in a range.
+    /// Like [`Ledger::locks`], but for an arbitrary key range.
     pub(super) fn locks_in(&self, range: &KeyRange<'_>, limit: usize) -> Vec<LockView> {
         let keys = |after: Option<&Key>, limit: usize| {
             let rest = range.clone().after(after);
@@ -373,7 +374,7 @@ impl Ledger {
         locks
     }
 
-    /// Returns the locks that most requests wait for, of those whose names begin with `prefix`.
+    /// Returns the locks with the most waiters among the keys that start with `prefix`.
     pub fn busiest(&self, prefix: &[u8], limit: usize) -> BusiestLocks {
         let keys: u64 = self.stripes.iter().map(Stripe::key_count).sum();
         let all = keys <= query::FEW_LOCKS || !prefix.is_empty();
@@ -386,8 +387,7 @@ impl Ledger {
         BusiestLocks { waiting, locks: keys.iter().filter_map(lock).collect() }
     }
 
-    /// Returns the offices whose names begin with `prefix` and the promises to their holders, by
-    /// name, at most `limit` of them.
+    /// Returns up to `limit` granter-issued leases whose names start with `prefix`, sorted by name.
     pub fn promises(&self, prefix: &[u8], limit: usize) -> Vec<PromiseInfo> {
         lock(&self.common.components.offices).infos(
             &KeyRange::prefix(prefix),
@@ -396,29 +396,29 @@ impl Ledger {
         )
     }
 
-    /// Returns the standing of a session for a caller who shows `secret`, the nonce with which
-    /// the session was opened.
+    /// Authenticates a session: reports whether it is live, and whether `secret` matches the nonce
+    /// with which it was opened.
     pub fn standing(&self, session: SessionId, secret: Option<u128>) -> SessionStanding {
         self.common.sessions.standing(session, secret, self.clock.now())
     }
 
-    /// Returns the living sessions, ordered by number.
+    /// Returns all live sessions, sorted by ID.
     pub fn sessions(&self) -> Vec<SessionInfo> {
         self.common.sessions.infos(self.clock.now())
     }
 
-    /// Calls `look` with the orchestrator's state.
+    /// Calls `look` with the scheduler state.
     pub fn orch<R>(&self, look: impl FnOnce(&schedules::OrchestratorState) -> R) -> R {
         look(&lock(&self.common.components.schedules))
     }
 
-    /// Answers a query of the orchestrator's state.
+    /// Executes a scheduler query.
     #[cfg(test)]
     pub fn ask(&self, query: &schedules::OrchQuery) -> schedules::OrchQueryResult {
         lock(&self.common.components.schedules).ask(query, self.clock.now())
     }
 
-    /// Returns the ledger's counts.
+    /// Returns the ledger statistics.
     pub fn counts(&self) -> LedgerCounts {
         LedgerCounts {
             sessions: self.common.sessions.index().open,

@@ -1,42 +1,42 @@
-//! Answers to queries about locks and sessions. A grant that has run out is not shown as held,
-//! even if its end has not been recorded yet.
+//! Results of lock and session queries. An expired grant is never reported as held, even if the
+//! ledger has not removed it yet.
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Key, SessionId, Token};
 
 use super::command::{LockMode, RenewalMode};
 
-/// A grant as queries return it.
+/// A lock holder in a query result.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct HolderView {
-    /// Session that holds the lock.
+    /// The session that holds the lock.
     pub session: SessionId,
-    /// Name of the session.
+    /// The session name.
     pub name: String,
     /// The fencing token.
     pub token: Token,
-    /// Exclusive, shared or permits.
+    /// Exclusive, shared or semaphore.
     pub mode: LockMode,
-    /// Time that the grant lives from now without a renewal, ms.
+    /// The grant's remaining TTL, in ms.
     pub remaining_ms: u64,
-    /// Time since the grant was made, ms.
+    /// Time since the lock was granted, in ms.
     pub held_ms: u64,
-    /// Number of times that the session holds the lock.
+    /// The reentrancy depth.
     pub depth: u32,
-    /// Metadata of the grant, chosen by the holder.
+    /// The holder-defined metadata.
     pub metadata: Vec<u8>,
 }
 
-/// A grant as its own session finds it.
+/// An entry in the list of a session's grants.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct SessionGrant {
     /// The lock.
     pub key: Key,
     /// The fencing token.
     pub token: Token,
-    /// Ttl of the grant, ms.
+    /// The grant's TTL, in ms.
     pub ttl_ms: u32,
-    /// Renewals that keep the grant alive.
+    /// How the grant is renewed.
     pub renew: RenewalMode,
 }
 
@@ -64,98 +64,98 @@ pub enum GrantStatus {
     Unknown,
 }
 
-/// A wait as queries return it.
+/// A waiting request in a query result.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct WaiterView {
-    /// Session that waits.
+    /// The waiting session.
     pub session: SessionId,
-    /// Name of the session.
+    /// The session name.
     pub name: String,
-    /// Number of the request.
+    /// The request ID.
     pub req: u64,
-    /// Mode that the request asks for.
+    /// The requested lock mode.
     pub mode: LockMode,
-    /// Time since the request joined the queue, ms.
+    /// Time spent in the queue, in ms.
     pub waited_ms: u64,
-    /// Metadata of the request, chosen by the waiter.
+    /// The waiter-defined metadata.
     pub metadata: Vec<u8>,
 }
 
-/// A lock with its holders and its queue.
+/// A lock with its holders and its wait queue.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct LockView {
-    /// Name of the lock.
+    /// The lock's key.
     pub key: Key,
-    /// Holders of the lock, ordered by token.
+    /// The holders, sorted by token.
     pub holders: Vec<HolderView>,
-    /// Waiters in the order in which they came.
+    /// The waiters, in arrival order.
     pub waiters: Vec<WaiterView>,
-    /// Time that the lock-delay has left, ms; 0 for none.
+    /// The remaining lock-delay, in ms; 0 if there is none.
     pub delay_ms: u64,
 }
 
-/// Locks that requests wait for.
+/// The most contended locks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct BusiestLocks {
-    /// Number of requests that wait for locks with the prefix.
+    /// Total number of waiters for locks that match the prefix.
     pub waiting: u64,
-    /// Locks, those with the longest queues first, each with the ttl of its first grant in ms. Locks
-    /// that nobody waits for are included with a prefix, and in a ledger with few locks.
+    /// The locks, longest queue first, each with the TTL of its first grant in ms. Uncontended
+    /// locks are included only if the query has a prefix or the ledger has few locks.
     pub locks: Vec<(LockView, u32)>,
 }
 
-/// Standing of a session on one replica, for a caller who may show a secret.
+/// The result of authenticating a session by its secret on one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionStanding {
-    /// The session lives and was opened with this secret.
+    /// The session is live and the secret matches.
     Own,
-    /// The session lives and was opened with another secret.
+    /// The session is live, but the secret is wrong or missing.
     Foreign,
-    /// The session has ended.
+    /// The session has terminated.
     Over,
-    /// The session has not been opened, as far as this replica knows.
+    /// This replica has not seen the session being opened.
     Unknown,
 }
 
-/// A session as queries return it.
+/// A session in a query result.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct SessionInfo {
-    /// Number of the session.
+    /// The session ID.
     pub id: SessionId,
-    /// Name of the session.
+    /// The session name.
     pub name: String,
-    /// Ttl of the session, ms.
+    /// The session TTL, in ms.
     pub ttl_ms: u32,
-    /// Time that the session lives from now without a renewal, ms.
+    /// The session's remaining TTL, in ms.
     pub remaining_ms: u64,
 }
 
-/// Counts of the ledger.
+/// Ledger statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct LedgerCounts {
-    /// Living sessions, and ended ones that have not been cleared away.
+    /// Number of sessions, including terminated ones that await cleanup.
     pub sessions: u64,
-    /// Keys that have a holder, a waiter or a lock-delay.
+    /// Number of keys that have a holder, a waiter or a lock-delay.
     pub keys: u64,
-    /// Grants and waits.
+    /// Total number of grants and waiters.
     pub locks: u64,
-    /// The last token that was granted.
+    /// The last token issued.
     pub last_token: u64,
-    /// Entries whose clock step was cut to the maximum.
+    /// Number of log entries whose clock step was clamped to the maximum.
     pub clamped: u64,
 }
 
-/// Keys that a watch covers.
+/// The keys that a watch covers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum KeyPattern {
     /// One key.
     Key(Key),
-    /// Every key whose name begins with these bytes; all keys for an empty prefix.
+    /// All keys with this prefix. An empty prefix matches every key.
     Prefix(Vec<u8>),
 }
 
 impl KeyPattern {
-    /// Returns whether the pattern covers this key.
+    /// Returns whether the pattern matches `key`.
     pub fn matches(&self, key: &Key) -> bool {
         match self {
             KeyPattern::Key(wanted) => wanted == key,
@@ -164,46 +164,46 @@ impl KeyPattern {
     }
 }
 
-/// First holder of a key, as watches report it.
+/// A key's first holder, as reported to watchers.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct FirstHolder {
-    /// Session that holds the key.
+    /// The session that holds the key.
     pub session: SessionId,
-    /// Name of the session.
+    /// The session name.
     pub name: String,
     /// The fencing token.
     pub token: Token,
-    /// Metadata of the grant, chosen by the holder.
+    /// The holder-defined metadata.
     pub metadata: Vec<u8>,
     /// Number of holders, which can exceed 1 for shared locks and semaphores.
     pub holders: u32,
 }
 
-/// First holder of a key after a change.
+/// A watch notification, which contains a key's first holder after a change.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct HolderChange {
-    /// Number that orders the changes of one key on one replica: a later change has a larger
-    /// number. It means nothing on other replicas.
+    /// Increases with each change to the key. Revisions are local to one replica and cannot be
+    /// compared across replicas.
     pub revision: u64,
     /// The key.
     pub key: Key,
-    /// First holder of the key; `None` when the key is free.
+    /// The first holder; `None` if the key is free.
     pub holding: Option<FirstHolder>,
 }
 
 impl HolderChange {
-    /// Returns whether the change is that of a component, whose revision stands for a token. Nobody
-    /// holds such a key, so that only watches of the key itself see it.
+    /// Returns whether this change reports a component's revision in place of a token. Such a key
+    /// has no real holder, so only exact-key watches receive the change.
     pub(crate) fn is_revision(&self) -> bool {
         self.holding.as_ref().is_some_and(|now| now.session.0 == 0 && now.name.is_empty())
     }
 }
 
-/// State from which a watch begins or begins again.
+/// The initial state of a new or restarted watch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WatchStart {
-    /// Number of the last change that `changes` includes.
+    /// The revision of the last change reflected in `changes`.
     pub floor: u64,
-    /// Holder of the watched key, or of every held key with the watched prefix.
+    /// The holder of the watched key, or the holders of all held keys with the watched prefix.
     pub changes: Vec<HolderChange>,
 }

@@ -1,4 +1,4 @@
-//! Claims in the replicated state machine: who gets a tick, retries, bounds and snapshots.
+//! Tests for tick claims: conflicts, retries, limits and snapshots.
 
 use super::super::command::{LogEntry, Op, Request};
 use super::super::components::{ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult};

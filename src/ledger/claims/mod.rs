@@ -1,9 +1,12 @@
-//! Claims: the ledger's records of which ticks of a job were started.
+//! Tick claims: cluster-wide at-most-once execution of periodic jobs.
 //!
-//! A job is a name that its callers share, and a tick is an instant of the job's timetable. Each
-//! job has a watermark, its last claimed tick. Only a later tick can be claimed, by one caller, who
-//! gets a fencing token for it. So a tick is started at most once in the whole cluster, however
-//! many callers come and however much their clocks differ.
+//! A job is identified by a name that all its callers share, and a tick is one scheduled execution
+//! time. The ledger stores a high-water mark for each job: its last claimed tick. A claim succeeds
+//! only for a later tick, and returns a fencing token. The log serializes claims, so each tick
+//! starts at most once, regardless of the number of callers or their clock skew.
+//!
+//! If the job table is full, jobs that have not been claimed for 30 days are evicted and lose their
+//! high-water marks.
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]

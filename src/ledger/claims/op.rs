@@ -1,59 +1,59 @@
-//! Operations on the ticks of jobs, and queries of them.
+//! Operations and queries for tick claims.
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Key, Token};
 
-/// Operation on the ticks of a job.
+/// An operation on a job's ticks.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ClaimOp {
-    /// Claims a tick that is later than all claimed ones.
+    /// Claims a tick, which must be later than the job's last claimed tick.
     Claim {
-        /// Name of the job.
+        /// The job name.
         job: Key,
-        /// The tick, ms since 1970 in UTC.
+        /// The tick, in ms since the Unix epoch.
         tick_ms: i64,
-        /// Random number chosen by the caller. It makes the claim idempotent.
+        /// Random value chosen by the caller, which makes the claim idempotent.
         nonce: u128,
     },
 }
 
-/// Answer to an operation on the ticks of a job.
+/// The outcome of a [`ClaimOp`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ClaimOutcome {
-    /// The caller has the tick.
+    /// The caller has claimed the tick.
     Claimed {
         /// The fencing token.
         token: Token,
     },
-    /// The tick or a later one was claimed before, so nothing was done.
+    /// This tick or a later one has already been claimed. Nothing was changed.
     Taken {
-        /// The last claimed tick, ms since 1970 in UTC.
+        /// The last claimed tick, in ms since the Unix epoch.
         tick_ms: i64,
-        /// Token of the last claim.
+        /// The last claim's fencing token.
         token: Token,
     },
 }
 
-/// Query of the last claims of jobs, ordered by name.
+/// Lists the last claim of each job, sorted by job name.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ClaimQuery {
-    /// Prefix of the names.
+    /// The job name prefix to match.
     pub prefix: Vec<u8>,
     /// Maximum number of jobs.
     pub limit: u64,
 }
 
-/// Last claim of a job as queries return it.
+/// A job's last claim in a query result.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ClaimInfo {
-    /// Name of the job.
+    /// The job name.
     pub job: Key,
-    /// The last claimed tick, ms since 1970 in UTC.
+    /// The last claimed tick, in ms since the Unix epoch.
     pub tick_ms: i64,
-    /// Token of the claim.
+    /// The claim's fencing token.
     pub token: Token,
-    /// Name of the session that made the claim; empty if it had ended by then.
+    /// The claiming session's name; empty if the claim had no live session.
     pub node: String,
-    /// Time since the claim on the ledger's clock, ms.
+    /// Time since the claim, in ms on the ledger clock.
     pub age_ms: u64,
 }

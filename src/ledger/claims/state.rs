@@ -1,4 +1,4 @@
-//! [`Claims`]: the claimed ticks of jobs, as a component of the ledger.
+//! [`Claims`]: the ledger component that stores tick claims.
 
 use std::collections::BTreeMap;
 
@@ -15,16 +15,14 @@ use super::op::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimQuery};
 
 /// Maximum number of jobs in the ledger.
 pub(super) const JOBS_MAX: u64 = 16_384;
-/// Time after its last claim from which a job may be dropped to make room for a new one, on the
-/// ledger's clock, ms: 30 days.
+/// How long a job is protected from eviction after its last claim: 30 days, in ms of ledger time.
 pub(super) const KEPT_MS: u64 = 30 * 86_400_000;
-/// Number of claims of each job that are remembered for retries. A retry may come after other
-/// callers have claimed later ticks.
+/// Number of claims retained per job to deduplicate retries. One is not enough, because a retry can
+/// arrive after other callers have claimed later ticks.
 pub(super) const REMEMBERED: usize = 8;
-/// Most jobs in one part of a snapshot.
+/// Maximum number of jobs in one snapshot part.
 const PART: usize = 512;
 
-/// Claim of one tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 struct TickClaim {
     tick_ms: i64,
@@ -32,24 +30,24 @@ struct TickClaim {
     nonce: u128,
 }
 
-/// Claimed ticks of a job.
+/// A job's recent claims.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct JobRecord {
     last: TickClaim,
-    /// Earlier claims, in order, at most [`REMEMBERED`] with the last one.
+    /// Earlier claims, oldest first. Together with `last`, at most [`REMEMBERED`].
     earlier: Vec<TickClaim>,
-    /// Name of the session that made the last claim.
+    /// The name of the session that made the last claim.
     node: String,
-    /// Time of the last claim on the ledger's clock, ms.
+    /// The ledger time of the last claim, in ms.
     at: u64,
 }
 
-/// The claimed ticks of jobs, by name.
+/// The recent claims of all jobs, by job name.
 #[derive(Debug, Default)]
 pub struct Claims(BTreeMap<Key, JobRecord>);
 
 impl Claims {
-    /// Returns the last claims of the jobs that are wanted, by name, at most `limit` of them.
+    /// Returns the last claims of up to `limit` jobs in `range`, sorted by job name.
     pub(crate) fn infos(&self, range: &KeyRange<'_>, limit: usize, now: u64) -> Vec<ClaimInfo> {
         let info = |(job, record): (&Key, &JobRecord)| ClaimInfo {
             job: job.clone(),
@@ -61,7 +59,7 @@ impl Claims {
         range.scan(&self.0).take(limit).map(info).collect()
     }
 
-    /// Drops jobs that were not claimed for [`KEPT_MS`] if there is no room for a new one.
+    /// If the table is full, evicts the jobs that have not been claimed for [`KEPT_MS`].
     fn make_room(&mut self, now: u64) -> std::result::Result<(), Refusal> {
         let is_full = |jobs: &BTreeMap<Key, JobRecord>| jobs.len() as u64 >= JOBS_MAX;
         if is_full(&self.0) {
@@ -89,7 +87,7 @@ impl Component for Claims {
         true
     }
 
-    // A job may be what frees the disk.
+    // Claims are allowed while disk space is low, because the job may be the one that frees space.
     fn is_new_work(_: &ClaimOp) -> bool {
         false
     }

@@ -1,4 +1,4 @@
-//! Orders to hand an office over, entry by entry.
+//! Tests for switchover commands, applied one log entry at a time.
 
 use super::super::{
     ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult, HistoryKind, Ledger, LogEntry,
@@ -7,7 +7,7 @@ use super::super::{
 use super::{GateObjection, GateOp, GateOutcome, GateQuery, GateQueryResult, SwitchoverEnd};
 use crate::base::{Key, SessionId};
 
-/// Ledger in which `a` holds the office, and no time passes by itself.
+/// A ledger with a manual clock, in which session `a` holds the lease.
 struct OfficeBench {
     ledger: Ledger,
     ticks_ms: u64,
@@ -101,7 +101,7 @@ fn switchover_command_expires_after_its_deadline() {
     let GateOutcome::Ordered { order: second } = rig.order(4) else { panic!("no order") };
     assert_eq!(rig.accept(rig.holder, first), VOID);
     assert_eq!(rig.accept(rig.holder, second), GateOutcome::Accepted { remaining_ms: 1_000 });
-    // It ends later than it should have, and its end counts all the same.
+    // A result that is reported after the deadline is still recorded.
     rig.ticks_ms += 1_500;
     let end = SwitchoverEnd::HandedOver { to: "b".into(), refused_us: 7 };
     rig.ask(rig.holder, GateOp::Report { office: office(), order: second, end: end.clone() });

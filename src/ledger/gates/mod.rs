@@ -1,9 +1,12 @@
-//! Gates that campaign for offices, and orders to hand an office over.
+//! Gate campaigns and switchover commands.
 //!
-//! The office of a gate is a lock, and not here: the ledger only remembers which locks are offices,
-//! and under which names their gates are known. An order is for the session that holds the office.
-//! That session accepts it, hands the office over by itself, and reports the end. An order that was
-//! not accepted in time is void, so that a process that was stopped carries out no old one.
+//! A gate's lease is an ordinary lock in the lock table. This component only records which locks
+//! are gate leases, and the names of the gates that campaign for them.
+//!
+//! A switchover command is addressed to the session that holds the lease. That session accepts the
+//! command, performs the handover itself and reports the result. A command expires unless it is
+//! accepted before its deadline, so a process that resumes after a pause cannot execute a stale
+//! command.
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]
@@ -16,5 +19,5 @@ pub use op::{
 };
 pub use state::{GateOffices, SWITCHOVER_FAILURE_MAX};
 
-/// Key whose watches see every change of an order. Its token is the revision of the orders.
+/// The watch key for changes to switchover commands. Its token is this component's revision.
 pub const GATES_WATCHED: &[u8] = b"tenure/gates";

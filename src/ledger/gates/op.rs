@@ -1,133 +1,134 @@
-//! Operations on the offices of gates, and queries of them.
+//! Operations and queries for gate campaigns and switchover commands.
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Key, SessionId, Token};
 
-/// Operation on the offices of gates.
+/// An operation on gate campaigns or switchover commands.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum GateOp {
-    /// Records that a gate of the asking session campaigns for an office, until the session ends.
+    /// Registers a gate of the requesting session as a candidate for a lease. The registration
+    /// lasts until the session terminates.
     Campaign {
-        /// The office.
+        /// The lease's key.
         office: Key,
-        /// Name of the gate.
+        /// The gate name.
         gate: String,
     },
-    /// Orders the holder of an office to hand it over. Needs no session.
+    /// Issues a switchover command to the lease holder. Does not require a session.
     Switch {
-        /// The office.
+        /// The lease's key.
         office: Key,
-        /// Name of the successor; empty for the next candidate.
+        /// The successor's name; empty selects the next candidate.
         to: String,
-        /// Time in which the holder has to be done, ms.
+        /// The timeout for the switchover, in ms.
         within_ms: u32,
-        /// Random number chosen by the caller. It makes the order idempotent.
+        /// Random value chosen by the caller, which makes the operation idempotent.
         nonce: u128,
     },
-    /// Accepts an order. Refused after the order's time.
+    /// Accepts a switchover command. Rejected after the command's deadline.
     Accept {
-        /// The office.
+        /// The lease's key.
         office: Key,
-        /// Number of the order.
+        /// The command ID.
         order: u64,
     },
-    /// Reports the end of an order that was accepted.
+    /// Reports the result of an accepted switchover command.
     Report {
-        /// The office.
+        /// The lease's key.
         office: Key,
-        /// Number of the order.
+        /// The command ID.
         order: u64,
-        /// The end.
+        /// The result.
         end: SwitchoverEnd,
     },
 }
 
-/// End of an order to hand an office over.
+/// The result of a switchover command.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum SwitchoverEnd {
-    /// The office has a new holder.
+    /// The lease has a new holder.
     HandedOver {
-        /// Name of the new holder.
+        /// The new holder's name.
         to: String,
-        /// Time from the beginning of the drain until the new holder had the office, us.
+        /// Time from the start of the drain until the new holder had the lease, in microseconds.
         refused_us: u64,
     },
-    /// The office was not handed over, for this reason.
+    /// The switchover failed for the given reason.
     Failed(String),
 }
 
-/// Answer to a [`GateOp`].
+/// The outcome of a [`GateOp`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum GateOutcome {
-    /// The operation is done.
+    /// The operation succeeded.
     Done,
-    /// The order is given.
+    /// The switchover command was issued.
     Ordered {
-        /// Its number.
+        /// The command ID.
         order: u64,
     },
-    /// The order may be carried out.
+    /// The holder may execute the command.
     Accepted {
-        /// Time that is left for it, ms.
+        /// Time until the command's deadline, in ms.
         remaining_ms: u64,
     },
-    /// Nothing was done.
+    /// The operation was rejected. Nothing was changed.
     Refused(GateObjection),
 }
 
-/// Reason for which an operation is refused.
+/// Why a [`GateOp`] was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum GateObjection {
-    /// No gate holds the office.
+    /// No gate holds the lease.
     NoGate,
-    /// Another order for the office is under way.
+    /// Another switchover of this lease is in progress.
     Ordered,
-    /// The order is void, or is for another session.
+    /// The command has expired, finished or been replaced, or is addressed to another session.
     Void,
 }
 
-/// Query of the offices of gates.
+/// A query of gate leases or switchover commands.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum GateQuery {
-    /// Offices in the order of their names.
+    /// Gate leases, sorted by key.
     Offices {
-        /// Name of the wanted office or of its gate; empty for all.
+        /// The lease key or gate name to match; empty matches all.
         name: Vec<u8>,
-        /// Office after which the list begins.
+        /// Pagination cursor: only keys after this one are returned.
         after: Option<Key>,
-        /// Maximum number of offices.
+        /// Maximum number of leases.
         limit: u64,
     },
-    /// The last order for an office.
+    /// The latest switchover command for a lease.
     Order(Key),
-    /// Orders that a session has to carry out.
+    /// The unexpired commands that a session has not yet accepted.
     OrdersFor(SessionId),
 }
 
-/// Result of a [`GateQuery`].
+/// The result of a [`GateQuery`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum GateQueryResult {
-    /// Offices, each with the name of one of its gates.
+    /// Lease keys, each with the name of one gate that campaigns for it.
     Offices(Vec<(Key, String)>),
-    /// Orders.
+    /// Switchover commands.
     Orders(Vec<SwitchoverOrder>),
 }
 
-/// Order to hand an office over, as queries return it.
+/// A switchover command in a query result.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct SwitchoverOrder {
-    /// The office.
+    /// The lease's key.
     pub office: Key,
-    /// Number of the order.
+    /// The command ID.
     pub number: u64,
-    /// Name of the successor; empty for the next candidate.
+    /// The successor's name; empty selects the next candidate.
     pub to: String,
-    /// Token of the grant that is to end.
+    /// The token of the grant to hand over.
     pub token: Token,
-    /// Time that is left for the order, ms.
+    /// Time until the command's deadline, in ms.
     pub remaining_ms: u64,
-    /// Set once the holder has accepted the order.
+    /// Whether the holder has accepted the command.
     pub is_accepted: bool,
-    /// End of the order; `None` before.
+    /// The result; `None` until the command finishes.
     pub end: Option<SwitchoverEnd>,
 }

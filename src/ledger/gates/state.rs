@@ -1,4 +1,4 @@
-//! [`GateOffices`]: the offices of gates and their orders, as a component of the ledger.
+//! [`GateOffices`]: the ledger component that stores gate campaigns and switchover commands.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -16,54 +16,54 @@ use crate::base::codec::{Decode, Encode};
 use crate::base::ids::NODE_ID_MAX;
 use crate::base::{Key, Result, SessionId, Token};
 
-/// Most campaigns that are remembered.
+/// Maximum number of registered campaigns.
 const CAMPAIGNS_MAX: u64 = 16_384;
-/// Most bytes of the reason for which an office was not handed over.
+/// Maximum length of a switchover failure reason, in bytes.
 pub const SWITCHOVER_FAILURE_MAX: usize = 256;
-/// Most items in one part of a snapshot.
+/// Maximum number of items in one snapshot part.
 const PART: usize = 512;
 
-/// Order to hand an office over, as it is stored.
+/// A stored switchover command.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct StoredSwitchover {
     number: u64,
     nonce: u128,
     to: String,
-    /// Session that held the office when the order was given, with its token.
+    /// The lease holder at the time the command was issued. `token` identifies its grant.
     session: SessionId,
     token: Token,
-    /// End of the time for the order, on the ledger's clock, ms.
+    /// The command's deadline, in ms on the ledger clock.
     until: u64,
     is_accepted: bool,
     end: Option<SwitchoverEnd>,
 }
 
 impl StoredSwitchover {
-    /// Returns whether the order may still be carried out, or is being carried out.
+    /// Returns whether the command has neither finished nor expired.
     fn is_open(&self, now: u64) -> bool {
         self.end.is_none() && now < self.until
     }
 }
 
-/// Part of the state in a snapshot.
+/// A snapshot part of this component.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum GateImage {
-    /// Campaigns: office, session and name of the gate.
+    /// Campaigns, as (lease key, session, gate name).
     Campaigns(Vec<(Key, SessionId, String)>),
-    /// Orders by office.
+    /// Switchover commands, by lease key.
     Orders(Vec<(Key, StoredSwitchover)>),
-    /// Revision of the orders.
+    /// The component's revision.
     Revision(u64),
 }
 
-/// The offices for which gates campaign, and orders to hand them over.
+/// The gate campaigns and switchover commands.
 #[derive(Debug, Default)]
 pub struct GateOffices {
-    /// Names of the gates by office and session.
+    /// Gate names, by lease key and session.
     campaigns: BTreeMap<(Key, SessionId), String>,
-    /// The last order for each office.
+    /// The latest command for each lease.
     orders: BTreeMap<Key, StoredSwitchover>,
-    /// Number of changes of orders. An order has the number of the change that gave it.
+    /// Incremented whenever a command changes. A command's ID is the revision that created it.
     revision: u64,
 }
 
@@ -127,7 +127,7 @@ impl GateOffices {
         GateOutcome::Ordered { order: self.revision }
     }
 
-    /// Returns an order if it is for the asking session and has not ended.
+    /// Returns the command if it is unfinished and addressed to the requesting session.
     fn own_order(
         &mut self,
         office: &Key,
@@ -156,6 +156,7 @@ impl GateOffices {
         end: &SwitchoverEnd,
         cx: &mut ComponentContext<'_>,
     ) -> GateOutcome {
+        // The deadline is not checked: the result of a late switchover must still be recorded.
         let order = self.own_order(office, number, cx).filter(|order| order.is_accepted);
         let Some(order) = order else { return GateOutcome::Done };
         order.end = Some(end.clone());
@@ -173,7 +174,7 @@ impl GateOffices {
         GateOutcome::Done
     }
 
-    /// Forgets sessions that do not live any more. Their orders have failed.
+    /// Removes the campaigns of terminated sessions and fails their unfinished commands.
     fn forget(&mut self, lives: &dyn Fn(SessionId) -> bool) {
         self.campaigns.retain(|(_, session), _| lives(*session));
         let campaigns = &self.campaigns;
@@ -203,7 +204,7 @@ impl GateOffices {
     }
 }
 
-/// Returns whether a gate campaigns for an office.
+/// Returns whether any gate campaigns for this lease.
 fn is_wanted(campaigns: &BTreeMap<(Key, SessionId), String>, office: &Key) -> bool {
     let first = (office.clone(), SessionId(0));
     campaigns.range(first..).next().is_some_and(|((next, _), _)| next == office)
@@ -222,7 +223,7 @@ fn view(office: &Key, order: &StoredSwitchover, now: u64) -> SwitchoverOrder {
 }
 
 impl ComponentContext<'_> {
-    /// Adds an event to the history about an order for `holder`, a session with the office's token.
+    /// Records a switchover event in the history. `session` and `token` identify the lease holder.
     fn note_switchover(
         &mut self,
         office: &Key,

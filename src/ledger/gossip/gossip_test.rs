@@ -1,4 +1,4 @@
-//! Gossip participants and keys, through the ledger.
+//! Tests for gossip participants and keys, run through the ledger.
 
 use super::state::{DEPARTURES_MAX, PAGE_ROWS};
 use super::*;
@@ -36,7 +36,7 @@ impl GossipLedger {
         self.apply(SessionId(0), Op::Tick);
     }
 
-    /// Opens a session, and joins with it.
+    /// Opens a session and joins gossip with it.
     fn join(&mut self, name: &str, secret: u8) -> SessionId {
         let nonce = u128::from(self.ledger.applied().index) + 1;
         let open = Op::OpenSession { nonce, name: name.into(), ttl_ms: TTL_MS };
@@ -65,7 +65,7 @@ impl GossipLedger {
         self.page(after).rows.into_iter().map(|row| (row.session, row.status)).collect()
     }
 
-    /// Returns the IDs of all keys, and of the key in use.
+    /// Returns the IDs of all keys and the ID of the active key.
     fn keys(&self) -> (Vec<u32>, u32) {
         let keys = self.page(0).keys;
         (keys.keys.iter().map(|key| key.id).collect(), keys.in_use)

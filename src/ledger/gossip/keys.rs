@@ -1,15 +1,19 @@
-//! The keys that seal gossip datagrams, and their rotation.
+//! The gossip keyring and key rotation.
+//!
+//! Rotation is staged so that receivers know a key before senders use it. A new key is first
+//! accepted only for incoming datagrams. It becomes the active key after a minute, and older keys
+//! are removed a day after its installation.
 
 use super::GOSSIP_KEYS_MAX;
 use super::op::GossipRefusal;
 use crate::base::codec::{Decode, Encode};
 
-/// Age at which a new key is due, and time for which a former one is kept, ms.
+/// The rotation interval and the retention period for old keys, in ms.
 const DAY_MS: u64 = 86_400_000;
-/// Time after which every process knows a new key, ms.
+/// Time allowed for a new key to reach all participants, in ms.
 const SPREAD_MS: u64 = 60_000;
 
-/// Bytes of a key. They appear in no log.
+/// Secret key material. It is redacted in `Debug` output.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct GossipSecret(pub [u8; 32]);
 
@@ -19,40 +23,40 @@ impl std::fmt::Debug for GossipSecret {
     }
 }
 
-/// A key that seals datagrams.
+/// A key that protects gossip datagrams.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct GossipKey {
-    /// Number of the key, from 1. Never used again.
+    /// The key ID. IDs start at 1 and are never reused.
     pub id: u32,
-    /// The key itself.
+    /// The key material.
     pub secret: GossipSecret,
-    /// Time of its installation, by the ledger's clock, ms.
+    /// The ledger time at which the key was installed, in ms.
     pub since_ms: u64,
 }
 
-/// The keys, at most [`GOSSIP_KEYS_MAX`].
+/// The keyring, which holds at most [`GOSSIP_KEYS_MAX`] keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct GossipKeys {
-    /// The keys, in the order of their numbers.
+    /// The keys, sorted by ID.
     pub keys: Vec<GossipKey>,
-    /// Number of the key that seals what is sent; 0 while there is none.
+    /// The ID of the active key, which is used for outgoing datagrams; 0 if there is none.
     pub in_use: u32,
-    /// Number of the key that is used as soon as every process knows it; 0 for none.
+    /// The ID of the key that becomes active after the propagation delay; 0 if there is none.
     pub next: u32,
-    /// Number of the key that was installed last.
+    /// The most recently assigned key ID.
     pub last: u32,
 }
 
-/// Change of the keys by an operator.
+/// An operator's change to the keyring.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum GossipKeyOp {
-    /// Adds a key, with which datagrams can be opened from now on.
+    /// Adds a key, which is accepted for incoming datagrams from now on.
     Install(GossipSecret),
-    /// Seals datagrams with the key of this number from now on.
+    /// Activates the key with this ID for outgoing datagrams.
     Use(u32),
-    /// Removes the key of this number.
+    /// Removes the key with this ID.
     Remove(u32),
-    /// Adds a key, uses it after a minute, and removes the former ones after a day.
+    /// Adds a key, activates it after a minute, and removes the older keys after a day.
     Rotate(GossipSecret),
 }
 
@@ -61,8 +65,7 @@ impl GossipKeys {
         self.keys.iter().find(|key| key.id == id)
     }
 
-    /// Returns whether a new key has to follow: there is none that is younger than a day, and room
-    /// for one.
+    /// Returns whether a rotation is due: no key is less than a day old, and the keyring has room.
     pub fn is_due(&self, now_ms: u64) -> bool {
         let latest = self.keys.iter().map(|key| key.since_ms).max();
         self.keys.len() < GOSSIP_KEYS_MAX
@@ -92,7 +95,7 @@ impl GossipKeys {
         Ok(id)
     }
 
-    /// Carries out a change. Returns the number of the key that it concerns.
+    /// Applies a change and returns the ID of the affected key.
     pub(super) fn change(&mut self, op: &GossipKeyOp, now_ms: u64) -> Result<u32, GossipRefusal> {
         match op {
             GossipKeyOp::Install(secret) => self.install(*secret, now_ms),
@@ -114,7 +117,7 @@ impl GossipKeys {
         }
     }
 
-    /// Returns the time at which [`GossipKeys::advance`] has something to do.
+    /// Returns when [`GossipKeys::advance`] next needs to run.
     pub(super) fn deadline(&self) -> Option<u64> {
         let next = self.find(self.next).map(|key| key.since_ms + SPREAD_MS);
         let is_followed = self.keys.iter().any(|key| key.id < self.in_use);
@@ -122,7 +125,7 @@ impl GossipKeys {
         next.into_iter().chain(in_use.map(|key| key.since_ms + DAY_MS)).min()
     }
 
-    /// Uses the next key, and removes those before the present one, once it is time.
+    /// Activates the pending key and removes keys older than the active one, if either is due.
     pub(super) fn advance(&mut self, now_ms: u64) {
         if self.find(self.next).is_some_and(|key| now_ms >= key.since_ms + SPREAD_MS) {
             (self.in_use, self.next) = (self.next, 0);

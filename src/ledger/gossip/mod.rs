@@ -1,7 +1,7 @@
-//! The processes that take part in gossip, and the keys that seal their datagrams.
+//! The list of gossip participants, and the keys that protect their datagrams.
 //!
-//! Every participant keeps a copy of the list, so a join must not make all of them read it again.
-//! The list is therefore stored as a compacted log: one row for each participant and one for each
+//! Every participant caches the list, so a join must not force all of them to reread it. The list
+//! is therefore stored as a compacted log: one row for each participant and one tombstone for each
 //! recent departure, ordered by revision. A reader requests the rows after the last revision that
 //! it has seen. The same query, from revision 0, pages through the whole list.
 
@@ -20,7 +20,8 @@ pub use state::GossipRegistry;
 pub const GOSSIP_HOSTS_MAX: usize = 16_384;
 /// Maximum number of keys.
 pub const GOSSIP_KEYS_MAX: usize = 4;
-/// Maximum length of a participant's address, bytes.
+/// Maximum length of a participant's address, in bytes.
 pub const GOSSIP_ADDRESS_MAX: usize = 256;
-/// The key whose watches see every change. A client needs the `lock` permission on it to take part.
+/// The watch key for changes to participants and keys. A client needs the `lock` permission on this
+/// key to join gossip.
 pub const GOSSIP_WATCHED: &[u8] = b"tenure/gossip";

@@ -7,32 +7,32 @@ use crate::base::codec::{Decode, Encode};
 /// An operation on the participants or the keys.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum GossipOp {
-    /// Lists the requesting session under its name, until the session ends.
+    /// Registers the requesting session as a participant under its name, until it terminates.
     Join {
         /// The participant's UDP address, `host:port`.
         address: String,
-        /// Becomes the next key if a rotation is due.
+        /// Key material for the next key, used only if a rotation is due.
         secret: GossipSecret,
     },
     /// Changes the keys.
     Keys(GossipKeyOp),
 }
 
-/// The reason why an operation was rejected.
+/// Why an operation was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum GossipRefusal {
     /// The maximum number of participants or keys is reached.
     Full,
     /// No key has this ID.
     NoKey,
-    /// The key is the one that seals outgoing datagrams.
+    /// The active key cannot be removed.
     KeyInUse,
 }
 
 /// The outcome of a [`GossipOp`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum GossipOutcome {
-    /// The session is listed.
+    /// The session is registered as a participant.
     Joined,
     /// The key with this ID was changed.
     Key(u32),
@@ -40,36 +40,37 @@ pub enum GossipOutcome {
     Refused(GossipRefusal),
 }
 
-/// Whether a session takes part in gossip.
+/// Whether a session participates in gossip.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ParticipantStatus {
-    /// It takes part, at this address.
+    /// The session participates at this address.
     Listed(String),
-    /// It was closed or taken over.
+    /// The session was closed or superseded.
     Closed,
-    /// It has expired.
+    /// The session expired.
     Expired,
 }
 
-/// A participant, or the record of its departure.
+/// A participant, or the tombstone of a departed one.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct GossipRow {
-    /// The name of the session.
+    /// The session name.
     pub name: String,
     /// The session.
     pub session: SessionId,
-    /// Its status.
+    /// The participant's status.
     pub status: ParticipantStatus,
 }
 
-/// The rows after the revision that a query names, and the current keys.
+/// The rows after the requested revision, and the current keys.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct GossipPage {
     /// The current revision.
     pub rev: u64,
-    /// Departures up to this revision were discarded. An older copy must be read again from 0.
+    /// The compaction revision: tombstones up to it were discarded. A reader with an older revision
+    /// must reload from revision 0.
     pub floor: u64,
-    /// The ledger's clock, ms.
+    /// The ledger time, in ms.
     pub clock_ms: u64,
     /// The current keys.
     pub keys: GossipKeys,

@@ -15,7 +15,7 @@ use crate::base::{Result, SessionId};
 
 /// Maximum number of rows in a page or a snapshot part. A full page fits into one client message.
 pub(super) const PAGE_ROWS: usize = 512;
-/// Number of departures that are kept for readers.
+/// Maximum number of tombstones retained for incremental readers.
 pub(super) const DEPARTURES_MAX: usize = 4_096;
 /// Exceeds the number of changes that a forced recovery can lose.
 const RECOVERY_STEP: u64 = 1 << 32;
@@ -24,7 +24,7 @@ const RECOVERY_STEP: u64 = 1 << 32;
 #[derive(Debug, Default)]
 pub struct GossipRegistry {
     rev: u64,
-    /// As [`GossipPage::floor`].
+    /// See [`GossipPage::floor`].
     floor: u64,
     keys: GossipKeys,
     /// Participants and departures, by the revision that wrote them.
@@ -43,7 +43,8 @@ pub enum GossipImage {
 }
 
 impl GossipRegistry {
-    /// Invalidates all copies after a forced recovery: they may hold changes that this state lacks.
+    /// Invalidates all cached copies after a forced recovery, because they may contain changes that
+    /// the recovery lost.
     pub(in crate::ledger) fn recover(&mut self) {
         self.rev += RECOVERY_STEP;
         self.floor = self.rev;
@@ -57,7 +58,7 @@ impl GossipRegistry {
         self.rows.insert(rev, row);
     }
 
-    /// Replaces the row of the participant with the same name.
+    /// Appends a row at a new revision, replacing any active participant with the same name.
     fn append(&mut self, row: GossipRow) {
         if let Some(previous) = self.listed.remove(&row.name) {
             self.rows.remove(&previous);
@@ -102,7 +103,7 @@ impl GossipRegistry {
 impl Component for GossipRegistry {
     type Op = GossipOp;
     type Outcome = GossipOutcome;
-    /// The revision after which rows are wanted.
+    /// Selects the rows after this revision.
     type Query = u64;
     type QueryResult = GossipPage;
     type Image = GossipImage;

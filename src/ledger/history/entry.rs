@@ -1,70 +1,70 @@
-//! Events of the history, and the page in which they are returned.
+//! History events and query results.
 
 use super::super::outcome::TerminationReason;
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Key, Token};
 
-/// Operation on the history. There is none: only the ledger itself adds events.
+/// Uninhabited: the history has no operations, because only the ledger appends events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum HistoryOp {}
 
-/// Kind of an event in the history.
+/// The type of a history event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum HistoryKind {
-    /// A holder has lost its lock without releasing it.
+    /// A holder lost its lock without releasing it.
     LockLost(TerminationReason),
-    /// A run of a schedule has ended without success. The note has the reason.
+    /// A scheduled run failed. The note contains the reason.
     RunFailed,
-    /// An operator has ordered the holder of a gate's office to hand it over. The note has the name
-    /// of the operator's session.
+    /// An operator requested a switchover of a gate's lease. The note contains the operator's
+    /// session name.
     SwitchoverOrdered,
-    /// The holder of a gate's office has handed it over.
+    /// The holder of a gate's lease completed a switchover.
     HandedOver {
-        /// Time from the beginning of the drain until the successor had the office, us.
+        /// Time from the start of the drain until the successor had the lease, in microseconds.
         refused_us: u64,
     },
-    /// The holder of a gate's office has not handed it over. The note has the reason.
+    /// A switchover of a gate's lease failed. The note contains the reason.
     SwitchoverFailed,
 }
 
-/// Event of the cluster, as the part of the ledger that decides it describes it.
+/// A cluster event, before the history assigns it a sequence number and timestamp.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct HistoryEvent {
-    /// Kind of the event.
+    /// The event type.
     pub kind: HistoryKind,
-    /// Name of the lock or of the schedule.
+    /// The name of the lock or schedule.
     pub name: Key,
-    /// Name of the session that held the lock, or that had the run.
+    /// The name of the session that held the lock or executed the run.
     pub holder: String,
-    /// Fencing token of the grant or of the run; 0 for none.
+    /// The fencing token of the grant or run; 0 if there is none.
     pub token: Token,
-    /// Name of the session that has the office or is to have it; empty for the next candidate, and
-    /// for events that concern no office.
+    /// The session name of the actual or requested successor. Empty if the command selected the
+    /// next candidate, or if the event is not a switchover.
     pub successor: String,
-    /// Reason, for people. The history keeps its beginning.
+    /// A human-readable reason. The history truncates long notes.
     pub note: String,
 }
 
-/// Event in the history.
+/// An event as stored in the history.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct HistoryEntry {
-    /// Number of the event. Each has a larger one than all before it.
+    /// The strictly increasing sequence number.
     pub number: u64,
-    /// Time at which the ledger decided it, on the ledger's clock, ms.
+    /// The ledger time of the event, in ms.
     pub clock_ms: u64,
-    /// Number of further locks that the holder has lost for the same reason within a second, and
-    /// that have no entries of their own.
+    /// Number of additional losses coalesced into this entry: locks that the same holder lost for
+    /// the same reason within one second.
     pub more: u64,
     /// The event.
     pub event: HistoryEvent,
 }
 
-/// Events after a given number, oldest first.
+/// The events after a given sequence number, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct HistoryPage {
-    /// Present time of the ledger's clock, ms.
+    /// The current ledger time, in ms.
     pub clock_ms: u64,
-    /// Number of the last event, shown or not.
+    /// The latest sequence number, even if that event is not included in `entries`.
     pub last: u64,
     /// The events.
     pub entries: Vec<HistoryEntry>,

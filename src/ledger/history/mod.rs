@@ -1,9 +1,9 @@
-//! History: the latest events of the cluster that operators ask about, such as the loss of a lock,
-//! with the reason.
+//! The history: a bounded log of recent cluster events for operators, such as lock losses and their
+//! causes.
 //!
-//! The ledger adds them itself, at the step that decides them, so that every member has the same
-//! ones under the same numbers. A lock that is released, or whose owner closes its session, adds
-//! nothing.
+//! The ledger appends each event while applying the log entry that causes it, so all members have
+//! the same events with the same sequence numbers. Releasing a lock or closing a session is not
+//! recorded.
 
 mod entry;
 mod state;
@@ -11,5 +11,5 @@ mod state;
 pub use entry::{HistoryEntry, HistoryEvent, HistoryKind, HistoryOp, HistoryPage};
 pub use state::History;
 
-/// Key whose watches see every new event. Its token is the number of the last one.
+/// The watch key for new history events. Its token is the latest event's sequence number.
 pub const HISTORY_WATCHED: &[u8] = b"tenure/history";

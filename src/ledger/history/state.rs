@@ -1,4 +1,4 @@
-//! [`History`]: the latest events of the cluster, as a component of the ledger.
+//! [`History`]: the ledger component that stores recent cluster events.
 
 use std::collections::VecDeque;
 
@@ -11,35 +11,35 @@ use crate::base::Result;
 use crate::base::codec;
 use crate::base::text::truncated;
 
-/// Most events that are kept.
+/// Maximum number of retained events.
 const ENTRIES_MAX: usize = 1_000;
-/// Most bytes that the kept events take. An answer for a client has room for more.
+/// Maximum total size of the retained events, in bytes. They all fit into one client response.
 const BYTES_MAX: usize = 256 << 10;
-/// Most bytes that are kept of a note.
+/// Notes are truncated to this many bytes.
 const NOTE_BYTES: usize = 256;
-/// Most locks that one holder loses within [`BURST_MS`] with entries of their own.
+/// Number of lock losses in a burst that get their own entries. Further losses are only counted.
 const LOSSES_NAMED: usize = 8;
-/// Time in which losses of one holder count as one burst, ms.
+/// One holder's lock losses within this window form a burst, in ms.
 const BURST_MS: u64 = 1_000;
-/// Most entries in one part of a snapshot.
+/// Maximum number of entries in one snapshot part.
 const PART: usize = 512;
 
-/// The latest events, oldest first.
+/// The most recent events, oldest first.
 #[derive(Debug, Default)]
 pub struct History {
     entries: VecDeque<HistoryEntry>,
-    /// Bytes that the events take.
+    /// Total encoded size of the events.
     bytes: usize,
 }
 
 impl History {
-    /// Returns the number of the last event.
+    /// Returns the latest sequence number.
     fn last(&self) -> u64 {
         self.entries.back().map_or(0, |entry| entry.number)
     }
 
-    /// Adds an event at `now`. A session can hold very many locks: if it loses them all, the first
-    /// ones have entries, and the last entry counts the others.
+    /// Appends an event at time `now`. Bursts of lock losses are coalesced, so that one session
+    /// with many locks cannot evict the rest of the history.
     pub(crate) fn add(&mut self, mut event: HistoryEvent, now: u64) {
         if self.ends_in_burst_of(&event, now)
             && let Some(last) = self.entries.back_mut()
@@ -49,7 +49,7 @@ impl History {
         }
         event.note.truncate(truncated(&event.note, NOTE_BYTES).len());
         self.put(HistoryEntry { number: self.last() + 1, clock_ms: now, more: 0, event });
-        // The last one stays in any case: the next number follows from it.
+        // Always keep the last entry, because the next sequence number is derived from it.
         while self.entries.len() > 1
             && (self.entries.len() > ENTRIES_MAX || self.bytes > BYTES_MAX)
             && let Some(oldest) = self.entries.pop_front()
@@ -63,8 +63,8 @@ impl History {
         self.entries.push_back(entry);
     }
 
-    /// Returns whether the latest entries are losses of the same holder for the same reason, as
-    /// many as may have entries at once.
+    /// Returns whether `event` continues a burst: the last [`LOSSES_NAMED`] entries are recent lock
+    /// losses with the same holder and reason.
     fn ends_in_burst_of(&self, event: &HistoryEvent, now: u64) -> bool {
         let same = |entry: &HistoryEntry| {
             entry.event.kind == event.kind
@@ -80,7 +80,7 @@ impl History {
 impl Component for History {
     type Op = HistoryOp;
     type Outcome = HistoryOp;
-    /// Number after which the events are wanted; 0 for all.
+    /// Selects the events after this sequence number; 0 selects all.
     type Query = u64;
     type QueryResult = HistoryPage;
     type Image = Vec<HistoryEntry>;
@@ -147,7 +147,7 @@ mod tests {
         assert_eq!(entries.len(), 2 + LOSSES_NAMED);
         assert_eq!(entries[LOSSES_NAMED].more, 100_000 - LOSSES_NAMED as u64);
         assert!(entries.is_sorted_by_key(|entry| entry.number));
-        // A loss some time later is another event.
+        // Losses outside the burst window get their own entries.
         (0..9).for_each(|n| history.add(lost("k", "worker"), 10_000 * (n + 1)));
         assert_eq!(history.entries.back().unwrap().more, 0);
     }
@@ -170,7 +170,7 @@ mod tests {
             })
             .unwrap();
         assert_eq!((copy.bytes, copy.last()), (history.bytes, 3_000));
-        // Both forget the same entries from now on.
+        // The original and the restored copy must evict the same entries.
         for n in 3_000..4_000 {
             history.add(lost("short", "h"), 2_000 * n);
             copy.add(lost("short", "h"), 2_000 * n);

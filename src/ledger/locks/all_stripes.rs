@@ -1,4 +1,5 @@
-//! Operations on several keys or on whole sessions, and expiry. They need every stripe at hand.
+//! Operations that need exclusive access to all stripes: multi-key requests, whole-session
+//! operations and expiry.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -17,7 +18,7 @@ use super::session::{AnswerLookup, EndedSession, end_reasons};
 use super::slab::{GROUP, GrantTerms, HashedKey, NONE, REMEMBERED};
 use super::stripe::{RequestOrigin, Requester, Stripe};
 
-/// Every stripe of a ledger.
+/// Exclusive access to all stripes of a ledger.
 pub(crate) trait StripeSet {
     fn count(&self) -> usize;
     fn stripe(&mut self, number: usize) -> &mut Stripe;
@@ -34,14 +35,14 @@ impl StripeSet for Vec<Stripe> {
     }
 }
 
-/// Returns the number of the stripe, out of `count` (a power of two), that a hash belongs to.
-/// Uses bits of the hash that the stripe's own table does not use first.
+/// Maps a key hash to one of `count` stripes; `count` must be a power of two. Uses the upper half
+/// of the hash, because the stripe's hash table selects buckets by the low bits.
 #[inline]
 pub(crate) fn stripe_of(hash: u64, count: usize) -> usize {
     (hash >> 32) as usize & (count - 1)
 }
 
-/// Every stripe of a ledger, with the context of the operation that is being applied.
+/// All stripes of a ledger, together with the context of the current operation.
 pub(crate) struct AllStripes<'a, 'h, S: StripeSet> {
     pub(crate) stripes: &'a mut S,
     pub(crate) cx: OpContext<'h>,
@@ -57,14 +58,14 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         (stripe_of(probe.hash, self.stripes.count()), probe)
     }
 
-    /// Applies a request. If the session remembers the request's number, returns the former
-    /// answer and applies nothing.
+    /// Applies a request. If the session has a cached outcome for the request's sequence number,
+    /// returns that outcome instead.
     pub(crate) fn execute(&mut self, request: &Request) -> Outcome {
         let now = self.cx.now();
         let common = self.common();
         let outcome = match &request.op {
             Op::Tick => Outcome::Ticked,
-            // A numbered request goes through its session, which deduplicates retries.
+            // A sequenced request falls through to its session, which deduplicates retries.
             Op::Component(op) if request.seq == 0 => self.execute_component(request.session, op),
             Op::OpenSession { nonce, name, ttl_ms } => self.open_session(*nonce, name, *ttl_ms),
             Op::ForceRelease { key, token, delay_ms } => {
@@ -110,7 +111,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
                         Op::Acquire { req, .. } | Op::AcquireAll { req, .. } => *req,
                         _ => 0,
                     };
-                    // A session that has just been closed remembers no answers.
+                    // A closed session cannot cache outcomes: its slot may already have been freed.
                     if !matches!(op, Op::CloseSession) {
                         slot.body().window.remember(
                             request.seq,
@@ -128,15 +129,15 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         outcome
     }
 
-    /// Returns the present answer to a request for a lock that is repeated after its answer was
-    /// forgotten. Busy sessions forget soon, and a wait may last for hours.
+    /// Reconstructs the outcome of a retried `Acquire` from the lock table after its cached outcome
+    /// was evicted. A busy session evicts outcomes quickly, while a request may wait for hours.
     fn present_outcome(&mut self, session: SessionId, op: &Op) -> Option<Outcome> {
         let Op::Acquire { key, req, .. } = op else { return None };
         let (home, probe) = self.home(key);
         self.stripes.stripe(home).outcome_of(&mut self.cx, &probe, session, *req)
     }
 
-    /// Looks at the waiters of the locks for which a component has asked.
+    /// Rechecks the wait queues of the locks for which a component changed eligibility.
     fn serve_locks(&mut self) {
         for key in std::mem::take(&mut self.cx.locks_to_serve) {
             let (home, probe) = self.home(&key);
@@ -178,6 +179,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
                 let (home, probe) = self.home(key);
                 self.stripes.stripe(home).hand_over(&mut self.cx, &probe, session, *token, to)
             }
+            // Not reached: `execute` handles these operations itself.
             Op::OpenSession { .. }
             | Op::TakeOver { .. }
             | Op::ForceRelease { .. }
@@ -194,8 +196,8 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         self.stripes.stripe(home).acquire(&mut self.cx, &probe, asks, spec, wait)
     }
 
-    /// Makes sure that a stripe has `n` spare places, with the spare places of other stripes if
-    /// necessary. Returns false when the ledger has fewer than `n` left.
+    /// Reserves capacity for `n` records in stripe `home`, reclaiming unused reservations from the
+    /// other stripes if necessary. Returns false if the whole ledger has room for fewer than `n`.
     fn gather_places(&mut self, home: usize, n: u64) -> bool {
         if self.stripes.stripe(home).need(&self.cx, n) {
             return true;
@@ -223,7 +225,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         if keys.is_empty() || keys.iter().collect::<BTreeSet<_>>().len() != keys.len() {
             return refused(Refusal::Invalid(RequestFault::Keys));
         }
-        // Such a lock is granted by rank, and only alone.
+        // A lock that is granted by rank cannot be part of a multi-key request.
         if keys.iter().any(|key| {
             key.is_reserved() && common.eligibility(key, session) != Eligibility::Unrestricted
         }) {
@@ -241,7 +243,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
             return refused(Refusal::Cancelled);
         }
         let homes: Vec<(usize, HashedKey<'_>)> = keys.iter().map(|k| self.home(k)).collect();
-        // Before the places are gathered: records that run out give spare places back.
+        // Expire first: removing expired records can return reserved capacity to the global budget.
         self.expire_keys(&homes);
         if !self.gather_places(homes[0].0, keys.len() as u64) {
             return refused(Refusal::Limit { kind: LimitKind::Locks, max: p.max_locks });
@@ -273,6 +275,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         match (blocked, wait) {
             (Some(obstacle), None) => Outcome::Held(obstacle),
             (blocked, wait) => {
+                // The IDs are tokens if the request is granted now, and tickets if it must wait.
                 let first = common.take_tokens(keys.len() as u64);
                 let asker = Requester { session, slot, req, flags };
                 let mut answer = granted(first, 0, 1);
@@ -308,7 +311,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         }
     }
 
-    /// Ends the grants and lock-delays of these keys that have run out.
+    /// Removes the expired grants and lock-delays of these keys.
     fn expire_keys(&mut self, homes: &[(usize, HashedKey<'_>)]) {
         for (home, probe) in homes {
             let stripe = self.stripes.stripe(*home);
@@ -335,20 +338,21 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
                 }
             }
         }
+        // The cancellation may have overtaken its request, which must then be rejected on arrival.
         if !found && let Some(slot) = self.common().sessions.find(session) {
             slot.remember_cancelled(req);
         }
         Outcome::Cancelled { was_granted }
     }
 
-    // ---- requests for several keys -------------------------------------------------------------
+    // ---- multi-key requests --------------------------------------------------------------------
 
-    /// Serves the groups that are ready, the oldest first, until none is left.
+    /// Processes all ready multi-key requests, oldest first.
     pub(crate) fn serve_groups(&mut self) {
         while let Some(first) = self.cx.ready.iter().copied().min() {
             self.serve_group(first);
-            // `serve_group` has looked at all keys of this group, so entries that it has added
-            // for the same group are settled too.
+            // `serve_group` has checked all keys of this group, so also drop any duplicates that it
+            // has just added to `ready`.
             self.cx.ready.retain(|other| *other != first);
         }
     }
@@ -440,18 +444,19 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         }
     }
 
-    // ---- time ----------------------------------------------------------------------------------
+    // ---- expiry --------------------------------------------------------------------------------
 
-    /// Ends what has run out, in the order of the deadlines, at most one slice
-    /// ([`super::super::Params::slice`]). Returns whether more is left.
+    /// Expires up to [`super::super::Params::slice`] overdue items, in deadline order. Returns
+    /// whether more work remains.
     pub(crate) fn expire(&mut self) -> bool {
         let now = self.cx.now();
         let common = self.common();
         let mut left = common.params.slice.max(1);
         let mut heads = self.due_heads(now);
-        // Other threads of a shared ledger end sessions at any time.
+        // In a shared ledger, another thread may have terminated a session at any time.
         let mut sessions_ended = common.shared;
         while left > 0 {
+            // The previous step may have armed a timer that is already due, in any stripe.
             if std::mem::take(&mut self.cx.overdue) {
                 heads = self.due_heads(now);
             }
@@ -467,7 +472,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
             match heads.peek() {
                 Some(&Reverse((at, id, number))) if session.is_none_or(|(ends, _)| at < ends) => {
                     heads.pop();
-                    // An earlier end in this loop may have ended this record too.
+                    // An earlier iteration may already have removed this record.
                     if self.stripes.stripe(number).due(&mut self.cx, now) == Some((at, id)) {
                         self.fire(number, now);
                         left -= 1;
@@ -507,8 +512,8 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         (0..self.stripes.count()).filter_map(|number| self.due_head(number, now)).collect()
     }
 
-    /// Ends the grants and waits of ended sessions, those of each session in the order of their
-    /// ids. Each end takes one from `left`; stops when `left` is 0.
+    /// Removes the grants and waiters of terminated sessions, in record ID order within each
+    /// session. Each removal decrements `left`, and the function stops when `left` reaches 0.
     pub(crate) fn reap(&mut self, left: &mut u32) {
         while *left > 0 {
             let Some(EndedSession(session)) = self.common().sessions.index().dying.front().copied()
@@ -526,7 +531,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
             while *left > 0 {
                 let Some(Reverse((id, number))) = heads.pop() else { break };
                 match self.head_of(session, number) {
-                    // This record was ended together with its group.
+                    // The record was already removed as part of a multi-key request.
                     Some(head) if head.0.0 != id => heads.push(head),
                     None => {}
                     Some(_) => {
@@ -563,8 +568,8 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         stripe.first_of(session).map(|r| Reverse((stripe.records[r].id, number)))
     }
 
-    /// Recomputes the nearest deadline and returns it. It is a lower bound, and 0 while an ended
-    /// session has not been cleared away.
+    /// Recomputes and returns a lower bound on the next deadline. The result is 0 while a
+    /// terminated session awaits cleanup.
     pub(crate) fn note_nearest(&mut self) -> u64 {
         let mut nearest = NEVER;
         for number in 0..self.stripes.count() {
@@ -572,13 +577,14 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
             stripe.prune();
             nearest = nearest.min(stripe.nearest().unwrap_or(NEVER));
         }
-        // Runs begin and sessions end without the stripes' locks. So both stay locked until the new
-        // value is set.
+        // Scheduler runs can start and sessions can terminate without any stripe lock. Hold the
+        // component and session index mutexes until the store below, or it could overwrite an
+        // earlier deadline.
         let components: Vec<_> = self.common().components.all().map(lock).collect();
         let deadlines = components.iter().filter_map(|component| component.deadline());
         nearest = deadlines.fold(nearest, u64::min);
         let mut index = self.common().sessions.index();
-        // Moves the timers of renewed sessions now, rather than with one tick for each of them.
+        // Reschedule the timers of renewed sessions now, to avoid one needless tick per session.
         index.due(&self.common().sessions, NEVER);
         nearest = nearest.min(index.nearest().unwrap_or(NEVER));
         self.common().set_nearest(nearest);
@@ -586,7 +592,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
     }
 }
 
-/// Combines the answers for two keys of one request: the first token and the shorter time.
+/// Merges the outcomes for two keys of one request, keeping the first token and the shorter TTL.
 fn shortest(a: Outcome, b: Outcome, first: u64) -> Outcome {
     match (a, b) {
         (Outcome::Granted { remaining_ms: x, .. }, Outcome::Granted { remaining_ms: y, .. }) => {

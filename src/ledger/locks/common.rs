@@ -1,5 +1,5 @@
-//! State that all stripes share: parameters, sessions, tokens, the budget of locks, requests for
-//! several keys, and the nearest deadline.
+//! State shared by all stripes: parameters, sessions, the token counter, the record budget,
+//! multi-key requests and the earliest deadline.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
@@ -23,16 +23,16 @@ use super::session::Sessions;
 use super::slab::{AMOUNT_MAX, HashedKey, PackedKey};
 use super::watch_registry::WatchRegistry;
 
-/// No deadline.
+/// Sentinel for "no deadline".
 pub(crate) const NEVER: u64 = u64::MAX;
 
-/// A value on cache lines of its own. Writing it does not evict neighbouring fields, which are
-/// mostly read, from the caches of other processors.
+/// Aligns a frequently written value to its own cache lines, to avoid false sharing with
+/// neighbouring read-mostly fields.
 #[repr(align(128))]
 pub(crate) struct CachePadded<T>(pub(crate) T);
 
-/// A waiting request for several keys. Key `i` waits in its queue under the ticket `first + i`,
-/// where `first` is the first ticket of the group.
+/// A waiting multi-key request. Key `i` is queued with ticket `first + i`, where `first` is the
+/// request's first ticket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KeyGroup {
     pub(crate) session: SessionId,
@@ -42,22 +42,21 @@ pub(crate) struct KeyGroup {
 
 pub(crate) struct Common {
     pub(crate) params: Params,
-    /// True when several threads use the ledger at once. A fact that one thread has just checked
-    /// may then have changed.
+    /// True if several threads use the ledger concurrently. A condition that one thread has just
+    /// checked may then no longer hold.
     pub(crate) shared: bool,
     pub(crate) sessions: Sessions,
-    /// Keys that are watched on this replica. Not part of the replicated state.
+    /// This replica's watches. Not part of the replicated state.
     pub(crate) watched: Arc<WatchRegistry>,
     hasher: DefaultHashBuilder,
     seeds: [u64; 3],
-    /// Waiting requests for several keys, by first ticket.
+    /// Waiting multi-key requests, by first ticket.
     groups: Mutex<BTreeMap<u64, KeyGroup>>,
-    /// Last token or ticket. Tokens and tickets share one counter, so that one order covers
-    /// both.
+    /// The last token or ticket issued. A single counter totally orders grants and waiters.
     counter: CachePadded<AtomicU64>,
+    /// The part of `max_locks` that no stripe has reserved. Each grant or waiter uses one unit.
     budget: CachePadded<AtomicU64>,
-    /// Number of places that a stripe takes from the budget at once. Every grant and every wait
-    /// needs one place.
+    /// Number of units that a stripe reserves from `budget` at a time.
     batch: u64,
     nearest: CachePadded<AtomicU64>,
     pub(crate) components: Components,
@@ -82,7 +81,6 @@ impl Common {
         }
     }
 
-    /// Returns a key with its hash, ready for a lookup.
     #[inline(always)]
     pub(crate) fn hash_key<'k>(&self, key: KeyRef<'k>) -> HashedKey<'k> {
         match key.words() {
@@ -99,8 +97,7 @@ impl Common {
         }
     }
 
-    /// Hashes the words of a short key with two folded multiplications and secret seeds, as in
-    /// wyhash.
+    /// Hashes a short key with two folded multiplications and secret seeds, as in wyhash.
     #[inline]
     fn hash_words(&self, [a, b, c]: [u64; 3]) -> u64 {
         let fold = |x: u64, y: u64| {
@@ -111,7 +108,7 @@ impl Common {
         fold(fold(a ^ s, b ^ t) ^ c, u)
     }
 
-    /// Takes the next `n` tokens or tickets and returns the first of them.
+    /// Allocates `n` consecutive tokens or tickets and returns the first.
     #[inline]
     pub(crate) fn take_tokens(&self, n: u64) -> u64 {
         let first = self.counter.0.fetch_add(n, Relaxed) + 1;
@@ -127,8 +124,8 @@ impl Common {
         self.counter.0.store(last, Relaxed);
     }
 
-    /// Takes a batch of places from the budget, and at least `at_least`. Returns the number of
-    /// places taken; 0 when the budget has fewer than `at_least`.
+    /// Reserves at least `at_least` units from the record budget, and a full batch if possible.
+    /// Returns the number reserved, or 0 if fewer than `at_least` remain.
     #[cold]
     pub(crate) fn take_places(&self, at_least: u64) -> u64 {
         let mut got = 0;
@@ -152,14 +149,15 @@ impl Common {
         lock(&self.groups)
     }
 
-    /// Returns the first ticket of the group that a ticket belongs to.
+    /// Returns the first ticket of the multi-key request that owns `ticket`.
     pub(crate) fn group_of(&self, ticket: u64) -> Option<u64> {
         self.groups().range(..=ticket).next_back().map(|(first, _)| *first)
     }
 
-    /// Notes a deadline. Returns whether it is nearer than all deadlines before it.
+    /// Registers a deadline. Returns whether it is the new earliest deadline.
     #[inline]
     pub(crate) fn note_deadline(&self, at: u64) -> bool {
+        // The plain load avoids writing to the shared cache line in the common case.
         at < self.nearest.0.load(Relaxed) && at < self.nearest.0.fetch_min(at, AcqRel)
     }
 
@@ -171,9 +169,10 @@ impl Common {
         self.nearest.0.store(at, Release);
     }
 
-    /// Renews a session without looking at its locks. Returns `None` when some of the locks may
-    /// have run out since the last renewal. A renewal must not revive those, so the caller has
-    /// to renew with every stripe at hand.
+    /// Fast path that renews a session without visiting its locks.
+    ///
+    /// Returns `None` if some of its grants may have expired since the last renewal. A renewal must
+    /// not revive them, so the caller must retry with access to all stripes.
     pub(crate) fn renew_session(&self, session: SessionId, now: u64) -> Option<Outcome> {
         let slot = self.sessions.find(session);
         if slot.is_some_and(|slot| Sessions::gap(slot, now) > u64::from(slot.shortest())) {
@@ -185,7 +184,8 @@ impl Common {
         })
     }
 
-    /// Returns whether a session may be granted a lock of the library's own, and how soon.
+    /// Returns whether a session may be granted a reserved lock, and with what priority. The most
+    /// restrictive component decides.
     #[cold]
     pub(crate) fn eligibility(&self, key: &Key, session: SessionId) -> Eligibility {
         let rules =
@@ -193,7 +193,7 @@ impl Common {
         rules.max().unwrap_or(Eligibility::Unrestricted)
     }
 
-    /// Returns whether a session may not have a lock now.
+    /// Returns whether a session is currently ineligible for a lock.
     pub(crate) fn excludes(&self, key: &Key, session: SessionId) -> bool {
         key.is_reserved() && self.eligibility(key, session) == Eligibility::Excluded
     }
@@ -207,7 +207,7 @@ impl Common {
         (self.sessions.index().open, self.last_token())
     }
 
-    /// Checks the terms of a request for `keys` keys, whatever the state.
+    /// Validates the grant parameters of a request for `keys` keys, independently of the state.
     #[inline]
     pub(crate) fn check_spec(&self, spec: &Spec, keys: usize) -> Result<(), Refusal> {
         let p = &self.params;
@@ -235,31 +235,30 @@ impl Common {
     }
 }
 
-/// Time of an operation, read when it is first needed. A release without waiters needs no time.
+/// The time of an operation, read lazily. An uncontended release never needs to read the clock.
 pub(crate) enum OpTime<'a> {
     At(u64),
     Unread(&'a dyn Fn() -> u64),
 }
 
-/// Context of one operation: its time, whether every stripe is at hand, and the events that the
-/// operation causes.
+/// Per-operation context: the current time, the stripes available and the accumulated side effects.
 pub(crate) struct OpContext<'a> {
     pub(crate) common: &'a Common,
     pub(crate) now: OpTime<'a>,
-    /// True when every stripe is at hand, so that requests for several keys can be served.
+    /// True if the caller has access to all stripes, which multi-key requests require.
     pub(crate) has_all_stripes: bool,
     pub(crate) events: Vec<Event>,
-    /// Groups to serve, by first ticket. Each is at the head of a queue, and either can have
-    /// that key or has to end.
+    /// Multi-key requests to process, by first ticket. Each is at the head of a queue, and can
+    /// either acquire that key or must be aborted.
     pub(crate) ready: Vec<u64>,
-    /// Locks whose waiters are to be looked at, because a component has changed who may have them.
+    /// Locks whose wait queues must be rechecked because a component changed eligibility.
     pub(crate) locks_to_serve: Vec<Key>,
-    /// True after a deadline nearer than all others was noted.
+    /// Set if the operation registered a new earliest deadline.
     pub(crate) nearer: bool,
-    /// True after a deadline that has already passed was noted.
+    /// Set if the operation registered a deadline that has already passed.
     pub(crate) overdue: bool,
-    /// True when the operation turned out to need every stripe. Then nothing was done, and the
-    /// answer has no meaning.
+    /// Set if the operation must be retried with access to all stripes. In that case it has changed
+    /// nothing, and its outcome must be ignored.
     pub(crate) escalated: bool,
 }
 
@@ -291,7 +290,7 @@ impl<'a> OpContext<'a> {
         }
     }
 
-    /// Marks the operation as one that needs every stripe. Returns a placeholder for the answer.
+    /// Requests a retry with access to all stripes. Returns a placeholder outcome.
     #[cold]
     pub(crate) fn escalate(&mut self) -> Outcome {
         debug_assert!(!self.has_all_stripes, "every stripe is at hand");
@@ -299,8 +298,8 @@ impl<'a> OpContext<'a> {
         Outcome::Ticked
     }
 
-    /// Returns whether the operation has caused nothing that others have to be told. The context
-    /// then owns no memory.
+    /// Returns whether the operation has no side effects to deliver. If so, the context owns no
+    /// heap memory.
     #[inline]
     pub(crate) fn is_quiet(&self) -> bool {
         !self.nearer

@@ -1,4 +1,4 @@
-//! Operations and deadlines of components, with the locks and sessions at hand.
+//! Connects components to the lock and session tables: runs their operations and expiry.
 
 use std::sync::Mutex;
 
@@ -46,8 +46,8 @@ impl LedgerAccess for Common {
 }
 
 impl OpContext<'_> {
-    /// Calls `act` with a component and its context. Notes the component's deadline, and turns
-    /// the sessions to wake into events.
+    /// Locks a component and calls `act` with it and its context. Then registers the component's
+    /// deadline and converts its side effects into events.
     fn with_component<C: Component + ?Sized, R>(
         &mut self,
         component: &Mutex<C>,
@@ -80,6 +80,7 @@ impl OpContext<'_> {
         if let Some(at) = state.deadline() {
             self.nearer |= common.note_deadline(at);
         }
+        // Unlock before `add_to_history`, which locks another component.
         drop(state);
         self.locks_to_serve.extend(cx.locks_to_serve);
         cx.to_history.into_iter().for_each(|event| self.add_to_history(event));
@@ -91,7 +92,7 @@ impl OpContext<'_> {
         result
     }
 
-    /// Adds an event to the history, and tells its watches.
+    /// Appends an event to the history and notifies its watchers.
     fn add_to_history(&mut self, event: HistoryEvent) {
         let (now, common) = (self.now(), self.common);
         let mut history = lock(&common.components.history);
@@ -103,7 +104,7 @@ impl OpContext<'_> {
         }
     }
 
-    /// Reports that a session has lost a lock, to its owner and to the history.
+    /// Notifies a session that it has lost a lock, and records the loss in the history.
     #[cold]
     pub(super) fn report_loss(
         &mut self,
@@ -123,7 +124,7 @@ impl OpContext<'_> {
         self.events.push(Event::Lost { session, key, token, why });
     }
 
-    /// Tells every component that an operation has ended a session.
+    /// Notifies the components that the current operation has terminated a session.
     pub(super) fn forget_session(&mut self, session: SessionId) {
         for component in self.common.components.all() {
             if lock(component).names_ended_session(&|other| other != session) {
@@ -134,9 +135,10 @@ impl OpContext<'_> {
         }
     }
 
-    /// Ends what has run out in the components, at most one slice in each.
+    /// Expires up to one batch of overdue items in each component.
     ///
-    /// The search for ended sessions scans each component, so it runs only if `sessions_ended`.
+    /// Finding terminated sessions requires a scan of each component, so it is done only if
+    /// `sessions_ended` is set.
     pub(super) fn expire_components(&mut self, sessions_ended: bool) {
         let (now, common) = (self.now(), self.common);
         for component in common.components.all() {
@@ -157,7 +159,7 @@ impl OpContext<'_> {
 }
 
 impl<S: StripeSet> AllStripes<'_, '_, S> {
-    /// Applies an operation of a component, for a session or for none.
+    /// Applies a component operation. `session` is 0 if the request has no session.
     pub(super) fn execute_component(&mut self, session: SessionId, op: &ComponentOp) -> Outcome {
         let components = &self.common().components;
         components
@@ -166,20 +168,20 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
     }
 }
 
-/// Locks as an operation of a component finds them.
+/// The lock state that a component operation reads, collected before the operation is applied.
 struct LockReads {
-    /// As [`ComponentContext::lock_check`].
+    /// See [`ComponentContext::lock_check`].
     check: Result<(), Token>,
-    /// As [`ComponentContext::lock_holders`].
+    /// See [`ComponentContext::lock_holders`].
     holders: Vec<Option<LockHolder>>,
 }
 
 impl LockReads {
-    /// Reads of an operation that needs no lock.
+    /// For operations that read no locks.
     const NONE: LockReads = LockReads { check: Ok(()), holders: Vec::new() };
 }
 
-/// Runs operations of components for one session.
+/// Runs component operations on behalf of one session.
 struct SessionRunner<'r, 'a, 'h, S: StripeSet> {
     stripes: &'r mut AllStripes<'a, 'h, S>,
     session: SessionId,
@@ -210,7 +212,7 @@ impl<S: StripeSet> ComponentRunner for SessionRunner<'_, '_, '_, S> {
 }
 
 impl Common {
-    /// Answers a query of a component, at `now` on the ledger's clock.
+    /// Executes a component query at ledger time `now`.
     pub(crate) fn query_component(&self, query: &ComponentQuery, now: u64) -> ComponentResult {
         self.components.query(query, &QueryContext { now, ledger: self })
     }

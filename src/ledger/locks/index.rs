@@ -20,9 +20,9 @@ pub(crate) struct StripeIndex {
     pub(super) queues: BTreeMap<Reverse<u32>, BTreeMap<Key, ()>>,
     /// Total length of all queues.
     pub(super) waiting: u64,
-    /// Grants that joined other holders of their key, by token.
+    /// Grants that were added to a key that already had a holder, by token.
     by_token: BTreeMap<u64, u32>,
-    /// The same grants by entry, session list, request number and token.
+    /// The same grants, by key entry, session list, request ID and token.
     by_request: BTreeMap<(u32, u32, u64, u64), u32>,
 }
 

@@ -9,7 +9,7 @@ const PARTITIONS: usize = 256;
 /// Number of keys at which a table is split.
 const SPLIT_AT: usize = 8_192;
 
-/// Entry numbers by the hash of their key.
+/// Maps key hashes to entry indexes.
 #[derive(Default)]
 pub(crate) struct KeyTable {
     /// Holds all entries until the split, and none afterwards.
@@ -17,7 +17,7 @@ pub(crate) struct KeyTable {
     partitions: Option<Box<[HashTable<u32>; PARTITIONS]>>,
 }
 
-/// Uses bits that select neither the stripe, nor the bucket, nor hashbrown's tag.
+/// Uses hash bits that are independent of the stripe, the bucket and hashbrown's tag.
 #[inline(always)]
 fn partition_of(hash: u64) -> usize {
     (hash >> 48) as usize % PARTITIONS
@@ -33,7 +33,6 @@ impl KeyTable {
         }
     }
 
-    /// As [`KeyTable::for_hash`].
     #[inline(always)]
     pub(super) fn for_hash_mut(&mut self, hash: u64) -> &mut HashTable<u32> {
         match &mut self.partitions {

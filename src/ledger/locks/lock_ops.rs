@@ -1,4 +1,4 @@
-//! Operations on one key.
+//! Single-key lock operations.
 
 use crate::base::mutant::mutant;
 use hashbrown::hash_table::Entry as Bucket;
@@ -21,8 +21,7 @@ use super::stripe::{RequestOrigin, Requester, Stripe};
 use super::timer::ExpiryTarget;
 
 impl Stripe {
-    /// Grants a key, or queues the request. `asks` holds the session, the number of the request
-    /// and its flags.
+    /// Grants the lock if it is available. Otherwise queues the request, if `wait` allows it.
     #[inline]
     pub(crate) fn acquire(
         &mut self,
@@ -33,8 +32,8 @@ impl Stripe {
         wait: WaitLimit,
     ) -> Outcome {
         let (now, common) = (cx.now(), cx.common);
-        // The session cannot be cleared away while this operation has the stripe. So a grant that
-        // is made here is found when the session ends.
+        // Session cleanup needs this stripe, so it cannot run concurrently. Even if the session
+        // terminates now, cleanup will find the grant created here.
         let Some(slot) = common.sessions.living(asks.session, now) else {
             return refuse(Refusal::NoSession);
         };
@@ -47,7 +46,7 @@ impl Stripe {
         let wait = wait.filter(|ms| *ms != 0);
         let asker = &Requester { session: asks.session, slot, req: asks.req, flags: asks.flags };
         if self.spare == 0 && !self.need(cx, 1) {
-            // Other stripes may have spare places.
+            // Other stripes may have unused reservations, which only the all-stripes path reclaims.
             let max = cx.common.params.max_locks;
             return if cx.has_all_stripes {
                 refuse(Refusal::Limit { kind: LimitKind::Locks, max })
@@ -86,8 +85,8 @@ impl Stripe {
         }
     }
 
-    /// Acquires a key that has a holder, a waiter or a lock-delay, or that the session may not have
-    /// now.
+    /// Slow path of `acquire`, for a key that has a holder, a waiter or a lock-delay, or for which
+    /// the session is ineligible.
     fn acquire_busy(
         &mut self,
         cx: &mut OpContext<'_>,
@@ -116,8 +115,8 @@ impl Stripe {
             if mine && r.is(REENTRANT) && r.amount() < AMOUNT_MAX {
                 r.set_amount(r.amount() + 1);
                 r.req = asker.req;
-                // If the earlier acquisition is in doubt, the holder counts its lease from this
-                // request and with this TTL. The ledger's lease must not end before that one.
+                // If the outcome of the earlier acquisition is unknown to the holder, it measures
+                // its lease from this request, with this TTL. The ledger must not expire it sooner.
                 let (id, depth, now) = (r.id, r.amount(), cx.now());
                 r.ttl = r.ttl.max(terms.ttl);
                 r.set_since(now);
@@ -126,7 +125,7 @@ impl Stripe {
         }
         let (waiting, delayed) =
             self.extra(entry).map_or((0, false), |x| (x.waiting, x.delay_until != 0));
-        // Of a lock that is granted by rank only excluded sessions can wait while it is free.
+        // If a ranked lock is free, all its waiters are ineligible, so they can be bypassed.
         let is_next = match rule {
             Eligibility::Unrestricted => waiting == 0,
             Eligibility::Rank(_) => true,
@@ -153,7 +152,7 @@ impl Stripe {
         outcome
     }
 
-    /// Describes why a key cannot be granted: its first holder and its lock-delay.
+    /// Describes what blocks a key: its first holder and its lock-delay.
     pub(crate) fn obstacle(&self, cx: &mut OpContext<'_>, entry: u32) -> Obstacle {
         let now = cx.now();
         let delay_ms = self.extra(entry).map_or(0, |x| x.delay_until.saturating_sub(now));
@@ -168,7 +167,7 @@ impl Stripe {
         }
     }
 
-    /// Grants one key of a request for several keys, all of which are free.
+    /// Grants one key of a multi-key request. The caller has checked that all keys are available.
     pub(crate) fn grant_part(
         &mut self,
         cx: &mut OpContext<'_>,
@@ -181,7 +180,7 @@ impl Stripe {
         self.grant(cx, asker, entry, token, GrantTerms::of(spec, 0))
     }
 
-    /// Queues a request for several keys at one of them.
+    /// Adds a multi-key request to the wait queue of one of its keys.
     #[allow(clippy::too_many_arguments)]
     pub(crate) fn enqueue_part(
         &mut self,
@@ -196,8 +195,8 @@ impl Stripe {
         self.enqueue(cx, asker, entry, ticket, wait, GrantTerms::of(spec, GROUP))
     }
 
-    /// Returns the session's grant with this token. A grant that has run out is not returned, if
-    /// the time is known.
+    /// Returns the session's grant with this token. Expired grants are excluded only if the
+    /// operation has already read the clock.
     fn current(
         &self,
         cx: &OpContext<'_>,
@@ -215,8 +214,8 @@ impl Stripe {
         Self::is_current(cx, r, self.lists[r.list].slot, session, slot).then_some(record)
     }
 
-    /// Returns whether a grant belongs to the session in `slot`, and has not run out if the time
-    /// is known. `of` is the slot number of the session whose list holds the grant.
+    /// Returns whether a grant belongs to `session` and, if the clock has been read, is unexpired.
+    /// `of` is the slot index of the grant's owner.
     #[inline]
     fn is_current(
         cx: &OpContext<'_>,
@@ -229,8 +228,8 @@ impl Stripe {
             && cx.known_now().is_none_or(|now| now < Self::deadline(r, slot).0)
     }
 
-    /// Checks that the session holds the key under this token now. The error is the first
-    /// holder's token; 0 for none.
+    /// Checks that the session currently holds the key with this token. The error contains the
+    /// first holder's token, or 0 if the key is free.
     pub(crate) fn holds(
         &self,
         cx: &mut OpContext<'_>,
@@ -280,6 +279,7 @@ impl Stripe {
         };
         let entry = *bucket.get();
         let KeyEntry { holds: first, extra, .. } = self.entries[entry];
+        // Fast path: a sole holder with no waiters, lock-delay or watchers. It needs no clock read.
         if extra == NONE && first != NONE && !common.watched.any() {
             let r = &self.records[first];
             if r.delay() == 0 && r.amount() == 1 {
@@ -288,7 +288,7 @@ impl Stripe {
                 {
                     return self.not_holder(Some(entry));
                 }
-                // The key has no waiter and no other holder, so its entry is removed.
+                // No waiters or other holders remain, so remove the key's entry.
                 bucket.remove();
                 if !common.shared {
                     self.unindex_key(entry);
@@ -301,7 +301,7 @@ impl Stripe {
         self.release_busy(cx, entry, session, token)
     }
 
-    /// Releases a grant when more is to be done than to remove the key's entry.
+    /// Slow path of `release`, for when removing the key's entry is not enough.
     fn release_busy(
         &mut self,
         cx: &mut OpContext<'_>,
@@ -312,7 +312,7 @@ impl Stripe {
         if !cx.has_all_stripes && self.groups_in(entry) {
             return cx.escalate();
         }
-        // The time is needed to serve waiters and to end lock-delays.
+        // Granting to waiters and expiring lock-delays both need the current time.
         let (now, common) = (cx.now(), cx.common);
         let Some(slot) = common.sessions.living(session, now) else {
             return refuse(Refusal::NoSession);
@@ -379,7 +379,7 @@ impl Stripe {
         Outcome::ReleasedMany { count: holders.len() as _ }
     }
 
-    /// Asks the holders to give the key back. `by` is the name of the session that asks.
+    /// Requests that the holders release the key. `by` is the requesting session's name.
     pub(crate) fn revoke(
         &mut self,
         cx: &mut OpContext<'_>,
@@ -453,8 +453,8 @@ impl Stripe {
         Outcome::Annotated
     }
 
-    /// Ends a grant and grants the key, under a new token, to the first waiter whose session has
-    /// the name `to`. The other waiters keep their places.
+    /// Releases a grant and grants the key, with a new token, to the first waiter whose session is
+    /// named `to`. The other waiters keep their queue positions.
     pub(crate) fn hand_over(
         &mut self,
         cx: &mut OpContext<'_>,
@@ -501,9 +501,11 @@ impl Stripe {
         Outcome::Released { left: 0 }
     }
 
-    /// Moves a grant to another session under a new token, so that requests with the old token
-    /// are refused. The queue does not change. Returns false, and ends the grant instead, if it has
-    /// expired, is being revoked, may still back an open gate, or excludes the other session.
+    /// Transfers a grant to another session, with a new token that fences off the old holder. The
+    /// wait queue is unaffected.
+    ///
+    /// Terminates the grant instead and returns false if the grant has expired, is being revoked or
+    /// may still back an open gate, or if the new session is ineligible.
     pub(crate) fn transfer(
         &mut self,
         cx: &mut OpContext<'_>,
@@ -547,8 +549,8 @@ impl Stripe {
         true
     }
 
-    /// Cancels the request `req` of `session` on this key, and returns what was found. A wait
-    /// that belongs to a group is left for the caller to end.
+    /// Cancels request `req` of `session` on this key and returns what it matched. The caller is
+    /// responsible for aborting a waiting multi-key request.
     pub(crate) fn cancel(
         &mut self,
         cx: &mut OpContext<'_>,
@@ -576,8 +578,8 @@ impl Stripe {
                 let r = &mut self.records[record];
                 if r.kind() == 0 && r.amount() > 1 {
                     r.set_amount(r.amount() - 1);
-                    // Forget the request in both places, so that a repeated cancellation cannot
-                    // release the session's other acquisitions of the lock.
+                    // Clear the request ID from both the record and the outcome cache, so that a
+                    // retried cancellation cannot release the session's other acquisitions.
                     if r.req == req {
                         r.req = 0;
                     }
@@ -603,7 +605,7 @@ impl Stripe {
         (r.is(REENTRANT) && slot.body().window.has_grant(req, Token(r.id))).then_some(record)
     }
 
-    /// Returns the grant or wait that answers the request `req` of `session` on a key.
+    /// Returns the grant or waiter on this key that belongs to request `req` of `session`.
     pub(super) fn find_request(&self, entry: u32, session: SessionId, req: u64) -> Option<u32> {
         let list = self.records[self.first_of(session)?].list;
         self.find_holder_by_request(entry, list, req).or_else(|| {
@@ -619,8 +621,8 @@ impl Stripe {
         })
     }
 
-    /// Ends the first record that an ended session still has in this stripe. A record that
-    /// belongs to a group is not ended; its ticket is returned.
+    /// Removes a terminated session's first record in this stripe. If the record belongs to a
+    /// multi-key request, leaves it in place and returns its ticket.
     pub(crate) fn reap_first(&mut self, cx: &mut OpContext<'_>, session: SessionId) -> Option<u64> {
         let record = self.first_of(session)?;
         let life = self.slot_of(cx, record)?.life();
@@ -640,7 +642,7 @@ impl Stripe {
     }
 }
 
-/// Result of a cancellation on a key. A group is given by one of its tickets.
+/// What a cancellation matched on one key. `Group` holds a ticket of a multi-key request.
 pub(crate) enum CancelMatch {
     Nothing,
     Wait,

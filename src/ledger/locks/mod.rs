@@ -1,5 +1,25 @@
-//! Locks and sessions: the part of the ledger that operations on locks change. It is divided into
-//! stripes, so that a ledger in memory serves several threads at once.
+//! The lock table and the session table.
+//!
+//! A client may crash or become unreachable while it holds a lock. Every grant therefore belongs to
+//! a session, which the client must renew within its TTL. When a session terminates, its grants and
+//! waiting requests are removed. Sessions and lock-delays follow the model of Chubby (Burrows,
+//! 2006).
+//!
+//! - Each key has a list of holders and a FIFO wait queue. Each grant or waiter is one *record*.
+//! - A grant is identified by its fencing *token*, and a waiter by its *ticket*. Both come from one
+//!   increasing counter, so a later grant always has a larger token. A resource can thus reject a
+//!   holder that does not yet know that it has lost the lock.
+//! - A grant is invalid from its deadline onwards, even before a timer removes it. Renewals check
+//!   the deadline, so they cannot revive an expired grant.
+//! - When a grant is lost rather than released, its *lock-delay* keeps the key unavailable for a
+//!   while. This protects resources that do not check tokens.
+//! - A multi-key request (a *group*) joins all its queues in one step, and is granted only when it
+//!   is at the head of all of them. All queues are in ticket order, so waiting groups cannot
+//!   deadlock with each other.
+//!
+//! The lock table is partitioned into *stripes* by key hash, so that several threads can use an
+//! in-memory ledger concurrently. Expiry is ordered by deadline and then by token or ticket, so the
+//! results do not depend on the number of stripes.
 
 pub(crate) mod all_stripes;
 pub(crate) mod common;

@@ -1,4 +1,4 @@
-//! Queries of locks and sessions. They change nothing.
+//! Read-only queries of locks and sessions.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -19,7 +19,8 @@ use super::slab::{GROUP, HashedKey, LockRecord, MANUAL, NONE, PERMITS, REENTRANT
 use super::stripe::Stripe;
 
 impl Stripe {
-    /// Returns whether releasing this grant would end it; see [`super::super::Ledger::frees`].
+    /// Returns whether a release is certain to remove this grant. See
+    /// [`super::super::Ledger::frees`].
     pub(crate) fn frees(
         &self,
         cx: &OpContext<'_>,
@@ -56,7 +57,7 @@ impl Stripe {
         }
     }
 
-    /// Returns the first holder of a key whose grant has neither expired nor been revoked.
+    /// Returns a key's first unexpired holder, unless that holder's gate lease has been revoked.
     pub(crate) fn first_holder(
         &self,
         cx: &mut OpContext<'_>,
@@ -73,8 +74,9 @@ impl Stripe {
         })
     }
 
-    /// Returns the present answer to an earlier request for a key whose answer is forgotten: it
-    /// waits, or it has the lock. `None` if it has ended.
+    /// Reconstructs the outcome of request `req` after it was evicted from the outcome cache.
+    /// Returns `Queued` or `Granted`, or `None` if the request is no longer active or is a waiting
+    /// multi-key request.
     pub(crate) fn outcome_of(
         &self,
         cx: &mut OpContext<'_>,
@@ -101,8 +103,7 @@ impl Stripe {
         Some(Outcome::Queued { position })
     }
 
-    /// Returns a key's holders, waiters and lock-delay at the time of the operation; `None` when
-    /// the key has none of them.
+    /// Returns a key's current holders, waiters and lock-delay, or `None` if it has none of these.
     pub(crate) fn lock_info(
         &self,
         cx: &mut OpContext<'_>,
@@ -137,6 +138,7 @@ impl Stripe {
                         metadata: r.meta().to_vec(),
                     });
                 } else if r.delay() != 0 && why != TerminationReason::Closed {
+                    // The grant has expired but is not yet removed. Report its pending lock-delay.
                     delay_until = delay_until.max(ends + u64::from(r.delay()));
                 }
             }
@@ -211,7 +213,7 @@ impl Stripe {
         (total, queues)
     }
 
-    /// Returns the ttl of a key's first grant, ms; 0 if nobody holds the key.
+    /// Returns the TTL of a key's first grant, in ms; 0 if the key has no holder.
     pub(crate) fn first_ttl(&self, probe: &HashedKey<'_>) -> u32 {
         let first = self.find(probe).map_or(NONE, |entry| self.entries[entry].holds);
         if first == NONE { 0 } else { self.records[first].ttl }
@@ -243,7 +245,7 @@ impl Stripe {
 }
 
 impl Sessions {
-    /// Returns the standing of a session at `now` for a caller who shows `secret`.
+    /// Returns whether a session is live at `now`, and whether `secret` matches its nonce.
     pub(crate) fn standing(
         &self,
         id: SessionId,
@@ -258,12 +260,12 @@ impl Sessions {
         }
     }
 
-    /// Returns the sessions that live at `now`, ordered by number.
+    /// Returns the sessions that are live at `now`, sorted by ID.
     pub(crate) fn infos(&self, now: u64) -> Vec<SessionInfo> {
         self.infos_of(self.all(), now)
     }
 
-    /// Describes those of the given sessions that are live at `now`.
+    /// Describes the given sessions, skipping any that are not live at `now`.
     pub(crate) fn infos_of(
         &self,
         ids: impl IntoIterator<Item = SessionId>,
@@ -283,16 +285,16 @@ impl Sessions {
     }
 }
 
-/// Number of locks up to which the busiest ones include those that nobody waits for.
+/// If the ledger has at most this many keys, the `Busiest` query also lists uncontended locks.
 pub(crate) const FEW_LOCKS: u64 = 1_000;
 
-/// Sorts keys by the lengths of their queues, the longest first, and keeps `limit` of them.
+/// Sorts keys by descending queue length and keeps the first `limit`.
 fn sort_queues(queues: &mut Vec<(u32, Key)>, limit: usize) {
     queues.sort_unstable_by(|(a, first), (b, second)| b.cmp(a).then_with(|| first.cmp(second)));
     queues.truncate(limit);
 }
 
-/// Joins the answers of all stripes to [`Stripe::busiest`].
+/// Merges the per-stripe results of [`Stripe::busiest`].
 pub(crate) fn join_busiest(
     parts: impl Iterator<Item = (u64, Vec<(u32, Key)>)>,
     limit: usize,
@@ -306,12 +308,13 @@ pub(crate) fn join_busiest(
     (waiting, queues.into_iter().map(|(_, key)| key).collect())
 }
 
-/// Returns the first `limit` locks in the order of their names. `keys` returns the first names
-/// after one, at most as many as asked for; a lock of such a name may have run out, and is left
-/// out.
+/// Returns the first `limit` locks in key order.
+///
+/// `keys(after, n)` must return the first `n` keys after the cursor. Keys for which `lock` returns
+/// `None` have expired. They are skipped, and more keys are fetched to fill the page.
 ///
 /// # Errors
-/// Those of the callbacks.
+/// Any error returned by a callback.
 pub(crate) fn first_locks<E>(
     limit: usize,
     mut keys: impl FnMut(Option<&Key>, usize) -> Result<Vec<Key>, E>,
@@ -332,7 +335,7 @@ pub(crate) fn first_locks<E>(
     }
 }
 
-/// Returns one page of the keys that all stripes have returned: the first `limit` in order.
+/// Merges the keys from all stripes into one sorted page of at most `limit` keys.
 pub(crate) fn page(mut keys: Vec<Key>, limit: usize) -> Vec<Key> {
     keys.sort_unstable();
     keys.truncate(limit);

@@ -1,4 +1,4 @@
-//! The holders and the queue of a key, and how they change.
+//! Maintains each key's holder list and wait queue.
 
 use crate::base::Token;
 use crate::base::mutant::mutant;
@@ -16,7 +16,7 @@ use super::stripe::{Requester, Stripe};
 use super::timer::ExpiryTarget;
 
 impl Stripe {
-    /// Returns whether a grant of this kind and amount is compatible with the present holders.
+    /// Returns whether a grant of this kind and amount is compatible with the current holders.
     pub(crate) fn fits(&self, entry: u32, kind: u8, amount: u32) -> bool {
         let first = self.entries[entry].holds;
         if first == NONE || mutant!("two-holders") {
@@ -54,7 +54,8 @@ impl Stripe {
         extra.limit = limit;
     }
 
-    /// Adds a grant to its key. For a grant of permits, [`Stripe::use_permits`] comes first.
+    /// Appends a grant to the key's holder list. For a semaphore, call [`Stripe::use_permits`]
+    /// first.
     #[inline]
     pub(crate) fn add_hold(&mut self, entry: u32, record: u32) {
         let key = &mut self.entries[entry];
@@ -167,7 +168,7 @@ impl Stripe {
         self.records[record].set_prev(NONE);
     }
 
-    /// Makes a new grant of a key that is free or has compatible holders.
+    /// Creates a grant on a key that is free or has only compatible holders.
     #[inline(always)]
     pub(crate) fn grant(
         &mut self,
@@ -231,8 +232,8 @@ impl Stripe {
         self.extra(entry).map_or(0, |x| x.waiting - 1)
     }
 
-    /// Turns a wait into a grant with `token`, and returns the time that the grant has left, ms.
-    /// The caller reports the grant.
+    /// Converts a waiter into a grant with `token` and returns its remaining TTL, in ms. The caller
+    /// must emit the grant event.
     pub(crate) fn promote(&mut self, cx: &mut OpContext<'_>, record: u32, token: u64) -> u64 {
         let now = cx.now();
         let entry = self.records[record].entry;
@@ -256,7 +257,7 @@ impl Stripe {
         self.remaining(cx, record, now)
     }
 
-    /// Ends a wait without a grant, and reports it.
+    /// Dequeues a waiter without granting it, and notifies its session.
     pub(crate) fn end_wait(&mut self, cx: &mut OpContext<'_>, record: u32, why: WaitEnd) {
         let (session, req) = (self.session_of(cx, record), self.records[record].req);
         if self.records[record].is(REMEMBERED)
@@ -268,7 +269,7 @@ impl Stripe {
         self.drop_wait(cx, record);
     }
 
-    /// Removes a wait from its queue without reporting it.
+    /// Dequeues a waiter without notifying its session.
     pub(crate) fn drop_wait(&mut self, cx: &OpContext<'_>, record: u32) {
         self.leave_queue(record);
         if self.records[record].kind() == PERMITS {
@@ -278,9 +279,8 @@ impl Stripe {
         self.discard(cx, record);
     }
 
-    /// Takes a lock away from its holder at time `at` and begins the lock-delay. `delay`
-    /// replaces the grant's own lock-delay. A closed session's locks have no delay and are not
-    /// reported as lost.
+    /// Terminates a grant as of time `at` and starts the lock-delay. `delay` overrides the grant's
+    /// own lock-delay. If the session was closed, no lock-delay applies and no loss is reported.
     pub(crate) fn lose(
         &mut self,
         cx: &mut OpContext<'_>,
@@ -311,7 +311,8 @@ impl Stripe {
         }
     }
 
-    /// Starts a lock-delay of `delay` ms at time `at`, for the loss of the grant `token`.
+    /// Starts a lock-delay of `delay` ms at time `at`, caused by the loss of grant `token`. Never
+    /// shortens an existing lock-delay.
     pub(super) fn begin_delay(
         &mut self,
         cx: &mut OpContext<'_>,
@@ -332,7 +333,7 @@ impl Stripe {
         }
     }
 
-    /// Ends a grant that its holder gives back, and serves the queue.
+    /// Removes a voluntarily released grant and processes the wait queue.
     pub(crate) fn surrender(&mut self, cx: &mut OpContext<'_>, record: u32) {
         let entry = self.records[record].entry;
         self.remove_hold(cx, record);
@@ -340,9 +341,8 @@ impl Stripe {
         self.tidy(cx, entry);
     }
 
-    /// Serves the queue in order, until the first waiter cannot be served. Waits that have run
-    /// out are ended, the others become grants. Some locks of the library's own are served in the
-    /// order of [`Eligibility::Rank`].
+    /// Grants the key to waiters in FIFO order, stopping at the first one that must keep waiting.
+    /// Expired waiters are dequeued. Some reserved locks use [`Eligibility::Rank`] order instead.
     pub(crate) fn grant_waiters(&mut self, cx: &mut OpContext<'_>, entry: u32) {
         if self.entries[entry].name.is_reserved() && self.grant_by_rank(cx, entry) {
             return;
@@ -359,6 +359,7 @@ impl Stripe {
                 || cx.common.sessions.judge(slot, now);
             let r = &self.records[first];
             let (group, over) = (r.is(GROUP), r.since <= now);
+            // A multi-key request can span stripes, so defer it to `serve_groups`.
             if group
                 && (!alive
                     || over
@@ -379,7 +380,7 @@ impl Stripe {
         }
     }
 
-    /// Serves the queue of a lock that is granted by rank. Returns false for any other lock.
+    /// Processes the wait queue of a lock that is granted by rank. Returns false for other locks.
     #[cold]
     fn grant_by_rank(&mut self, cx: &mut OpContext<'_>, entry: u32) -> bool {
         let Some(key) = self.entries[entry].name.key() else { return false };
@@ -411,7 +412,7 @@ impl Stripe {
         true
     }
 
-    /// Grants the key to a waiter whose session is in `slot`, and reports the grant.
+    /// Grants the key to a waiter and emits the grant event. `slot` is the waiter's session.
     pub(crate) fn serve(&mut self, cx: &mut OpContext<'_>, waiter: u32, slot: &SessionSlot) {
         let (session, req) = (slot.id(), self.records[waiter].req);
         let token = cx.common.take_tokens(1);
@@ -422,12 +423,11 @@ impl Stripe {
         cx.events.push(Event::Granted { session, req, token: Token(token), remaining_ms });
     }
 
-    /// Ends the holders of a key that have run out, and a lock-delay that is over. Without `all`
-    /// it stops at the first holder that has not run out.
+    /// Removes a key's expired grants and its lock-delay, if that has elapsed. Unless `all` is set,
+    /// stops at the first unexpired grant.
     pub(crate) fn expire_holders(&mut self, cx: &mut OpContext<'_>, entry: u32, all: bool) {
         let now = cx.now();
-        // Nothing has expired before the nearest deadline, so there is no need to visit every
-        // holder.
+        // Nothing expires before the earliest deadline, so the full scan can be skipped until then.
         let all = all && cx.common.nearest() <= now;
         let mut changed = false;
         let mut record = self.entries[entry].holds;

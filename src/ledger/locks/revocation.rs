@@ -25,7 +25,7 @@ use super::stripe::Stripe;
 use super::timer::ExpiryTarget;
 
 impl Stripe {
-    /// Takes a grant away from its holder. `delay` replaces the grant's own lock-delay.
+    /// Forcibly revokes a grant. `delay` overrides the grant's own lock-delay.
     pub(super) fn force(
         &mut self,
         cx: &mut OpContext<'_>,
@@ -44,18 +44,18 @@ impl Stripe {
             return;
         }
         let Some(slot) = self.slot_of(cx, record) else { return };
-        // The holder may wait one lease TTL for writes in flight before it confirms.
+        // The holder may wait up to one lease TTL for in-flight writes before it confirms.
         let timeout = now + u64::from(self.longest_lease(cx, record)) + u64::from(slot.ttl());
         self.records[record].set_revocation(Revocation::Unconfirmed { timeout });
         self.arm(cx, ExpiryTarget::Record(record), timeout);
-        // A record has one timer, which the scheduled revocation may just have used up.
+        // A record has only one timer, which the scheduled revocation may just have consumed.
         self.arm_hold(cx, record, slot);
         if let Some(key) = self.entries[entry].name.key() {
             cx.report_loss(slot.id(), key, Token(token), why);
         }
     }
 
-    /// Takes the next step in the revocation of a gate lease that has not expired.
+    /// Advances the revocation of an unexpired gate lease to its next step.
     pub(super) fn continue_revocation(&mut self, cx: &mut OpContext<'_>, record: u32) {
         match self.records[record].revocation() {
             Some(Revocation::Scheduled { .. }) => {
@@ -70,7 +70,7 @@ impl Stripe {
         }
     }
 
-    /// Returns how long a holder can rely on a grant after its last renewal, ms.
+    /// Returns how long a holder can rely on a grant after its last renewal, in ms.
     pub(super) fn longest_lease(&self, cx: &OpContext<'_>, record: u32) -> u32 {
         let ttl = self.records[record].ttl;
         let session_ttl = self.slot_of(cx, record).map_or(ttl, |slot| slot.ttl());

@@ -1,9 +1,13 @@
-//! The table of sessions. Any thread reads it without a lock, because every acquisition checks
-//! its session.
+//! The session table. Every acquisition checks its session, so lookups are lock-free.
 //!
-//! The state of a session is one atomic word: the time of its last renewal, or the kind and time
-//! of its end. A session ends by one compare-and-swap. So a renewal either comes before the end
-//! or fails, and all threads agree on which it was.
+//! A session's liveness is a single atomic word. It holds either the time of the last renewal, or
+//! the reason and time of termination. Renewal and termination both update the word by
+//! compare-and-swap. A racing renewal therefore either precedes the termination or fails, and all
+//! threads observe the same order.
+//!
+//! A terminated session keeps its slot until all its records have been removed, which may take
+//! several batches. A session ID combines the slot index with a serial number, so a stale ID never
+//! matches a reused slot.
 
 use crate::base::mutant::mutant;
 use std::cmp::Reverse;
@@ -20,42 +24,43 @@ use super::super::clock::HIDDEN_MS;
 use super::super::outcome::{Outcome, TerminationReason, WaitEnd};
 use super::session_names::SessionNames;
 
-/// Bits of a session id that hold the slot's number; the rest is a serial number.
+/// Number of low bits of a session ID that hold the slot index. The rest is a serial number.
 const SLOT_BITS: u32 = 24;
 const SLOT_MASK: u64 = (1 << SLOT_BITS) - 1;
-/// Bits of a slot's number that hold its place in a page. The table is a tree of fixed depth. A
-/// page is made when one of its slots is first used, and never moves. Pages are small, so that a
-/// session from a snapshot takes the memory of one page at most, whatever its number (I-30).
+/// Number of low bits of a slot index that select the slot within its page.
+///
+/// The table is a fixed-depth radix tree. Pages are allocated on first use and never move. They are
+/// small because each session in a snapshot can force one page allocation, whatever its ID (I-30).
 const PAGE_BITS: u32 = 6;
 const PAGE: usize = 1 << PAGE_BITS;
 const BRANCH_BITS: u32 = 9;
 const BRANCH: usize = 1 << BRANCH_BITS;
 const BRANCHES: usize = 1 << (SLOT_BITS - BRANCH_BITS - PAGE_BITS);
-/// Most cancelled requests that a session remembers, in case a request arrives after its
-/// cancellation.
+/// Maximum number of cancelled request IDs that a session retains, in order to reject a request
+/// that arrives after its cancellation.
 const CANCELLED_MAX: usize = 64;
 
-/// Flag of an ended session in [`SessionSlot::life`]. The other bits hold the time of the end,
-/// or are all set for a closed session.
+/// Set in [`SessionSlot::life`] when the session has terminated. The other bits hold the
+/// termination time, or are all ones if the session was closed.
 const ENDED: u64 = 1 << 63;
 const CLOSED: u64 = u64::MAX;
-/// Flag beside [`ENDED`] of a session that was taken over.
+/// Set together with [`ENDED`] if the session was superseded.
 const SUPERSEDED: u64 = 1 << 62;
 
-/// State of a session, decoded from its atomic word.
+/// A session's state, decoded from its atomic word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SessionLiveness {
-    /// Lives, and was last renewed at this time.
+    /// Live, and last renewed at this time.
     Renewed(u64),
-    /// Ran out at this time.
+    /// Expired at this time.
     Expired(u64),
-    /// Was taken over at this time.
+    /// Superseded at this time.
     Superseded(u64),
     Closed,
 }
 
 impl SessionLiveness {
-    /// Returns when the session ran out or was taken over; 0 for a living or a closed session.
+    /// Returns when the session expired or was superseded; 0 if it is live or closed.
     pub(crate) fn ended_at(self) -> u64 {
         match self {
             SessionLiveness::Expired(at) | SessionLiveness::Superseded(at) => at,
@@ -79,20 +84,20 @@ impl SessionLiveness {
 pub(crate) struct SessionSlot {
     id: AtomicU64,
     life: AtomicU64,
-    /// Stripes that may have records of this session. Bit `n` stands for every stripe whose number
-    /// is `n` modulo 64. Bits are only added.
+    /// Bitmap of the stripes that may contain records of this session. Stripe `n` maps to bit
+    /// `n % 64`. Bits are never cleared during the session's lifetime.
     places: AtomicU64,
     ttl: AtomicU32,
-    /// Lower bound of the ttls of the grants that the session's renewals extend, ms.
+    /// Lower bound on the TTLs of the grants that this session's renewals extend, in ms.
     shortest: AtomicU32,
-    /// Number of cancelled requests that the body remembers.
+    /// The length of `body.cancelled`, so that acquisitions can skip the mutex when it is empty.
     cancelled: AtomicU32,
-    /// Number that stands for the session's name in [`SessionNames`].
+    /// Index of the session's name in [`SessionNames`].
     name: AtomicU32,
     body: Mutex<SessionDetails>,
 }
 
-/// Fields of a session that operations rarely need.
+/// Rarely accessed session fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct SessionDetails {
     pub(crate) nonce: u128,
@@ -101,13 +106,12 @@ pub(crate) struct SessionDetails {
     pub(crate) cancelled: Vec<u64>,
 }
 
-/// The answers that a session remembers, so that a retry has no second effect. Their number is
-/// bounded.
+/// A session's bounded cache of outcomes, used to deduplicate retries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct AnswerWindow {
-    /// Largest request number whose answer was forgotten.
+    /// The highest sequence number evicted from the cache.
     floor: u64,
-    /// Sorted by number.
+    /// Sorted by sequence number.
     answers: Vec<RememberedAnswer>,
 }
 
@@ -124,7 +128,7 @@ impl RememberedAnswer {
     }
 }
 
-/// Result of a lookup of a request number.
+/// The result of looking up a sequence number in the outcome cache.
 pub(crate) enum AnswerLookup {
     New,
     Answered(Outcome),
@@ -170,7 +174,7 @@ impl AnswerWindow {
         }
     }
 
-    /// Replaces the answer to a queued request that has ended. Retries get the new answer.
+    /// Replaces a cached `Queued` outcome with the final one, which later retries then receive.
     fn replace_queued(&mut self, req: u64, outcome: Outcome) {
         for answer in &mut self.answers {
             if answer.req == req && matches!(answer.outcome, Outcome::Queued { .. }) {
@@ -199,7 +203,7 @@ impl SessionSlot {
         SessionId(self.id.load(Acquire))
     }
 
-    /// Returns the number that stands for the session's name.
+    /// Returns the index of the session's name in [`SessionNames`].
     #[inline]
     pub(crate) fn name_number(&self) -> u32 {
         self.name.load(Relaxed)
@@ -215,7 +219,7 @@ impl SessionSlot {
         self.ttl.load(Relaxed)
     }
 
-    /// Returns when the session ends unless it is renewed; 0 for an ended session.
+    /// Returns when the session expires unless it is renewed; 0 if it has terminated.
     #[inline]
     pub(crate) fn deadline(&self) -> u64 {
         match self.life() {
@@ -229,7 +233,7 @@ impl SessionSlot {
         }
     }
 
-    /// Returns whether the session lives at `now`. Does not end a session that has run out.
+    /// Returns whether the session is live at `now`, without marking an overdue session as expired.
     #[inline]
     pub(crate) fn lives(&self, now: u64) -> bool {
         now < self.deadline()
@@ -261,8 +265,8 @@ impl SessionSlot {
     }
 
     pub(crate) fn body(&self) -> MutexGuard<'_, SessionDetails> {
-        // A poisoned lock can be used here: a panic under this lock is also one under the
-        // stripe's lock, which poisons the engine.
+        // Ignoring poisoning is safe: a panic under this mutex also happens under a stripe lock,
+        // which poisons the whole engine.
         lock(&self.body)
     }
 
@@ -293,23 +297,23 @@ impl SessionSlot {
     }
 }
 
-/// An ended session that has not been cleared away yet.
+/// A terminated session that awaits cleanup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct EndedSession(pub(crate) SessionId);
 
-/// Index of the sessions. Only opening, ending and expiry need it.
+/// Mutex-protected session bookkeeping, needed only to open, terminate and expire sessions.
 #[derive(Default)]
 pub(crate) struct SessionIndex {
-    /// Slots that were cleared and can be used again.
+    /// Freed slots that can be reused.
     free: BinaryHeap<Reverse<u32>>,
-    /// Ranges of slots that a restored snapshot did not use, in order.
+    /// Sorted ranges of slots that were unused in the restored snapshot.
     gaps: VecDeque<Range<u32>>,
     next_slot: u32,
     pub(crate) serial: u64,
     pub(crate) open: u64,
     by_nonce: HashMap<u128, SessionId>,
-    /// Deadlines with the ids of their sessions. Each is a lower bound, and is compared with the
-    /// slot when it comes.
+    /// Min-heap of (deadline, session ID). Renewals do not update it, so each deadline is a lower
+    /// bound that is rechecked against the slot when it is due.
     timers: BinaryHeap<Reverse<(u64, u64)>>,
     pub(crate) dying: VecDeque<EndedSession>,
 }
@@ -324,14 +328,13 @@ pub(crate) struct Sessions {
     names: Mutex<SessionNames>,
 }
 
-/// Returns the branch of a slot, the page in the branch, and the place in the page.
+/// Splits a slot index into (branch, page within the branch, offset within the page).
 fn place(slot: u32) -> (usize, usize, usize) {
     let slot = slot as usize;
     (slot >> (BRANCH_BITS + PAGE_BITS), slot >> PAGE_BITS & (BRANCH - 1), slot & (PAGE - 1))
 }
 
-/// Returns the reason that the end of a session gives to its grants, and the one that it gives
-/// to its waits.
+/// Maps a session's final state to the reasons reported for its grants and for its waiters.
 pub(crate) fn end_reasons(life: SessionLiveness) -> (TerminationReason, WaitEnd) {
     match life {
         SessionLiveness::Closed => (TerminationReason::Closed, WaitEnd::SessionClosed),
@@ -355,7 +358,7 @@ impl Sessions {
         lock(&self.index)
     }
 
-    /// Returns the use that the sessions of each name make of the ledger.
+    /// Locks and returns the resource usage per session name.
     pub(crate) fn names(&self) -> MutexGuard<'_, SessionNames> {
         lock(&self.names)
     }
@@ -365,7 +368,7 @@ impl Sessions {
         (id.0 & SLOT_MASK) as u32
     }
 
-    /// Returns the slot with this number, if its page exists.
+    /// Returns the slot at this index, if its page is allocated.
     #[inline]
     pub(crate) fn at(&self, slot: u32) -> Option<&SessionSlot> {
         work::count();
@@ -373,13 +376,13 @@ impl Sessions {
         self.branches.get(branch)?.get()?.get(page)?.get()?.get(within)
     }
 
-    /// Returns the slot of a session that has not been cleared away, living or ended.
+    /// Returns a session's slot if the session is live or awaits cleanup.
     #[inline]
     pub(crate) fn find(&self, id: SessionId) -> Option<&SessionSlot> {
         self.at(Self::slot_number(id)).filter(|s| id.0 != 0 && s.id() == id)
     }
 
-    /// Returns whether the session has made a request with this number before.
+    /// Returns whether the session has already used this sequence number.
     pub(crate) fn was_asked(&self, id: SessionId, seq: u64) -> bool {
         seq != 0
             && self
@@ -387,15 +390,14 @@ impl Sessions {
                 .is_some_and(|slot| !matches!(slot.body().window.look(seq), AnswerLookup::New))
     }
 
-    /// Returns the slot of a session that lives at `now`. A session that has run out is ended
-    /// here.
+    /// Returns a session's slot if the session is live at `now`. Expires it if it is overdue.
     #[inline]
     pub(crate) fn living(&self, id: SessionId, now: u64) -> Option<&SessionSlot> {
         let slot = self.find(id)?;
         if slot.lives(now) || self.judge(slot, now) { Some(slot) } else { None }
     }
 
-    /// Returns whether the session in `slot` lives at `now`. Ends the session if it has run out.
+    /// Returns whether the session in `slot` is live at `now`. Expires it if it is overdue.
     #[cold]
     pub(crate) fn judge(&self, slot: &SessionSlot, now: u64) -> bool {
         loop {
@@ -407,19 +409,19 @@ impl Sessions {
             if now < deadline {
                 return true;
             }
+            // The CAS fails if another thread has renewed or terminated the session; then recheck.
             if self.end(slot, word, ENDED | deadline) {
                 return false;
             }
         }
     }
 
-    /// Ends a living session at its owner's request. Returns false when it had already ended.
+    /// Closes a session at its owner's request. Returns false if it had already terminated.
     pub(crate) fn close(&self, slot: &SessionSlot) -> bool {
         self.end_now(slot, CLOSED)
     }
 
-    /// Ends a living session that another session replaces. Returns false when it had already
-    /// ended.
+    /// Marks a session as superseded. Returns false if it had already terminated.
     pub(crate) fn supersede(&self, slot: &SessionSlot, now: u64) -> bool {
         self.end_now(slot, ENDED | SUPERSEDED | now)
     }
@@ -438,6 +440,8 @@ impl Sessions {
 
     fn end(&self, slot: &SessionSlot, from: u64, to: u64) -> bool {
         debug_assert!(from & ENDED == 0 && to & ENDED != 0, "a session ends once");
+        // Lock first, so that holders of the index never see a terminated session that is missing
+        // from `dying`.
         let mut index = self.index();
         let ended = slot.life.compare_exchange(from, to, AcqRel, Acquire).is_ok();
         if ended {
@@ -446,8 +450,8 @@ impl Sessions {
         ended
     }
 
-    /// Renews a session for another ttl from `now`. Returns the time that it has left, ms;
-    /// `None` when it has ended.
+    /// Renews a session for one TTL from `now`. Returns its remaining TTL in ms, or `None` if it
+    /// has terminated.
     pub(crate) fn renew(&self, id: SessionId, now: u64) -> Option<u64> {
         let slot = self.find(id)?;
         loop {
@@ -458,21 +462,22 @@ impl Sessions {
             let SessionLiveness::Renewed(at) = SessionLiveness::from_word(word) else {
                 return None;
             };
+            // A concurrent renewal may have stored a later time. Never move the deadline backwards.
             let next = now.max(at);
             if slot.life.compare_exchange(word, next, AcqRel, Acquire).is_ok() {
-                // Since the slot was found, another thread may have cleared it and opened
-                // another session in it.
+                // Another thread may have freed the slot and reused it for a new session since the
+                // lookup.
                 return (slot.id() == id).then(|| next + u64::from(slot.ttl()) - now);
             }
         }
     }
 
-    /// Returns whether a session of this number has been opened, living or not.
+    /// Returns whether this session was ever opened, even if it has since terminated.
     pub(crate) fn was_opened(&self, id: SessionId) -> bool {
         id.0 != 0 && id.0 >> SLOT_BITS <= self.index().serial
     }
 
-    /// Returns the time since the last renewal of the session, ms; 0 for an ended session.
+    /// Returns the time since the session's last renewal, in ms; 0 if it has terminated.
     pub(crate) fn gap(slot: &SessionSlot, now: u64) -> u64 {
         match slot.life() {
             SessionLiveness::Renewed(at) => now.saturating_sub(at),
@@ -482,19 +487,19 @@ impl Sessions {
         }
     }
 
-    /// Returns whether a session that was opened with this nonce has not been cleared away.
+    /// Returns whether a session with this nonce is live or awaits cleanup.
     pub(crate) fn knows_nonce(&self, nonce: u128) -> bool {
         self.index().by_nonce.contains_key(&nonce)
     }
 
-    /// Returns the session that lives at `now` and was opened with this nonce.
+    /// Returns the session with this nonce, if it is live at `now`.
     pub(crate) fn by_nonce(&self, nonce: u128, now: u64) -> Option<SessionId> {
         let id = self.index().by_nonce.get(&nonce).copied()?;
         self.living(id, now).map(|_| id)
     }
 
-    /// Opens a session in the lowest free slot, so that a restored table gives the same numbers.
-    /// Returns the session's id and deadline.
+    /// Opens a session and returns its ID and deadline. Always uses the lowest free slot, so that a
+    /// replica restored from a snapshot assigns the same IDs.
     pub(crate) fn open(&self, nonce: u128, name: &str, ttl: u32, now: u64) -> (SessionId, u64) {
         let mut index = self.index();
         let slot = index.lowest_free();
@@ -529,6 +534,7 @@ impl Sessions {
         slot.shortest.store(ttl, Relaxed);
         slot.places.store(0, Relaxed);
         slot.life.store(life, Release);
+        // Store the ID last: it publishes the initialized slot to lock-free readers in `find`.
         slot.id.store(id.0, Release);
         let deadline = slot.deadline();
         if deadline != 0 {
@@ -543,7 +549,7 @@ impl Sessions {
         self.fill(&mut index, id, life, ttl, body);
     }
 
-    /// Finds the free slots. Called after the last [`Sessions::restore`].
+    /// Rebuilds the free-slot bookkeeping. Call this after the last [`Sessions::restore`].
     pub(crate) fn restored(&self, serial: u64, dying: Vec<EndedSession>) {
         let mut index = self.index();
         let mut used: Vec<u32> = index.by_nonce.values().map(|id| Self::slot_number(*id)).collect();
@@ -562,12 +568,12 @@ impl Sessions {
         index.dying = dying.into();
     }
 
-    /// Returns the word of [`SessionSlot::life`], for a snapshot.
+    /// Returns the raw value of [`SessionSlot::life`], for snapshots.
     pub(crate) fn life_word(slot: &SessionSlot) -> u64 {
         slot.life.load(Acquire)
     }
 
-    /// Forgets a session that has no records left, and frees its slot.
+    /// Frees the slot of a terminated session that has no records left.
     pub(crate) fn clear(&self, id: SessionId) {
         let mut index = self.index();
         let number = Self::slot_number(id);
@@ -585,7 +591,7 @@ impl Sessions {
         }
     }
 
-    /// Returns every session that has not been cleared away, ordered by number.
+    /// Returns all sessions that are live or await cleanup, sorted by ID.
     pub(crate) fn all(&self) -> Vec<SessionId> {
         let _none_is_opened_meanwhile = self.index();
         let pages = self
@@ -623,8 +629,8 @@ impl SessionIndex {
         }
     }
 
-    /// Returns a lower bound of the next time at which a session ends; 0 while an ended session
-    /// has not been cleared away.
+    /// Returns a lower bound on the next session expiry; 0 while a terminated session awaits
+    /// cleanup.
     pub(crate) fn nearest(&self) -> Option<u64> {
         if !self.dying.is_empty() {
             return Some(0);
@@ -632,8 +638,8 @@ impl SessionIndex {
         self.timers.peek().map(|Reverse((at, _))| *at)
     }
 
-    /// Returns the session with the earliest deadline, if that is at or before `now`. Moves the
-    /// timers of sessions that were renewed.
+    /// Returns the session with the earliest deadline, if that deadline is at or before `now`.
+    /// Reschedules the timers of sessions that have been renewed.
     pub(crate) fn due(&mut self, sessions: &Sessions, now: u64) -> Option<(u64, SessionId)> {
         while let Some(&Reverse((at, id))) = self.timers.peek() {
             if at > now {
@@ -641,7 +647,7 @@ impl SessionIndex {
             }
             let id = SessionId(id);
             match sessions.find(id).map_or(0, SessionSlot::deadline) {
-                // The session has ended or was cleared away. Its end has added it to `dying`.
+                // The timer is stale: termination has already queued the session in `dying`.
                 0 => drop(self.timers.pop()),
                 deadline if deadline > at => {
                     self.timers.pop();

@@ -1,5 +1,5 @@
-//! Use that the sessions of each name make of the ledger. It follows from the sessions and their
-//! records, and is not stored.
+//! Resource usage per session name. It is derived from the sessions and their records, and is not
+//! stored in snapshots.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,18 +8,18 @@ use crate::base::SessionId;
 use super::super::key_range::KeyRange;
 use super::super::rights::ClientUsage;
 
-/// Sessions and records by the name of the session.
+/// Session and record counts, by session name.
 #[derive(Default)]
 pub(crate) struct SessionNames {
-    /// Position in `uses` and sessions of each name.
+    /// For each name, its index in `uses` and its sessions.
     by_name: BTreeMap<Vec<u8>, (u32, BTreeSet<SessionId>)>,
     uses: Vec<ClientUsage>,
-    /// Positions in `uses` that are free.
+    /// Unused indexes in `uses`.
     free: Vec<u32>,
 }
 
 impl SessionNames {
-    /// Counts a new session. Returns the number that stands for its name.
+    /// Registers a new session and returns the index of its name.
     pub(crate) fn add_session(&mut self, name: &str, id: SessionId) -> u32 {
         if let Some((at, sessions)) = self.by_name.get_mut(name.as_bytes()) {
             sessions.insert(id);
@@ -81,7 +81,7 @@ impl SessionNames {
             .unwrap_or_else(|| ClientUsage { name: name.to_owned(), ..Default::default() })
     }
 
-    /// Returns the use of every name, ordered by name.
+    /// Returns the usage for every name, sorted by name.
     pub(crate) fn usages(&self) -> Vec<ClientUsage> {
         let mut all: Vec<_> = self.uses.iter().filter(|u| u.sessions != 0).cloned().collect();
         all.sort_unstable_by(|a, b| a.name.cmp(&b.name));

@@ -1,4 +1,4 @@
-//! Operations on whole sessions: open, renew, close, take over, and release all locks.
+//! Whole-session operations: open, renew, close, take over and release all locks.
 
 use crate::base::{SessionId, Token};
 
@@ -33,8 +33,8 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
         Outcome::Session { id, remaining_ms: u64::from(ttl) }
     }
 
-    /// Returns the answer if no new session is needed: the request is invalid, or the session is
-    /// already open.
+    /// Returns the outcome if no session should be created, because the request is invalid or the
+    /// session is already open.
     fn known_session(&mut self, nonce: u128, name: &str, ttl: u32) -> Option<Outcome> {
         let now = self.cx.now();
         let common = self.common();
@@ -84,10 +84,11 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
         let asker = Requester { session: id, slot: heir, req: 0, flags: 0 };
         for (record_id, home, record) in held {
             let stripe = self.stripes.stripe(home);
-            // The end of an earlier grant may have ended this record or granted it anew.
+            // Processing an earlier record may have removed this one or granted it a new token.
             if stripe.records[record].id != record_id || stripe.records[record].is(WAITING) {
                 continue;
             }
+            // An exited process has no open gate, so its leases can be treated as ordinary locks.
             if predecessor_exited {
                 stripe.records[record].clear(GATE);
             }
@@ -102,18 +103,18 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
         Outcome::TakenOver { id, remaining_ms, upto }
     }
 
-    /// Clears away the records of sessions that have just ended, at most one slice of them.
+    /// Removes up to one batch of records that belong to terminated sessions.
     fn reap_slice(&mut self) {
         let mut left = self.common().params.slice.max(1);
         self.reap(&mut left);
         if self.common().sessions.index().nearest() == Some(0) {
-            // More than one slice is left: the next tick continues.
+            // The batch was not enough. Request an immediate tick to continue the cleanup.
             self.cx.nearer |= self.common().note_deadline(0);
         }
     }
 
-    /// Ends every session. A lock that was held gets a lock-delay that lasts until its lease is
-    /// surely over, and then as long as its own lock-delay.
+    /// Closes all sessions. Each held lock gets a lock-delay equal to its longest possible lease
+    /// plus its own lock-delay.
     pub(crate) fn end_all_sessions(&mut self) {
         let now = self.cx.now();
         let common = self.common();
@@ -152,11 +153,12 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
             return Outcome::Refused(Refusal::NoSession);
         };
         if common.nearest() <= now && Sessions::gap(slot, now) > u64::from(slot.shortest()) {
-            // Grants with a ttl shorter than this gap have run out, and a renewal must not
-            // revive them. Timers have ended them already, unless a deadline is overdue.
-            // Nothing else may be changed here (I-13): a replica that was restored
-            // from a snapshot can have a larger lower bound of the ttls, and then it skips this
-            // step.
+            // Grants whose TTL is shorter than the time since the last renewal have expired, and
+            // this renewal must not revive them. Their timers have already removed them unless a
+            // deadline is overdue.
+            //
+            // This block must have no other effects (I-13). A replica restored from a snapshot can
+            // have a higher `shortest()` bound and skip the block.
             for (_, home, record) in self.records_of(session) {
                 let stripe = self.stripes.stripe(home);
                 let (entry, renewed) =
@@ -186,13 +188,12 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
         Outcome::Closed
     }
 
-    /// Returns the records of a session in all stripes, ordered by id. Each item is the record's
-    /// id, its stripe and its number there.
+    /// Returns a session's records in all stripes as (record ID, stripe, slab index), sorted by ID.
     pub(crate) fn records_of(&mut self, session: SessionId) -> Vec<(u64, usize, u32)> {
         self.first_records_of(session, usize::MAX)
     }
 
-    /// As [`AllStripes::records_of`], but only the first `limit` records.
+    /// Like [`AllStripes::records_of`], but returns only the first `limit` records.
     fn first_records_of(&mut self, session: SessionId, limit: usize) -> Vec<(u64, usize, u32)> {
         let mut found = Vec::new();
         let Some(slot) = self.common().sessions.find(session) else { return found };

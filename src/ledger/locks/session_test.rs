@@ -1,5 +1,5 @@
-//! Slots of sessions: they take no more memory than their sessions need, and a restored table
-//! assigns the same slots.
+//! Tests that session slots are allocated lazily, and that a restored table assigns the same slots
+//! as the original.
 
 #![allow(clippy::unwrap_used)]
 
@@ -53,7 +53,7 @@ fn slots_are_taken_from_below_whether_cleared_or_never_used() {
     }
     restored.restored(200, Vec::new());
     for n in 0..70 {
-        // A slot that is cleared now lies among the gaps of the restored table.
+        // Free a slot that lies between the gaps of the restored table.
         if n == 2 {
             close_and_clear(&plain, opened[20]);
             close_and_clear(&restored, opened[20]);

@@ -1,4 +1,4 @@
-//! The records of a stripe. They are kept in slabs and refer to each other by number.
+//! Slab storage for a stripe's records, which reference each other by index.
 
 use std::ops::{Index, IndexMut};
 
@@ -8,23 +8,23 @@ use crate::base::{Key, KeyRef, work};
 
 use super::super::command::{LockMode, RenewalMode, Spec};
 
-/// Number that stands for no record.
+/// The null index.
 pub(crate) const NONE: u32 = u32::MAX;
 
-/// An item of a slab. The vacant places of a slab form a chain.
+/// An item stored in a slab. Vacant slots form an intrusive free list.
 pub(crate) trait SlabItem: Default {
     fn next_vacant(&mut self) -> &mut u32;
 }
 
-/// Places in each chunk after the first.
+/// Number of slots in each overflow chunk.
 const CHUNK: usize = 128;
 
-/// First chunk of a slab: inside the slab, or one load away.
+/// A slab's first chunk, stored either inline or behind a single pointer.
 pub(crate) trait FirstChunk<T>: Default {
     const LEN: usize;
     fn place(&self, at: usize) -> Option<&T>;
     fn place_mut(&mut self, at: usize) -> Option<&mut T>;
-    /// Prepares the chunk. Called before the first use.
+    /// Allocates the chunk, if necessary. Called before its first use.
     fn prepare(&mut self) {}
 }
 
@@ -40,8 +40,7 @@ impl<T: Default> FirstChunk<T> for [T; 4] {
     }
 }
 
-/// First chunk in a box of its own. Most nodes have few locks, a few dozen in each stripe at
-/// most.
+/// A lazily allocated first chunk. Most nodes have at most a few dozen locks per stripe.
 type BoxedChunk<T> = Option<Box<[T; 32]>>;
 
 impl<T: Default> FirstChunk<T> for BoxedChunk<T> {
@@ -61,24 +60,25 @@ impl<T: Default> FirstChunk<T> for BoxedChunk<T> {
 
 struct OverflowChunks<T>(Vec<Vec<T>>);
 
-/// Returns a place after the first chunk, by its number among those. Stays out of line, so that
-/// functions that use a slab are small enough to be inlined.
+/// Returns an overflow slot; `at` counts from the end of the first chunk. Kept out of line so that
+/// slab accessors stay small enough to inline.
 #[inline(never)]
 fn later_place<T>(more: Option<&OverflowChunks<T>>, at: usize) -> &T {
     let chunks = more.map_or(&[][..], |more| &more.0);
     &chunks[at / CHUNK][at % CHUNK]
 }
 
-/// As [`later_place`].
 #[inline(never)]
 fn later_place_mut<T>(more: Option<&mut OverflowChunks<T>>, at: usize) -> &mut T {
     let chunks = more.map_or(&mut [][..], |more| &mut more.0);
     &mut chunks[at / CHUNK][at % CHUNK]
 }
 
-/// Numbered places that never move. The place that was freed last is reused first, because it is
-/// still in the cache. Access to the first chunk costs one more load at most. The other places
-/// are in further chunks, so that growing copies nothing and leaves no holes in memory.
+/// A slab allocator with stable indexes.
+///
+/// Freed slots are reused in LIFO order, because they are likely to be in the CPU cache. Accessing
+/// the first chunk costs at most one extra load. The slab grows by adding chunks, so growth neither
+/// copies items nor fragments memory.
 #[repr(C)]
 pub(crate) struct Slab<T, F = BoxedChunk<T>> {
     free: u32,
@@ -87,7 +87,7 @@ pub(crate) struct Slab<T, F = BoxedChunk<T>> {
     first: F,
 }
 
-/// A slab with its first chunk inside.
+/// A slab whose first chunk is stored inline.
 pub(crate) type InlineSlab<T> = Slab<T, [T; 4]>;
 
 impl<T, F: FirstChunk<T>> Default for Slab<T, F> {
@@ -131,7 +131,7 @@ impl<T: SlabItem, F: FirstChunk<T>> Slab<T, F> {
         self.clear_and_give(at, |_| ());
     }
 
-    /// As [`Slab::give`], after `clear` has emptied the place.
+    /// Like [`Slab::give`], but first calls `clear` on the item.
     #[inline]
     pub(crate) fn clear_and_give(&mut self, at: u32, clear: impl FnOnce(&mut T)) {
         let free = std::mem::replace(&mut self.free, at);
@@ -174,23 +174,21 @@ impl<T, F: FirstChunk<T>> IndexMut<u32> for Slab<T, F> {
     }
 }
 
-/// A session's grant of a key, or its wait in the queue of a key, which may become a grant.
-/// Takes one cache line.
+/// A session's grant of a key, or its entry in the key's wait queue. Occupies one cache line.
 #[derive(Default)]
 #[repr(align(64))]
 pub(crate) struct LockRecord {
-    /// Token of a grant, ticket of a wait; 0 for a vacant place.
+    /// The grant's token or the waiter's ticket; 0 if the slot is vacant.
     pub(crate) id: u64,
-    /// For a grant: start of its ttl. For a wait: time at which it runs out.
+    /// For a grant, the time from which its TTL is measured. For a waiter, its deadline.
     pub(crate) since: u64,
     pub(crate) req: u64,
-    /// Time of the timer that is set for this place of the slab; 0 for none. The timer outlives
-    /// the record.
+    /// The time of this slab slot's timer; 0 if there is none. The timer outlives the record.
     pub(crate) armed: u64,
     rare: Option<Box<LockRecordDetails>>,
     pub(crate) ttl: u32,
-    /// Flags in the upper 8 bits. The lower 24 bits hold the number of permits, or how many
-    /// times the session holds an exclusive lock.
+    /// The upper 8 bits hold the flags. The lower 24 bits hold the number of semaphore units, or
+    /// the reentrancy depth of an exclusive lock.
     amount_flags: u32,
     pub(crate) entry: u32,
     pub(crate) list: u32,
@@ -198,14 +196,14 @@ pub(crate) struct LockRecord {
     pub(crate) prev_in_list: u32,
 }
 
-/// Fields that a plain grant of an exclusive lock does not need.
+/// Out-of-line fields, which a plain exclusive grant does not need.
 struct LockRecordDetails {
     meta: Box<[u8]>,
-    /// Time of the grant or of joining the queue; [`SAME`] if that is [`LockRecord::since`].
+    /// When the record was granted or queued; [`SAME`] if equal to [`LockRecord::since`].
     at: u64,
     delay: u32,
     revocation: Option<Revocation>,
-    /// Next record among the key's holders or in its queue.
+    /// The next record in the key's holder list or wait queue.
     next: u32,
     prev: u32,
 }
@@ -228,7 +226,7 @@ impl Revocation {
     }
 }
 
-/// Value of [`LockRecordDetails::at`] that stands for [`LockRecord::since`].
+/// Sentinel for [`LockRecordDetails::at`], meaning "equal to [`LockRecord::since`]".
 const SAME: u64 = u64::MAX;
 
 impl SlabItem for LockRecord {
@@ -244,18 +242,19 @@ pub(crate) const MANUAL: u8 = 4;
 pub(crate) const REENTRANT: u8 = 8;
 pub(crate) const WAITING: u8 = 16;
 pub(crate) const GROUP: u8 = 32;
-/// Flag of a record whose session remembers the answer to its request.
+/// The session caches the outcome of this record's request.
 pub(crate) const REMEMBERED: u8 = 64;
-/// Flag of a gate's lease; see [`RenewalMode::Gate`].
+/// The record is a gate's lease; see [`RenewalMode::Gate`].
 pub(crate) const GATE: u8 = 128;
 
-/// Most permits of a semaphore, and most times that a session can hold a reentrant lock.
+/// Maximum semaphore capacity and maximum reentrancy depth.
 pub(crate) const AMOUNT_MAX: u32 = (1 << 24) - 1;
 
 impl LockRecord {
-    /// Makes a record with these terms in a vacant place, whose timer stays. It is not linked yet.
-    /// Each field is written where it stays: a record that is built elsewhere and then copied costs
-    /// more than all of the rest.
+    /// Initializes an unlinked record in a vacant slot, preserving the slot's timer.
+    ///
+    /// The fields are written in place, because building the record elsewhere and copying it would
+    /// dominate the cost.
     #[inline]
     pub(crate) fn fill(
         &mut self,
@@ -366,12 +365,12 @@ impl LockRecord {
         self.rare.as_ref().map_or(&[], |r| &r.meta)
     }
 
-    /// Returns the time of the grant or of joining the queue.
+    /// Returns when the record was granted or queued.
     pub(crate) fn at(&self) -> u64 {
         self.rare.as_ref().map(|r| r.at).filter(|at| *at != SAME).unwrap_or(self.since)
     }
 
-    /// Changes [`LockRecord::since`]. [`LockRecord::at`] stays the same.
+    /// Sets [`LockRecord::since`] without changing [`LockRecord::at`].
     pub(crate) fn set_since(&mut self, since: u64) {
         let at = self.at();
         if at != since {
@@ -380,7 +379,7 @@ impl LockRecord {
         self.since = since;
     }
 
-    /// Sets the beginning of the record to `now`.
+    /// Resets both `since` and `at` to `now`.
     pub(crate) fn begin(&mut self, now: u64) {
         if let Some(rare) = &mut self.rare {
             rare.at = SAME;
@@ -388,7 +387,7 @@ impl LockRecord {
         self.since = now;
     }
 
-    /// Returns the next record among the holders or in the queue.
+    /// Returns the next record in the holder list or wait queue.
     #[inline]
     pub(crate) fn next(&self) -> u32 {
         self.rare.as_ref().map_or(NONE, |r| r.next)
@@ -412,7 +411,7 @@ impl LockRecord {
     }
 }
 
-/// Terms of a request, in the form in which records keep them.
+/// A request's grant parameters, in the representation that records use.
 #[derive(Clone, Copy)]
 pub(crate) struct GrantTerms<'a> {
     pub(crate) ttl: u32,
@@ -452,8 +451,8 @@ impl<'a> GrantTerms<'a> {
     }
 }
 
-/// A key as the table stores it. A short key is stored as words: the processor reads words back
-/// without a stall only if they were written as words.
+/// A key as stored in the lock table. Short keys are stored as words, because loading a word that
+/// was just written as bytes causes a store-forwarding stall.
 #[derive(Default)]
 pub(crate) enum PackedKey {
     #[default]
@@ -462,13 +461,13 @@ pub(crate) enum PackedKey {
     Long(Box<[u8]>),
 }
 
-/// First bytes of the reserved names, in the first word of a short key.
+/// The reserved key prefix, as it appears in the first word of a short key.
 const RESERVED_WORD: u64 = u64::from_le_bytes(*b"tenure/\0");
-/// Bits of the first word that [`RESERVED_WORD`] has.
+/// Selects the bytes of the first word to compare with [`RESERVED_WORD`].
 const RESERVED_MASK: u64 = (1 << (8 * RESERVED.len())) - 1;
 
 impl PackedKey {
-    /// As [`Key::is_reserved`].
+    /// Equivalent to [`Key::is_reserved`].
     #[inline]
     pub(crate) fn is_reserved(&self) -> bool {
         match self {
@@ -487,17 +486,17 @@ impl PackedKey {
     }
 }
 
-/// A key for a lookup, with its hash.
+/// A lookup key with its precomputed hash.
 #[derive(Clone, Copy)]
 pub(crate) struct HashedKey<'k> {
     pub(crate) hash: u64,
-    /// Words of a short key; zeros for a long one.
+    /// The packed form of a short key; all zeros for a long key.
     pub(crate) words: [u64; 3],
     pub(crate) key: KeyRef<'k>,
 }
 
 impl HashedKey<'_> {
-    /// As [`Key::is_reserved`].
+    /// Equivalent to [`Key::is_reserved`].
     #[inline]
     pub(crate) fn is_reserved(&self) -> bool {
         match self.words {
@@ -528,9 +527,9 @@ impl HashedKey<'_> {
 /// A key that has a holder, a waiter or a lock-delay.
 pub(crate) struct KeyEntry {
     pub(crate) name: PackedKey,
-    /// Record of the first holder.
+    /// The first holder's record.
     pub(crate) holds: u32,
-    /// Number of the [`KeyDetails`]; [`NONE`] for a key that has never needed them.
+    /// Index of the [`KeyDetails`]; [`NONE`] until the key needs them.
     pub(crate) extra: u32,
 }
 
@@ -546,27 +545,27 @@ impl SlabItem for KeyEntry {
     }
 }
 
-/// Details of a key that has had several holders, permits, a queue or a lock-delay.
+/// Additional state for a key that has had multiple holders, semaphore units, waiters or a
+/// lock-delay.
 pub(crate) struct KeyDetails {
     pub(crate) entry: u32,
     pub(crate) last_hold: u32,
     /// Number of grants.
     pub(crate) holders: u32,
-    /// Permits taken.
+    /// Number of semaphore units in use.
     pub(crate) used: u32,
-    /// Number of permits of the semaphore, while `permit_users` is not 0.
+    /// The semaphore's capacity. Valid only while `permit_users` is nonzero.
     pub(crate) limit: u32,
-    /// Number of grants and waits for permits.
+    /// Number of semaphore holders and waiters.
     pub(crate) permit_users: u32,
     pub(crate) first: u32,
     pub(crate) last: u32,
     pub(crate) waiting: u32,
-    /// Number of waits that belong to groups.
+    /// Number of waiters that belong to multi-key requests.
     pub(crate) groups: u32,
-    /// End of the lock-delay; 0 for none.
+    /// When the lock-delay expires; 0 if there is none.
     pub(crate) delay_until: u64,
-    /// Token of the grant whose loss began the lock-delay. It orders timers that are due at the
-    /// same time.
+    /// The token of the grant whose loss started the lock-delay. It breaks ties between timers.
     pub(crate) delay_id: u64,
     pub(crate) armed: u64,
 }
@@ -597,7 +596,7 @@ impl SlabItem for KeyDetails {
     }
 }
 
-/// Records of one session in one stripe, ordered by id. Grants and waits are in the same list.
+/// One session's grants and waiters in one stripe, as a single list sorted by record ID.
 pub(crate) struct SessionRecords {
     /// The session's slot.
     pub(crate) slot: u32,

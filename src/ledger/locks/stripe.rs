@@ -1,12 +1,11 @@
-//! [`Stripe`]: one stripe of the lock table, with the records and timers of its keys.
+//! [`Stripe`]: one partition of the lock table, with the records and timers of its keys.
 //!
-//! Operations on one key are pure functions of the stripe and an [`OpContext`]. A stripe knows
-//! nothing of other stripes. An operation on a key with a waiting request for several keys needs
-//! every stripe. If the caller does not have them at hand, the operation calls
-//! [`OpContext::escalate`] before it has changed anything.
+//! A single-key operation depends only on its stripe and an [`OpContext`], and never accesses
+//! another stripe. However, if a multi-key request is waiting for the key, the operation needs all
+//! stripes. If the caller does not hold them, the operation calls [`OpContext::escalate`] before it
+//! changes anything.
 //!
-//! Functions that every lock runs through are inlined always: their calls would take as long as
-//! they do.
+//! Hot-path functions are `#[inline(always)]`, because a call would cost as much as their bodies.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -27,20 +26,20 @@ use super::slab::{
 };
 use super::timer::{ExpiryTarget, LockTimer};
 
-/// Number of empty lists that a stripe keeps beyond half of all its lists. An empty list belongs
-/// to a session without records in this stripe, and is reused for the session's next lock.
+/// Empty session lists are kept for reuse by the session's next lock. They are freed once their
+/// number exceeds half of all lists by this margin.
 const IDLE_LISTS: u32 = 16;
 
-/// Session that makes a request, and the request's number.
+/// The session and request ID of a request.
 #[derive(Clone, Copy)]
 pub(crate) struct RequestOrigin {
     pub(crate) session: SessionId,
     pub(crate) req: u64,
-    /// [`super::slab::REMEMBERED`] when the session remembers the answer.
+    /// [`super::slab::REMEMBERED`] if the session caches the outcome.
     pub(crate) flags: u8,
 }
 
-/// As [`RequestOrigin`], with the session's slot at hand.
+/// A [`RequestOrigin`] whose session slot has been looked up.
 #[derive(Clone, Copy)]
 pub(crate) struct Requester<'a> {
     pub(crate) session: SessionId,
@@ -49,27 +48,28 @@ pub(crate) struct Requester<'a> {
     pub(crate) flags: u8,
 }
 
-/// One stripe of the lock table. The fields that every operation touches come first.
+/// One stripe of the lock table. Hot fields come first.
 ///
-/// Every grant and every wait takes one place of a budget that all stripes share.
+/// Each grant or waiter uses one unit of the `max_locks` budget. Stripes reserve units in batches,
+/// so most operations do not touch the shared counter.
 #[derive(Default)]
 #[repr(C)]
 pub(crate) struct Stripe {
-    /// Positions in `entries`, by the hash of the key.
+    /// Maps key hashes to indexes in `entries`.
     pub(crate) table: KeyTable,
-    /// The list that was used last. Often one session makes most of the requests.
+    /// The most recently used session list. One session often issues most of the requests.
     hot: u32,
-    /// Number of empty lists.
+    /// Number of empty session lists.
     idle: u32,
-    /// Places that were taken from the common budget and are not in use.
+    /// Budget units that are reserved but unused.
     pub(crate) spare: u64,
-    /// Places in use.
+    /// Budget units in use.
     pub(crate) used: u64,
     pub(crate) entries: Slab<KeyEntry>,
     pub(crate) records: Slab<LockRecord>,
     pub(crate) lists: InlineSlab<SessionRecords>,
     pub(crate) number: usize,
-    /// Positions in `lists`, by the slot of the session.
+    /// Maps session slots to indexes in `lists`.
     by_slot: HashTable<u32>,
     pub(crate) extras: Slab<KeyDetails>,
     pub(crate) timers: BinaryHeap<Reverse<LockTimer>>,
@@ -85,7 +85,7 @@ impl Stripe {
         Stripe { number, hot: NONE, ..Stripe::default() }
     }
 
-    // ---- finding -------------------------------------------------------------------------------
+    // ---- lookup --------------------------------------------------------------------------------
 
     #[inline]
     pub(crate) fn find(&self, probe: &HashedKey<'_>) -> Option<u32> {
@@ -110,12 +110,13 @@ impl Stripe {
         }
     }
 
-    /// Returns the details of a key. Makes them if there are none.
+    /// Returns a key's details, allocating them on first use.
     pub(crate) fn extra_mut(&mut self, entry: u32) -> &mut KeyDetails {
         let mut at = self.entries[entry].extra;
         if at == NONE {
             at = self.extras.take();
             let first = self.entries[entry].holds;
+            // The slot's timer may still be in the heap, so `armed` must survive slot reuse.
             let armed = self.extras[at].armed;
             let holders = u32::from(first != NONE);
             self.extras[at] =
@@ -125,12 +126,12 @@ impl Stripe {
         &mut self.extras[at]
     }
 
-    /// Returns whether requests for several keys wait for this key.
+    /// Returns whether any multi-key request is waiting for this key.
     pub(crate) fn groups_in(&self, entry: u32) -> bool {
         self.extra(entry).is_some_and(|x| x.groups != 0)
     }
 
-    /// Returns when a grant ends unless it is renewed, and the reason for that end.
+    /// Returns when and why a grant will terminate unless it is renewed.
     #[inline]
     pub(crate) fn deadline(record: &LockRecord, slot: &SessionSlot) -> (u64, TerminationReason) {
         let life = slot.life();
@@ -154,7 +155,7 @@ impl Stripe {
         }
     }
 
-    /// Returns when and why the grant ended, if it has run out at `now`.
+    /// Returns when and why a grant terminated, or `None` if it is still valid at `now`.
     pub(crate) fn lapse(
         &self,
         cx: &OpContext<'_>,
@@ -165,7 +166,7 @@ impl Stripe {
         (at <= now).then_some((at, why))
     }
 
-    /// Returns the time that a grant has left for its holder, ms: without [`HIDDEN_MS`].
+    /// Returns a grant's remaining TTL as reported to its holder, in ms. Excludes [`HIDDEN_MS`].
     pub(crate) fn remaining(&self, cx: &OpContext<'_>, record: u32, now: u64) -> u64 {
         self.slot_of(cx, record).map_or(0, |slot| {
             Self::deadline(&self.records[record], slot).0.saturating_sub(now + HIDDEN_MS)
@@ -180,9 +181,9 @@ impl Stripe {
         (first != NONE).then_some(first)
     }
 
-    // ---- places --------------------------------------------------------------------------------
+    // ---- allocation ----------------------------------------------------------------------------
 
-    /// Makes sure that `n` places are spare. Returns false when the budget has too few.
+    /// Ensures that `n` unused budget units are reserved. Returns false if too few are available.
     pub(crate) fn need(&mut self, cx: &OpContext<'_>, n: u64) -> bool {
         if self.spare < n {
             self.spare += cx.common.take_places(n - self.spare);
@@ -190,7 +191,7 @@ impl Stripe {
         self.spare >= n
     }
 
-    /// Returns the session's list of records in this stripe. Makes the list if there is none.
+    /// Returns the session's record list in this stripe, creating it if necessary.
     #[inline]
     pub(crate) fn list_for(
         &mut self,
@@ -208,7 +209,7 @@ impl Stripe {
         self.find_list(cx, slot_number, slot)
     }
 
-    /// As [`Stripe::list_for`], for a session other than the last one.
+    /// Slow path of [`Stripe::list_for`], for when the `hot` list belongs to another session.
     fn find_list(&mut self, cx: &OpContext<'_>, slot_number: u32, slot: &SessionSlot) -> u32 {
         let at =
             match self.by_slot.find(slot_hash(slot_number), |&l| self.lists[l].slot == slot_number)
@@ -250,8 +251,8 @@ impl Stripe {
         (self.idle, self.hot) = (0, NONE);
     }
 
-    /// Makes a record for `asker` on `entry`, at the end of its session's list. The record is
-    /// not linked to the key yet.
+    /// Creates a record for `asker` on `entry` and appends it to the session's list. The caller
+    /// must link the record to the key.
     #[inline(always)]
     pub(crate) fn record(
         &mut self,
@@ -285,7 +286,7 @@ impl Stripe {
         at
     }
 
-    /// Takes a record out of its session's list.
+    /// Unlinks a record from its session's list.
     #[inline(always)]
     pub(crate) fn unlist(&mut self, record: u32) {
         let LockRecord { list, next_in_list: next, prev_in_list: prev, .. } = self.records[record];
@@ -328,7 +329,7 @@ impl Stripe {
         }
     }
 
-    /// Deletes a record that is no longer linked to its key, and frees its place.
+    /// Frees a record that is already unlinked from its key, and releases its budget unit.
     #[inline(always)]
     pub(crate) fn discard(&mut self, cx: &OpContext<'_>, record: u32) {
         if !cx.common.shared
@@ -341,6 +342,7 @@ impl Stripe {
         self.records.clear_and_give(record, LockRecord::vacate);
         self.used -= 1;
         self.spare += 1;
+        // Keep at least one batch, so that alternating acquires and releases stay stripe-local.
         if self.spare > 2 * cx.common.batch() {
             self.spare -= cx.common.batch();
             cx.common.give_places(cx.common.batch());
@@ -360,12 +362,12 @@ impl Stripe {
         entry
     }
 
-    /// Returns the entry of a key. Makes the entry if there is none.
+    /// Returns a key's entry, creating it if necessary.
     pub(crate) fn entry_for(&mut self, cx: &OpContext<'_>, probe: &HashedKey<'_>) -> u32 {
         self.find(probe).unwrap_or_else(|| self.new_entry(cx, probe))
     }
 
-    /// Removes the entry of a key if the key has no holder, no waiter and no lock-delay.
+    /// Removes a key's entry if it has no holders, waiters or lock-delay.
     pub(crate) fn tidy(&mut self, cx: &OpContext<'_>, entry: u32) {
         if matches!(self.entries[entry].name, PackedKey::Vacant) {
             return;
@@ -398,8 +400,7 @@ impl Stripe {
 
     // ---- timers --------------------------------------------------------------------------------
 
-    /// Sets a timer for a grant of the session in `slot`, unless the end of the session ends the
-    /// grant in time.
+    /// Arms a grant's expiry timer, unless the grant can only expire together with its session.
     #[inline]
     pub(crate) fn arm_hold(&mut self, cx: &mut OpContext<'_>, record: u32, slot: &SessionSlot) {
         let r = &self.records[record];
@@ -413,7 +414,7 @@ impl Stripe {
         self.arm(cx, ExpiryTarget::Record(record), own);
     }
 
-    /// Sets a timer, unless the target already has one that is not later.
+    /// Arms a timer, unless the target already has one that fires at or before `at`.
     #[inline]
     pub(crate) fn arm(&mut self, cx: &mut OpContext<'_>, what: ExpiryTarget, at: u64) {
         let armed = *self.armed(what);
@@ -455,7 +456,7 @@ impl Stripe {
         record
     }
 
-    /// Returns the number of keys that the table has room for.
+    /// Returns the capacity of the key table.
     #[cfg(test)]
     pub(crate) fn room(&self) -> usize {
         self.table.tables().map(HashTable::capacity).sum()

@@ -1,8 +1,8 @@
-//! Timers of a stripe. They are in a heap, with a few timers for each place of a slab at most.
+//! A stripe's timers: a lazily updated min-heap with at most a few timers per slab slot.
 //!
-//! The time of a timer is a lower bound. When it comes, it is compared with the record. If the
-//! record was renewed or replaced meanwhile, the timer is set again. So renewals cost nothing
-//! here, and neither do locks that are taken and released in time.
+//! A timer's time is only a lower bound on its target's deadline. When the timer is due, it is
+//! checked against the record, and rescheduled if the record has been renewed or replaced. Renewals
+//! and releases therefore never need to remove or move a timer.
 
 use std::cmp::Reverse;
 
@@ -11,19 +11,19 @@ use super::common::OpContext;
 use super::slab::{GROUP, WAITING};
 use super::stripe::Stripe;
 
-/// Number of timers below which removing stale ones is not worth its cost.
+/// Stale timers are not pruned while the heap is smaller than this.
 const STALE_MIN: usize = 1 << 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ExpiryTarget {
-    /// End of the grant or wait in this record.
+    /// The deadline of the grant or waiter in this record.
     Record(u32),
-    /// End of the lock-delay in these key details.
+    /// The expiry of the lock-delay in this `KeyDetails` slot.
     Delay(u32),
 }
 
-/// A timer. Timers are ordered by time, then by token or ticket, so that their order does not
-/// depend on the layout in memory.
+/// Timers are ordered by time, then by token or ticket, so that the firing order does not depend on
+/// the memory layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LockTimer {
     pub(crate) at: u64,
@@ -32,8 +32,7 @@ pub(crate) struct LockTimer {
 }
 
 impl Stripe {
-    /// Returns when the target of a timer really ends, and its id; `None` when nothing is left
-    /// to end.
+    /// Returns the current deadline and ID of a timer's target, or `None` if the target is gone.
     fn actual_deadline(&self, cx: &OpContext<'_>, what: ExpiryTarget) -> Option<(u64, u64)> {
         match what {
             ExpiryTarget::Record(record) => {
@@ -54,7 +53,7 @@ impl Stripe {
         }
     }
 
-    /// Returns the time of the target's timer; 0 for none.
+    /// Returns the time of the target's timer; 0 if there is none.
     #[inline]
     pub(super) fn armed(&mut self, what: ExpiryTarget) -> &mut u64 {
         match what {
@@ -63,8 +62,8 @@ impl Stripe {
         }
     }
 
-    /// Returns time and id of the first timer, if it is due at `now`. Removes stale timers and
-    /// moves early ones.
+    /// Returns the time and ID of the earliest timer, if it is due at `now`. Discards stale timers
+    /// and reschedules premature ones along the way.
     pub(crate) fn due(&mut self, cx: &mut OpContext<'_>, now: u64) -> Option<(u64, u64)> {
         while let Some(&Reverse(timer)) = self.timers.peek() {
             if timer.at > now {
@@ -79,8 +78,8 @@ impl Stripe {
                 Some((at, _)) => {
                     self.timers.pop();
                     *self.armed(timer.what) = 0;
-                    // The new time may have passed too. The heap then puts the timer in its
-                    // place in the order.
+                    // The new deadline may also have passed. Reinsert the timer anyway, so that it
+                    // fires in the correct order.
                     self.arm(cx, timer.what, at);
                 }
                 None => {
@@ -92,8 +91,8 @@ impl Stripe {
         None
     }
 
-    /// Ends the target of the first timer, which must be due. A wait that belongs to a group is
-    /// not ended; its ticket is returned.
+    /// Fires the earliest timer, which must be due. If its target belongs to a multi-key request,
+    /// returns the ticket and leaves it to the caller to abort the request.
     pub(crate) fn fire(&mut self, cx: &mut OpContext<'_>, now: u64) -> Option<u64> {
         let Reverse(timer) = self.timers.pop()?;
         *self.armed(timer.what) = 0;
@@ -123,12 +122,12 @@ impl Stripe {
         None
     }
 
-    /// Returns a lower bound of the stripe's next deadline.
+    /// Returns a lower bound on the stripe's next deadline.
     pub(crate) fn nearest(&self) -> Option<u64> {
         self.timers.peek().map(|Reverse(t)| t.at)
     }
 
-    /// Removes stale timers when there are many of them. They gather when ttls vary widely.
+    /// Removes stale timers once there are many. They accumulate when TTLs vary widely.
     pub(crate) fn prune(&mut self) {
         // A vacant slot keeps its timer for the next record, so the timers that survive are bounded
         // by the slots, not by the records in use.

@@ -1,4 +1,4 @@
-//! Events for watches: how the holders of a key have changed.
+//! Generates watch events when the holders of a key change.
 
 use crate::base::sync::lock;
 use crate::base::{Key, KeyRef, SessionId, Token};
@@ -11,15 +11,14 @@ use super::slab::{HashedKey, NONE};
 use super::stripe::Stripe;
 
 impl Common {
-    /// Returns the revision of the component whose changes the watches of a key see, in the form of
-    /// a holder; `None` for any other key.
+    /// If `key` is a component's watch key, returns the component's revision as a pseudo-holder.
     fn component_holding(&self, key: KeyRef<'_>) -> Option<FirstHolder> {
         let mut watched = self.components.all().filter_map(|component| lock(component).watched());
         let (_, revision) = watched.find(|(name, _)| key.as_bytes() == *name)?;
         Some(revision_holder(revision))
     }
 
-    /// Returns the event for a component's new revision, if its key is watched.
+    /// Returns the watch event for a component's new revision, or `None` if the key is unwatched.
     pub(super) fn component_change(&self, key: &[u8], revision: u64) -> Option<Event> {
         let is_wanted = |key: &Key| self.watched.any() && self.watched.wants_key(key);
         let key = Key::new(key).ok().filter(is_wanted)?;
@@ -39,7 +38,7 @@ fn revision_holder(revision: u64) -> FirstHolder {
 }
 
 impl Stripe {
-    /// Reports to the watches of a key that its holders or their metadata have changed.
+    /// Notifies a key's watchers that its holders or their metadata have changed.
     #[inline]
     pub(crate) fn tell(&self, cx: &mut OpContext<'_>, entry: u32) {
         if cx.common.watched.any() {
@@ -75,7 +74,7 @@ impl Stripe {
         })
     }
 
-    /// Returns the present holder of a key, as the start of a watch.
+    /// Returns a key's current holder, as the initial state of a watch.
     pub(crate) fn change(&self, cx: &OpContext<'_>, probe: &HashedKey<'_>) -> HolderChange {
         let revision = cx.common.watched.revision();
         HolderChange {
@@ -88,7 +87,8 @@ impl Stripe {
         }
     }
 
-    /// Returns the holders of at most `limit` held keys with this prefix, as the start of a watch.
+    /// Returns the holders of up to `limit` held keys with this prefix, as the initial state of a
+    /// watch.
     pub(crate) fn changes(
         &self,
         cx: &OpContext<'_>,

@@ -1,6 +1,7 @@
-//! [`WatchRegistry`]: the keys that are watched on one replica. It stands beside the replicated
-//! state, and all ledgers that follow each other on one replica share it. It decides which events
-//! are made and nothing else.
+//! [`WatchRegistry`]: the keys that are watched on one replica.
+//!
+//! The registry is not replicated state. It affects only which watch events are generated. When a
+//! replica replaces its ledger, the new ledger shares the same registry.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::*};
 use std::sync::{PoisonError, RwLock};
@@ -10,24 +11,24 @@ use crate::base::Key;
 use super::super::pattern_map::PatternMap;
 use super::super::view::KeyPattern;
 
-/// Keys that are watched on one replica. Used by any thread.
+/// The keys that are watched on one replica. Thread-safe.
 #[derive(Debug, Default)]
 pub struct WatchRegistry {
     any: AtomicBool,
     revision: AtomicU64,
-    /// Number of watches of each pattern.
+    /// The number of watches for each pattern.
     patterns: RwLock<PatternMap<usize>>,
 }
 
 impl WatchRegistry {
-    /// Adds a watch. Changes of its keys are reported from the next change on.
+    /// Registers a watch. Subsequent changes to matching keys generate events.
     pub fn add(&self, pattern: &KeyPattern) {
         let mut patterns = self.patterns.write().unwrap_or_else(PoisonError::into_inner);
         *patterns.get_or_default(pattern) += 1;
         self.any.store(true, SeqCst);
     }
 
-    /// Removes a watch that [`WatchRegistry::add`] has added.
+    /// Unregisters a watch added with [`WatchRegistry::add`].
     pub fn remove(&self, pattern: &KeyPattern) {
         let mut patterns = self.patterns.write().unwrap_or_else(PoisonError::into_inner);
         let count = patterns.get_or_default(pattern);
@@ -38,12 +39,12 @@ impl WatchRegistry {
         self.any.store(!patterns.is_empty(), SeqCst);
     }
 
-    /// Returns the number of the last change.
+    /// Returns the revision of the latest change.
     pub(crate) fn revision(&self) -> u64 {
         self.revision.load(Acquire)
     }
 
-    /// Takes the number of the next change.
+    /// Allocates the revision for the next change.
     pub(super) fn take_revision(&self) -> u64 {
         self.revision.fetch_add(1, AcqRel) + 1
     }
@@ -54,7 +55,7 @@ impl WatchRegistry {
         self.any.load(Relaxed)
     }
 
-    /// Returns whether the key itself is watched, and not only a prefix of it.
+    /// Returns whether this exact key is watched. Prefix watches do not count.
     pub(super) fn wants_key(&self, key: &Key) -> bool {
         let patterns = self.patterns.read().unwrap_or_else(PoisonError::into_inner);
         patterns.exact(key).is_some()

@@ -1,10 +1,20 @@
-//! Offices: the ledger's records of how long the holder of each office may still act.
+//! Granter-issued leases: records how long each lease holder may still act.
 //!
-//! A granter is a controller that sends leases to the holders of offices. It records each lease
-//! here *before* it sends it. So no successor is promoted while a former holder may act,
-//! whichever granter sent the lease, and in whatever order messages arrive. Every operation
-//! names the lock that makes the caller the granter, and the token of that lock. A granter that
-//! has lost its lock can record nothing more, but its earlier records stay valid.
+//! A granter is a controller that promotes holders and sends them leases. The granter itself can
+//! fail over, and its messages can be delayed. A new granter must not promote a successor while a
+//! lease from an earlier granter may still be valid.
+//!
+//! The ledger acts as a write-ahead log for these leases:
+//!
+//! 1. The granter commits [`PromiseOp::Extend`] *before* it sends a lease. The ledger records the
+//!    latest time at which the lease can expire, including a margin for clock drift.
+//! 2. [`PromiseOp::Promote`] installs a new holder with a higher epoch. It is rejected until the
+//!    recorded expiry has passed or [`PromiseOp::Settle`] confirms that the holder has stopped.
+//! 3. Every operation carries the granter's lock and fencing token. A granter that has lost the
+//!    lock cannot record anything further, but its earlier records remain valid.
+//!
+//! Every lease that was sent is covered by a record. Two holders therefore never act at the same
+//! time, regardless of which granter sent a lease or the order in which messages arrive.
 
 mod op;
 mod state;

@@ -1,110 +1,111 @@
-//! Operations of a granter on offices, and queries of them.
+//! Operations and queries for granter-issued leases.
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Key, Token};
 
-/// The lock that makes a session the granter, and the session's token for it.
+/// The lock that authorizes a session to act as the granter, with its fencing token.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct GranterLock {
     /// The lock.
     pub key: Key,
-    /// Token of the grant.
+    /// The fencing token of the granter's lock.
     pub term: Token,
 }
 
-/// Operations of a granter on an office.
+/// A granter's operation on a lease.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum PromiseOp {
-    /// Gives the office to another holder. Refused while the former holder may still act.
+    /// Assigns the lease to a new holder. Rejected while the previous holder may still act.
     Promote {
         /// The granter's lock.
         by: GranterLock,
-        /// The office.
+        /// The lease name.
         office: Key,
-        /// Name of the new holder.
+        /// The new holder's name.
         holder: String,
-        /// Epoch of the new holder; 0 for the last epoch plus one.
+        /// The new holder's epoch; 0 selects the last epoch plus one.
         epoch: u64,
     },
-    /// Allows the holder to act for another ttl from now on.
+    /// Extends the lease, allowing the holder to act for one TTL from now.
     Extend {
         /// The granter's lock.
         by: GranterLock,
-        /// The office.
+        /// The lease name.
         office: Key,
         /// The holder's epoch.
         epoch: u64,
-        /// Length of the lease by the holder's own clock, ms.
+        /// The lease TTL as measured by the holder's clock, in ms.
         ttl_ms: u32,
     },
-    /// Records that the holder has stopped acting.
+    /// Records that the holder has stepped down.
     Settle {
         /// The granter's lock.
         by: GranterLock,
-        /// The office.
+        /// The lease name.
         office: Key,
         /// The holder's epoch.
         epoch: u64,
     },
 }
 
-/// Answers to operations on a promise.
+/// The outcome of a [`PromiseOp`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum PromiseOutcome {
-    /// The office has a new holder under this epoch.
+    /// The lease has a new holder.
     Promoted {
-        /// The epoch.
+        /// The new holder's epoch.
         epoch: u64,
     },
-    /// The holder may act for another ttl.
+    /// The lease was extended.
     Extended {
-        /// Time for which the holder may act, with the margin for clocks, ms.
+        /// How long the holder may act, including the clock drift margin, in ms.
         remaining_ms: u64,
     },
-    /// The holder may not act any more.
+    /// The holder was recorded as having stepped down and may no longer act.
     Settled,
-    /// The former holder may still act, so nothing was done.
+    /// The previous holder's lease may still be valid. Nothing was changed.
     TooEarly {
-        /// Longest time for which the former holder may still act, ms.
+        /// Upper bound on the previous holder's remaining lease time, in ms.
         remaining_ms: u64,
-        /// Epoch of the former holder.
+        /// The previous holder's epoch.
         epoch: u64,
     },
-    /// The caller is not the granter, so nothing was done.
+    /// The caller does not hold the granter's lock. Nothing was changed.
     NotGranter {
-        /// Token of the granter's lock; 0 when nobody holds it.
+        /// The current token of the granter's lock; 0 if the lock is free.
         current: Token,
     },
-    /// Nothing was done: the epoch is not the office's present one, is not above the last one,
-    /// or belongs to a holder that has stepped down.
+    /// The epoch is stale, and nothing was changed. `Promote` requires an epoch above the current
+    /// one. `Extend` and `Settle` require the current epoch, and `Extend` also requires that the
+    /// holder has not stepped down.
     Stale {
-        /// Epoch of the office; 0 when the office was never given.
+        /// The current epoch; 0 if the lease has never had a holder.
         epoch: u64,
     },
 }
 
-/// Query of the offices and the promises to their holders, ordered by name.
+/// Lists granter-issued leases, sorted by name.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct OfficeQuery {
-    /// Prefix of the names.
+    /// The name prefix to match.
     pub prefix: Vec<u8>,
-    /// Maximum number of offices.
+    /// Maximum number of leases.
     pub limit: u64,
 }
 
-/// State of an office as queries return it.
+/// A granter-issued lease in a query result.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct PromiseInfo {
-    /// The office.
+    /// The lease name.
     pub office: Key,
-    /// Epoch of the present holder.
+    /// The current holder's epoch.
     pub epoch: u64,
-    /// Name of the present holder.
+    /// The current holder's name.
     pub holder: String,
-    /// Longest time for which the holder may still act, ms.
+    /// Upper bound on the holder's remaining lease time, in ms.
     pub remaining_ms: u64,
     /// True if the holder has reported that it stepped down.
     pub settled: bool,
-    /// Token of the granter that gave the office.
+    /// The token of the granter that promoted the holder.
     pub term: Token,
 }

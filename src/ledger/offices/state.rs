@@ -1,4 +1,4 @@
-//! [`Offices`]: the promises to the holders of offices, as a component of the ledger.
+//! [`Offices`]: the ledger component that stores granter-issued leases.
 
 use std::collections::BTreeMap;
 
@@ -15,22 +15,22 @@ use super::super::parts::split;
 use super::super::refusal::{LimitKind, Refusal, RequestFault};
 use super::op::{GranterLock, OfficeQuery, PromiseInfo, PromiseOp, PromiseOutcome};
 
-/// Maximum number of offices in the ledger.
+/// Maximum number of granter-issued leases.
 const OFFICES_MAX: u64 = 65_536;
-/// Most offices in one part of a snapshot.
+/// Maximum number of leases in one snapshot part.
 const PART: usize = 512;
-/// Upper bound of epochs and tokens. All of them are smaller.
+/// Exclusive upper bound on epochs and tokens.
 const EPOCH_END: u64 = 1 << 63;
 
-/// State of an office.
+/// The stored state of one lease.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct OfficeRecord {
     epoch: u64,
     holder: String,
-    /// Time on the ledger's clock from which the holder no longer acts, ms.
+    /// The ledger time by which the holder's lease has certainly expired, in ms.
     until: u64,
     settled: bool,
-    /// Token of the granter that gave the office.
+    /// The token of the granter that promoted the holder.
     term: Token,
 }
 
@@ -51,20 +51,20 @@ impl OfficeRecord {
     }
 }
 
-/// Returns the longest time that a lease of `ttl_ms` can last on the ledger's clock, ms, rounded
-/// up. The holder counts the ttl on its own clock. Its clock and the ledger's clock may each be
-/// wrong by 1 %.
+/// Returns an upper bound on how long a lease of `ttl_ms` lasts on the ledger clock, in ms.
+///
+/// The holder measures the TTL on its own clock. In the worst case that clock runs 1% slow while
+/// the ledger clock runs 1% fast, which gives the factor 101/99.
 fn longest_lease_ms(ttl_ms: u32) -> u64 {
     (u64::from(ttl_ms) * 101).div_ceil(99) + HIDDEN_MS
 }
 
-/// The offices and the promises to their holders, by office.
+/// The granter-issued leases, by name.
 #[derive(Debug, Default)]
 pub struct Offices(BTreeMap<Key, OfficeRecord>);
 
 impl Offices {
-    /// Returns the offices that are wanted and the promises to their holders at `now`, by name, at
-    /// most `limit` of them.
+    /// Returns up to `limit` leases in `range` as of `now`, sorted by name.
     pub(crate) fn infos(&self, range: &KeyRange<'_>, limit: usize, now: u64) -> Vec<PromiseInfo> {
         range.scan(&self.0).take(limit).map(|(office, p)| p.info(office.clone(), now)).collect()
     }
@@ -96,7 +96,7 @@ impl Offices {
         if remaining_ms > 0 && !mutant!("promotion-too-early") {
             return Ok(PromiseOutcome::TooEarly { remaining_ms, epoch: last });
         }
-        // The new holder has no promise before its first lease.
+        // The new holder may not act until the first `Extend`.
         let holder = holder.to_owned();
         let next = OfficeRecord { epoch, holder, until: now, settled: false, term };
         self.0.insert(office.clone(), next);
@@ -155,6 +155,7 @@ impl Component for Offices {
                 }
                 match self.0.get_mut(office) {
                     Some(p) if p.epoch == *epoch && !p.settled => {
+                        // Never shorten the record: an earlier, longer lease may still be valid.
                         p.until = p.until.max(now.saturating_add(longest_lease_ms(*ttl_ms)));
                         Ok(PromiseOutcome::Extended { remaining_ms: p.until - now })
                     }

@@ -1,4 +1,4 @@
-//! Rights that operations and queries need.
+//! Authorization: the permission that each operation and query requires.
 
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
@@ -21,14 +21,15 @@ use super::super::view::KeyPattern;
 use super::op::RightsOp;
 use super::table::{RightsTable, Verb};
 
-/// All names together.
+/// The empty prefix, which denotes all names.
 const ALL: &[u8] = b"";
 
 impl RightsTable {
-    /// Checks that a client may do something with a name; an empty name stands for all names.
+    /// Checks that a client has permission `verb` on `name`. An empty name requires the permission
+    /// on all names.
     ///
     /// # Errors
-    /// [`Status::Forbidden`] with the client, the verb and the name.
+    /// [`Status::Forbidden`], identifying the client, the verb and the name.
     pub(crate) fn require(&self, client: Option<&str>, verb: Verb, name: &[u8]) -> Result<()> {
         if self.allows(client, verb, name) || mutant!("right-not-checked") {
             return Ok(());
@@ -41,10 +42,10 @@ impl RightsTable {
         Err(forbidden(client, &format!("has no right to `{}`{on}", verb.as_str())))
     }
 
-    /// Checks that a client may make a request. What it holds it may always keep and give back.
+    /// Authorizes a request. A client may always renew and release what it already holds.
     ///
     /// # Errors
-    /// As [`RightsTable::require`].
+    /// Same as [`RightsTable::require`].
     pub(crate) fn check_request(&self, client: Option<&str>, request: &Request) -> Result<()> {
         if let Op::Component(ComponentOp::Rights(RightsOp::Set(text))) = &request.op {
             self.require(client, Verb::Operate, ALL)?;
@@ -79,7 +80,7 @@ impl RightsTable {
             Op::Component(ComponentOp::Routes(op)) => match op {
                 RouteOp::Join { .. } => self.require(client, Verb::Lock, OFFICES),
                 RouteOp::Order { .. } => self.require(client, Verb::Operate, ALL),
-                // The ledger checks the token of the group's lock, or of the rebalancer's.
+                // Authorized on apply, by the token of the group's lock or the rebalancer's lock.
                 RouteOp::Drive { .. } | RouteOp::Rebalance { .. } => Ok(()),
             },
             Op::Component(ComponentOp::Claims(ClaimOp::Claim { job, .. })) => {
@@ -95,14 +96,14 @@ impl RightsTable {
                     self.require(client, Verb::Lock, office.as_bytes())
                 }
                 GateOp::Switch { .. } => self.require(client, Verb::Operate, ALL),
-                // The ledger checks that the order is for the asking session.
+                // On apply, the ledger checks that the command is addressed to this session.
                 GateOp::Accept { .. } | GateOp::Report { .. } => Ok(()),
             },
             Op::Component(ComponentOp::Catalog(op)) => match op {
                 CatalogOp::Open { .. } | CatalogOp::Close { .. } => {
                     self.require(client, Verb::Lock, catalog::WATCHED)
                 }
-                // Only a host is heard.
+                // The ledger ignores this unless the session is a catalog host.
                 CatalogOp::Seen { .. } => Ok(()),
                 CatalogOp::Commit { steps, .. } => steps.iter().try_for_each(|step| {
                     let is_schedule = matches!(step, CatalogStep::Schedule { .. });
@@ -121,7 +122,7 @@ impl RightsTable {
         }
     }
 
-    /// Returns whether an answer has to leave out the holder of the lock that an operation names.
+    /// Returns whether the lock's current holder must be redacted from the outcome of `op`.
     pub(crate) fn hides_holder(&self, client: Option<&str>, op: &Op) -> bool {
         let key = match op {
             Op::Release { key, .. } | Op::Renew { key, .. } | Op::Annotate { key, .. } => key,
@@ -135,11 +136,11 @@ impl RightsTable {
         !self.allows(client, Verb::Read, key.as_bytes())
     }
 
-    /// Checks that a client may see what a query asks for. Lists are cut to what it may see, see
-    /// [`Ledger::query_of`].
+    /// Authorizes a query. Most list queries are always allowed, and [`Ledger::query_of`] filters
+    /// their results instead.
     ///
     /// # Errors
-    /// As [`RightsTable::require`].
+    /// Same as [`RightsTable::require`].
     pub(crate) fn check_query(&self, client: Option<&str>, query: &Query) -> Result<()> {
         match query {
             Query::Lock(key) => self.require(client, Verb::Read, key.as_bytes()),
@@ -154,7 +155,7 @@ impl RightsTable {
             {
                 Ok(())
             }
-            // The result contains the keys, so `read` is not enough.
+            // The result contains the secret gossip keys, so `read` is not enough.
             Query::Component(ComponentQuery::Gossip(_)) => {
                 self.require(client, Verb::Lock, GOSSIP_WATCHED)
             }
@@ -180,13 +181,13 @@ impl RightsTable {
         }
     }
 
-    /// Checks that a client may watch these keys.
+    /// Authorizes a watch on the keys that match `pattern`.
     ///
     /// # Errors
-    /// As [`RightsTable::require`].
+    /// Same as [`RightsTable::require`].
     pub(crate) fn check_watch(&self, client: Option<&str>, pattern: &KeyPattern) -> Result<()> {
         match pattern {
-            // They show a number and no name.
+            // These keys expose only a revision number, so any known client may watch them.
             KeyPattern::Key(key)
                 if [HISTORY_WATCHED, GATES_WATCHED, GOSSIP_WATCHED, WATCHED]
                     .contains(&key.as_bytes())
@@ -201,7 +202,8 @@ impl RightsTable {
 }
 
 impl Ledger {
-    /// Answers a client's query. A list has only what the client may see, and its own sessions.
+    /// Executes a client's query. Lists contain only the items that the client may read, plus its
+    /// own sessions.
     pub(crate) fn query_of(
         &self,
         rights: &RightsTable,
@@ -210,7 +212,7 @@ impl Ledger {
     ) -> QueryResult {
         let sees = |name: &[u8]| rights.allows(client, Verb::Read, name);
         match query {
-            // A limit counts only what is shown.
+            // Filter before applying the limit, so that hidden items do not count against it.
             Query::Locks { prefix, after, limit } => {
                 let readable = rights.readable(client, prefix).after(after.as_ref());
                 QueryResult::Locks(self.locks_in(&readable, entries(*limit)))
@@ -268,8 +270,8 @@ impl Ledger {
     }
 }
 
-/// Checks that a client does not take away its own right to change the rights. A mistyped name would
-/// lock every operator out.
+/// Checks that the client keeps its `operate` permission under the new ACL. Otherwise a mistyped
+/// name could lock out all operators.
 ///
 /// # Errors
 /// [`Status::InvalidArgument`].
@@ -290,8 +292,8 @@ fn forbidden(client: Option<&str>, why: &str) -> Error {
     )
 }
 
-/// Returns the schedule that an operation names; empty for one that concerns all of them, or that
-/// only a worker or the planning node makes.
+/// Returns the schedule that an operation targets. Returns the empty name, which denotes all
+/// schedules, for global operations and for those that only workers or the planner issue.
 fn schedule(op: &OrchOp) -> &str {
     match op {
         OrchOp::Define { schedule, .. } => &schedule.id,

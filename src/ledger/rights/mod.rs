@@ -1,9 +1,8 @@
-//! Rights and shares: what each client of a cluster may do, and how much of the cluster's limits
-//! it may use.
+//! Client permissions (the ACL) and quotas.
 //!
-//! An operator writes both as one text, see [`RightsTable::parse`]. The ledger keeps that text, so
-//! every member has the same rights. They are checked by the member that a client talks to, before
-//! an operation goes into the log; the ledger applies every operation that is in the log.
+//! An operator defines both in one text document; see [`RightsTable::parse`]. The ledger replicates
+//! that text, so all members have the same ACL. The member that receives a request enforces the ACL
+//! before proposing it. Operations that are already in the log are applied without further checks.
 
 mod check;
 mod op;

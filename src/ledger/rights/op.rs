@@ -1,46 +1,47 @@
-//! Operations on the rights and queries of them.
+//! Operations and queries for the ACL.
 
 use crate::base::codec::{Decode, Encode};
 
-/// Operation on the rights.
+/// An operation on the ACL.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RightsOp {
-    /// Replaces the whole text. With an empty one each member's setting `rights` counts again.
+    /// Replaces the entire ACL text. If the text is empty, each member falls back to its own
+    /// `rights` setting.
     Set(String),
 }
 
-/// Answer to an operation on the rights.
+/// The outcome of a [`RightsOp`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RightsOutcome {
-    /// The text is replaced.
+    /// The ACL was replaced.
     Set,
 }
 
-/// Query of the rights.
+/// A query of the ACL or of quota usage.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RightsQuery {
-    /// The text.
+    /// The ACL text.
     Text,
-    /// The use that each client makes of the ledger.
+    /// Each client's resource usage.
     Usage,
 }
 
-/// Result of a [`RightsQuery`], in the variant of the same name.
+/// The result of a [`RightsQuery`]. The variant matches that of the query.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RightsQueryResult {
-    /// The text; empty if none was set.
+    /// The ACL text; empty if none is set.
     Text(String),
-    /// Names of sessions and their use, ordered by name.
+    /// The resource usage for each session name, sorted by name.
     Usage(Vec<ClientUsage>),
 }
 
-/// Use that the sessions of one name make of the ledger.
+/// The combined resource usage of all sessions with the same name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, serde::Serialize)]
 pub struct ClientUsage {
-    /// Name of the sessions; that of the client's certificate.
+    /// The session name, which is the name in the client's certificate.
     pub name: String,
     /// Number of sessions.
     pub sessions: u64,
-    /// Number of grants and waits.
+    /// Total number of grants and waiters.
     pub locks: u64,
 }

@@ -1,4 +1,4 @@
-//! The text of rights, and the right that each operation and each query needs.
+//! Tests for ACL parsing and for the permission that each operation and query requires.
 
 use super::super::bounds_probe::{FIELDS, asked, preparation};
 use super::super::catalog::{CatalogOp, CatalogStep, ObjectEdit, ObjectName};
@@ -70,7 +70,7 @@ fn a_text_that_is_not_understood_is_refused_with_its_line() {
     assert!(RightsTable::parse(&long).unwrap_err().message().contains("at most"));
 }
 
-// A newer version may have written a line that this one does not know.
+// A newer version may have written a line that this version cannot parse.
 #[test]
 fn an_unknown_line_in_the_ledger_gives_no_right() {
     let table = RightsTable::read("web * fly");
@@ -81,14 +81,14 @@ fn key(name: &str) -> Key {
     Key::new(name.as_bytes()).unwrap()
 }
 
-/// Makes a change of the catalog that gives an object another name.
+/// Builds a catalog commit that renames an object.
 fn rename(from: &str, to: &str) -> Op {
     let (name, edit) = (ObjectName::new("k", from), ObjectEdit::Rename(to.into()));
     let steps = vec![CatalogStep::Alter { name, edit, expected: None, if_exists: false }];
     Op::Component(ComponentOp::Catalog(CatalogOp::Commit { id: 1, steps, seed: 1 }))
 }
 
-/// Every operation that needs a right, with that right.
+/// Returns every operation that requires a permission, paired with that permission.
 fn protected() -> Vec<(Verb, Op)> {
     let (key, token) = (key("x"), Token(1));
     let by = GranterLock { key: key.clone(), term: token };
@@ -146,7 +146,7 @@ fn each_operation_needs_its_right() {
     }
 }
 
-// A mistyped name would lock every operator out.
+// A mistyped name could lock out all operators.
 #[test]
 fn nobody_takes_operate_from_himself() {
     let table = table("ops * operate");
@@ -167,7 +167,7 @@ fn nobody_takes_operate_from_himself() {
     first.check_request(None, &set("* * lock operate")).unwrap();
 }
 
-// Otherwise a lock would stay with a client whose rights were taken.
+// Otherwise a client whose permissions were removed could not release its locks.
 #[test]
 fn whatever_is_held_may_be_kept_and_given_back() {
     let (table, token) = (table("ops * operate"), Token(1));
@@ -213,7 +213,7 @@ fn queries_show_what_may_be_read() {
     let QueryResult::Locks(seen) = ledger.query_of(&table, Some("web"), &first) else {
         unreachable!()
     };
-    // Locks that are not shown come before it.
+    // Hidden locks sort before the visible one, and must not count against the limit.
     assert_eq!(seen.iter().map(|l| l.key.as_bytes()).collect::<Vec<_>>(), [b"x1"]);
     let QueryResult::Sessions(seen) = ledger.query_of(&table, Some("s"), &Query::Sessions) else {
         unreachable!()

@@ -1,4 +1,4 @@
-//! Shares: how much of the ledger one client may use, so that the others notice nothing of it.
+//! Per-client quotas, which stop one client from exhausting the ledger's limits.
 
 use std::ops::{AddAssign, SubAssign};
 
@@ -10,11 +10,10 @@ use super::super::params::Params;
 use super::super::state::Ledger;
 use super::table::RightsTable;
 
-/// Part of each limit that no client can use, so that the members' own sessions and locks have
-/// room: one in this number.
+/// Reserves 1/`RESERVE` of each limit for the members' own sessions and locks.
 const RESERVE: u64 = 32;
 
-/// New sessions and locks that a request asks for.
+/// The number of new sessions and locks that a request needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Demand {
     pub(crate) sessions: u64,
@@ -51,13 +50,13 @@ impl SubAssign for Demand {
 }
 
 impl RightsTable {
-    /// Checks that a client's demand fits into its share, and that all clients together leave the
-    /// members their reserve. `all` and `own` are the demand of the requests that are not applied
-    /// yet: of all clients, and of this one. A client without a certificate has no name and no share
-    /// of its own.
+    /// Checks that `demand` fits within the client's quota and leaves the members' reserve intact.
+    ///
+    /// `all` and `own` are the in-flight (not yet applied) demand of all clients and of this
+    /// client. A client without a certificate is anonymous and has no individual quota.
     ///
     /// # Errors
-    /// [`Status::Limit`] with the limit, its value and the client.
+    /// [`Status::Limit`], identifying the limit, its value and the client.
     pub(crate) fn check_share(
         &self,
         ledger: &Ledger,

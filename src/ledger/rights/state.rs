@@ -1,4 +1,4 @@
-//! [`Rights`]: the rights of clients as a component of the ledger.
+//! [`Rights`]: the ledger component that stores the ACL.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::super::refusal::Refusal;
 use super::op::{RightsOp, RightsOutcome, RightsQuery, RightsQueryResult};
 use super::table::RightsTable;
 
-/// State of the rights in the ledger: the operator's text, and the table that it stands for.
+/// The ACL, both as the operator's text and in parsed form.
 #[derive(Debug, Default)]
 pub struct Rights {
     text: String,
@@ -17,14 +17,13 @@ pub struct Rights {
 }
 
 impl Rights {
-    /// Returns the table.
     pub(crate) fn table(&self) -> Arc<RightsTable> {
         self.table.clone()
     }
 
     fn replace(&mut self, text: &str) {
-        // The text was checked before it went into the log. A line that a newer version has
-        // written and this one does not know gives no right.
+        // The text was validated before it was logged, but possibly by a newer version. Lines that
+        // this version cannot parse grant no permissions.
         (self.text, self.table) = (text.to_owned(), Arc::new(RightsTable::read(text)));
     }
 }

@@ -1,4 +1,4 @@
-//! [`RightsTable`]: the rights and shares that an operator has written, as a table.
+//! [`RightsTable`]: the parsed ACL and quotas.
 
 use crate::base::key::KEY_MAX;
 use crate::base::suggestions::did_you_mean;
@@ -6,28 +6,28 @@ use crate::base::{Error, Result};
 
 use super::super::key_range::KeyRange;
 
-/// Longest text of rights, in bytes.
+/// Maximum size of the ACL text, in bytes.
 pub const RIGHTS_MAX: usize = 64 << 10;
-/// Share of a client that no line names, percent.
+/// The default client quota, in percent.
 const SHARE: u32 = 10;
-/// Longest name of a client, in bytes.
+/// Maximum length of a client name, in bytes.
 const CLIENT_MAX: usize = 255;
 
-/// Things that a right allows.
+/// A permission that an ACL rule can grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verb {
-    /// To see locks, offices, schedules and sessions. Every other verb but [`Verb::Operate`]
-    /// includes it.
+    /// View locks, leases, schedules and sessions. Implied by every other verb except
+    /// [`Verb::Operate`].
     Read,
-    /// To take locks, and to give offices to holders.
+    /// Acquire locks, and issue leases as a granter.
     Lock,
-    /// To take locks away from their holders.
+    /// Revoke or forcibly release locks.
     Revoke,
-    /// To write schedules, to start their runs and to stop them.
+    /// Define schedules, and start and stop their runs.
     Schedule,
-    /// To change the cluster itself: its members, its leader and its rights.
+    /// Administer the cluster: its membership, leadership and ACL.
     Operate,
-    /// To change the objects of the catalog.
+    /// Modify catalog objects.
     Define,
 }
 
@@ -35,7 +35,7 @@ impl Verb {
     pub(super) const ALL: [Verb; 6] =
         [Verb::Read, Verb::Lock, Verb::Revoke, Verb::Schedule, Verb::Operate, Verb::Define];
 
-    /// Returns the word that stands for the verb.
+    /// Returns the verb's keyword in the ACL syntax.
     pub const fn as_str(self) -> &'static str {
         match self {
             Verb::Read => "read",
@@ -48,13 +48,13 @@ impl Verb {
     }
 }
 
-/// A text of which only the beginning counts if it ends with `*`.
+/// An exact client name, or a prefix followed by `*`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ClientPattern(String);
 
 impl ClientPattern {
-    /// Returns whether the pattern stands for a client. A client without a certificate has no
-    /// name, and only `*` stands for it.
+    /// Returns whether the pattern matches a client. A client without a certificate is anonymous
+    /// and matches only `*`.
     fn matches(&self, client: Option<&str>) -> bool {
         match (self.0.strip_suffix('*'), client) {
             (Some(""), _) => true,
@@ -65,11 +65,11 @@ impl ClientPattern {
     }
 }
 
-/// One line that gives a right.
+/// An ACL rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Right {
     client: ClientPattern,
-    /// Beginning of the names to which the right extends.
+    /// The rule applies to names with this prefix.
     prefix: String,
     verbs: Vec<Verb>,
 }
@@ -81,14 +81,14 @@ impl Right {
     }
 }
 
-/// One line that gives a share.
+/// A quota rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Share {
     client: ClientPattern,
     percent: u32,
 }
 
-/// The rights of all clients, and their shares of the cluster's limits.
+/// The permissions and quotas of all clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RightsTable {
     rights: Vec<Right>,
@@ -96,7 +96,7 @@ pub struct RightsTable {
 }
 
 impl RightsTable {
-    /// Parses a text with one line for each right or share:
+    /// Parses an ACL text, which has one permission or quota rule per line:
     ///
     /// ```text
     /// # client   names     may
@@ -107,13 +107,17 @@ impl RightsTable {
     /// batch      share     50%
     /// ```
     ///
-    /// A client's name may end with `*`, which stands for any rest. NAMES is always a beginning:
-    /// `order` also stands for `orders/1`, and `*` for all. It concerns locks, offices, schedules
-    /// and sessions. What no line allows is forbidden, unless no line gives a right.
+    /// A trailing `*` in a client name matches any suffix. The second column is always a prefix:
+    /// `order` also matches `orders/1`, and `*` matches everything. It applies to the names of
+    /// locks, leases, schedules and sessions.
+    ///
+    /// If the text has no permission rules, everything is allowed. Otherwise, anything that no rule
+    /// allows is denied.
     ///
     /// # Errors
-    /// [`crate::base::Status::InvalidArgument`] with the number of the line, and for rights that
-    /// nobody could change again.
+    /// [`crate::base::Status::InvalidArgument`] for a malformed line, with its line number. Also
+    /// returned if the text is too long, or if it has permission rules but none grants `operate`,
+    /// because nobody could then change the ACL.
     pub fn parse(text: &str) -> Result<RightsTable> {
         if text.len() > RIGHTS_MAX {
             let why = format_args!("{} bytes, at most {RIGHTS_MAX}", text.len());
@@ -133,11 +137,12 @@ impl RightsTable {
         Ok(table)
     }
 
-    /// Reads a text that was parsed before. Lines that this version does not know give nothing.
+    /// Parses previously validated text. Lines that this version cannot parse grant nothing.
     pub(super) fn read(text: &str) -> RightsTable {
         let mut table = RightsTable::default();
         for line in text.lines() {
-            // An unknown line may be the only one with a right, and must not open everything.
+            // Fail closed. A table without rules allows everything, so replace an unknown line with
+            // a rule that grants nothing.
             if table.add(line).is_err() {
                 table.rights.push(Right {
                     client: ClientPattern(String::new()),
@@ -192,24 +197,24 @@ impl RightsTable {
         Ok(())
     }
 
-    /// Returns whether the table has neither a right nor a share.
+    /// Returns whether the table has no permission rules and no quota rules.
     pub fn is_empty(&self) -> bool {
         self.rights.is_empty() && self.shares.is_empty()
     }
 
-    /// Returns the rights of this table with the shares of another one.
+    /// Combines this table's permissions with the quotas of `other`.
     pub(crate) fn with_shares_of(&self, other: &RightsTable) -> RightsTable {
         RightsTable { rights: self.rights.clone(), shares: other.shares.clone() }
     }
 
-    /// Returns whether everything is allowed to everybody.
+    /// Returns whether the table has no permission rules, in which case everything is allowed.
     pub fn allows_all(&self) -> bool {
         self.rights.is_empty()
     }
 
-    /// Returns whether a client may do something with a name. A client is known by the name in
-    /// its certificate; `None` stands for one without a certificate. An empty name stands for all
-    /// names together.
+    /// Returns whether a client has permission `verb` on `name`. `client` is the name in its
+    /// certificate, or `None` if it has no certificate. An empty `name` requires the permission on
+    /// all names.
     pub(crate) fn allows(&self, client: Option<&str>, verb: Verb, name: &[u8]) -> bool {
         self.allows_all()
             || self.rights.iter().any(|right| {
@@ -219,7 +224,7 @@ impl RightsTable {
             })
     }
 
-    /// Returns the names that begin with `prefix` and that a client may read.
+    /// Returns the range of names under `prefix` that a client may read.
     pub(super) fn readable<'a>(&'a self, client: Option<&str>, prefix: &'a [u8]) -> KeyRange<'a> {
         if self.allows(client, Verb::Read, prefix) {
             return KeyRange::prefix(prefix);
@@ -231,13 +236,13 @@ impl RightsTable {
         KeyRange::prefixes(parts)
     }
 
-    /// Returns whether a client has any right.
+    /// Returns whether a client has any permission.
     pub(crate) fn knows(&self, client: Option<&str>) -> bool {
         self.allows_all() || self.rights.iter().any(|right| right.client.matches(client))
     }
 
-    /// Returns the share of a client of each of the cluster's limits, percent: that of the first
-    /// line that stands for it.
+    /// Returns a client's quota as a percentage of each cluster limit. The first matching rule
+    /// applies.
     pub(crate) fn share(&self, client: &str) -> u32 {
         let found = self.shares.iter().find(|share| share.client.matches(Some(client)));
         found.map_or(SHARE, |share| share.percent)
