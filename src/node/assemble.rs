@@ -1,4 +1,4 @@
-//! Opens a node's engine, as the settings ask for.
+//! Selects and opens a node's engine according to its settings.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,7 +11,6 @@ use crate::ledger::Params;
 use crate::plug::LockService;
 use crate::store::{DataDir, DirectoryOwner, create_files};
 
-/// Reads the ledger's parameters from the settings.
 fn params(config: &Config) -> Result<Params> {
     let small = |name: &str| config.number(name).map(|n| u32::try_from(n).unwrap_or(u32::MAX));
     Ok(Params {
@@ -22,7 +21,7 @@ fn params(config: &Config) -> Result<Params> {
     })
 }
 
-/// Opens the engine, and returns it with the node's id: `named`, the id in the data directory,
+/// Opens the engine and returns it with the node ID: `named`, the ID stored in the data directory,
 /// or a generated one.
 pub(super) fn engine(
     config: &Config,
@@ -45,7 +44,7 @@ fn memory(config: &Config, env: &Env, sink: Arc<dyn EventSink>) -> Result<Memory
     Ok(MemoryEngine::new(params(config)?, stripes, env.clock.clone(), sink))
 }
 
-/// Opens the engine of a node whose state is on disk or in a cluster; `None` for any other node.
+/// Opens a durable or cluster engine. Returns `None` if the settings select neither.
 #[cfg(feature = "cluster")]
 fn external(
     config: &Config,
@@ -72,7 +71,7 @@ fn external(
         }
     }
     if is_member || !config.get("data_dir")?.is_empty() {
-        // Validated first, so that invalid settings do not create a directory.
+        // Validate first, so that invalid settings do not create a directory.
         let member = is_member.then(|| member::options(config, named, &env.clock));
         let (member, timing) = match member.transpose()? {
             Some((member, timing)) => (Some(member), timing),
@@ -117,7 +116,7 @@ fn external(
     Ok(Some((Engine::boxed(engine), id)))
 }
 
-/// Opens or creates the data directory, and returns it with the node id that it records.
+/// Opens or creates the data directory, and returns it with the node ID stored in it.
 fn data_dir(config: &Config, named: Option<&NodeId>, env: &mut Env) -> Result<(DataDir, NodeId)> {
     let owner = DirectoryOwner {
         cluster_id: config.get("cluster_id")?,
@@ -132,7 +131,7 @@ fn data_dir(config: &Config, named: Option<&NodeId>, env: &mut Env) -> Result<(D
     Ok((dir, id))
 }
 
-/// Connects to the lock service that the settings name, if they name one.
+/// Connects to the configured lock service, if any.
 pub(super) fn named_service(
     config: &Config,
     env: &mut Env,
@@ -160,7 +159,7 @@ fn etcd(_config: &Config, _id: &str) -> Result<Arc<dyn LockService>> {
     ))
 }
 
-/// Opens the engine over a lock service, and returns it with the service's name for this node.
+/// Opens an engine backed by a lock service, and returns it with the node ID from that service.
 pub(super) fn plugged(
     service: Arc<dyn LockService>,
     config: &Config,

@@ -1,10 +1,10 @@
-//! The payloads of calls between nodes. [`super::core`] dispatches them to their handlers.
+//! Payloads of node-to-node RPCs. [`super::core`] dispatches them to their handlers.
 
 use crate::base::Result;
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
 use crate::ledger::{ENTRY_MAX, Request};
 
-/// A call to the node of a member.
+/// An RPC to a cluster member.
 #[derive(Debug, Encode, Decode)]
 pub(super) enum NodeCall {
     /// Requests the member's [`super::NodeReport`]. The response is JSON.

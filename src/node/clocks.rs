@@ -1,7 +1,8 @@
-//! Detects suspends, jumps and slewing of the clocks, a machine that was restored or moved, and
-//! a local clock that is slow against the ledger's.
+//! Detects events that can invalidate a lease's timing: suspends, clock jumps and slewing, machine
+//! restores or migrations, and a local clock that is slow against the ledger clock.
 //!
-//! Each of these closes gates or hastens a renewal. None of them ever opens a gate.
+//! A detection can close gates or trigger an early renewal, but never opens a gate. A false
+//! positive therefore costs only availability. RAW stands for `CLOCK_MONOTONIC_RAW`.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -15,35 +16,35 @@ use crate::base::mutant::mutant;
 use crate::base::{Clock, Config, Moment, Result};
 
 const MS: u64 = 1_000_000;
-/// Threshold for a suspend: lead that BOOTTIME gains on RAW between two checks, in addition to
-/// an eighth of the elapsed time. Slewing alone gains at most 10 %.
+/// A suspend is detected if BOOTTIME gains more than this on RAW between two checks, plus an eighth
+/// of the elapsed time. Slewing alone gains at most 10%.
 const SUSPEND_NS: u64 = 100 * MS;
-/// Threshold for a change of the wall clock: difference between the advances of REALTIME and
-/// BOOTTIME between two checks, in addition to an eighth of the elapsed time.
+/// A wall clock jump is detected if REALTIME and BOOTTIME diverge by more than this between two
+/// checks, plus an eighth of the elapsed time.
 const JUMP_NS: u64 = 500 * MS;
 /// Interval on RAW over which the rate of BOOTTIME is measured.
 const RATE_NS: u64 = 5_000 * MS;
 /// Interval at which the machine's identity is read.
 const MACHINE_NS: u64 = 1_000 * MS;
-/// Most bytes that are read of an identity.
+/// Maximum number of bytes read from an identity file.
 const IDENTITY_MAX: u64 = 4_096;
 
-/// Anomalies of the clocks and the machine, as counts since the node was opened.
+/// Counters of clock and machine anomalies since the node was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct ClockStatus {
-    /// Times that the clocks were checked. While the node works, this grows twice a second or more.
+    /// Number of clock checks. Increases at least twice per second on a healthy node.
     pub checks: u64,
-    /// Times that this machine's clock was found slow against the ledger's, beyond all margins.
-    /// Gates were closed.
+    /// Number of times the local clock fell behind the ledger clock by more than the safety
+    /// margins. Each occurrence closes the gates.
     pub anomalies: u64,
-    /// Suspends of the machine, seen by a lead of BOOTTIME over RAW. Gates were closed.
+    /// Number of suspends, detected when BOOTTIME gains on RAW. Each closes the gates.
     pub suspends: u64,
-    /// Changes of the wall clock. They change no lease; sessions were renewed at once.
+    /// Number of wall clock jumps. They do not affect leases, but trigger an immediate renewal.
     pub wall_jumps: u64,
-    /// Periods in which BOOTTIME ran more than 2 % faster or slower than RAW.
+    /// Number of periods in which BOOTTIME ran more than 2% faster or slower than RAW.
     pub slews: u64,
-    /// Times that the machine was restored, cloned or moved. Gates were closed and sessions
-    /// given up.
+    /// Number of times the machine was restored, cloned or migrated. Each occurrence closes the
+    /// gates and abandons the sessions.
     pub restores: u64,
 }
 
@@ -84,7 +85,7 @@ pub(super) struct ClockAnomalies {
     pub(super) slewed: bool,
 }
 
-/// Compares the clocks with each other from one check to the next.
+/// Compares how far the local clocks advanced between consecutive checks.
 #[derive(Default)]
 struct ClockComparator {
     last: Option<ClockSample>,
@@ -130,7 +131,7 @@ impl ClockComparator {
     }
 }
 
-/// Identity of the machine: its boot id and its generation id, as far as they can be read.
+/// The machine's boot ID and VM generation ID, where readable.
 struct MachineIdentity {
     boot_id_path: String,
     generation_path: String,
@@ -150,13 +151,13 @@ fn changed(before: &Option<Vec<u8>>, now: &Option<Vec<u8>>) -> bool {
     matches!((before, now), (Some(before), Some(now)) if before != now)
 }
 
-/// Checks of the clocks and the machine that the keeper thread makes in each round.
+/// The clock and machine checks that the keeper runs in each round.
 pub(super) struct ClockMonitor {
     clocks: ClockComparator,
     machine: MachineIdentity,
     /// `None` for a node without a data directory.
     generations: Option<MachineGenerationStore>,
-    /// Set if the machine has another generation id than when the data directory was last open.
+    /// Set if the VM generation ID has changed since the data directory was last open.
     pub(super) restored: bool,
 }
 
@@ -184,8 +185,7 @@ impl ClockMonitor {
         Ok(ClockMonitor { clocks: ClockComparator::default(), machine, generations, restored })
     }
 
-    /// Checks the clocks and the machine. Also returns whether the machine was restored, cloned or
-    /// moved.
+    /// Returns the clock anomalies, and whether the machine was restored, cloned or migrated.
     pub(super) fn look(&mut self, clock: &dyn Clock) -> (ClockAnomalies, bool) {
         let signs = self.clocks.look(clock);
         let now = clock.boottime_ns();
@@ -216,16 +216,15 @@ impl ClockMonitor {
 
 /// Number of past renewals that a new one is compared with.
 const SAMPLES: usize = 32;
-/// Number of renewals without an anomaly that must follow one before gates campaign for offices
-/// again.
+/// Number of clean renewals required after an anomaly before gates campaign again.
 const CLEAN: u32 = 3;
-/// Tolerance of the comparison, ms: both clocks are read in whole milliseconds, and the ledger's
-/// advances only when it is stamped.
+/// Comparison tolerance. Both clocks are read in whole milliseconds, and the ledger clock advances
+/// only when an entry is timestamped.
 const GRAIN_MS: u64 = 10;
 
-/// Compares the local clock with the ledger's over the last renewals. The ledger's clock runs
-/// ahead of real time by at most 1 %, and never makes up for time that it missed. So if more
-/// time has passed on the ledger's clock, the local clock is slow or stood still.
+/// Compares the local clock with the ledger clock over recent renewals. The ledger clock runs at
+/// most 1% fast and never catches up on missed time. If it has advanced further than that allows,
+/// the local clock is slow or was stopped.
 #[derive(Default)]
 pub(super) struct LedgerClockCheck {
     samples: VecDeque<(Moment, u64)>,
@@ -234,12 +233,12 @@ pub(super) struct LedgerClockCheck {
 }
 
 impl LedgerClockCheck {
-    /// Records a renewal that was sent at `sent` and answered at `received` with the ledger's
-    /// clock. Returns true if the local clock is slow against the ledger's.
+    /// Records a renewal whose response carried the ledger time `clock_ms`. Returns true if the
+    /// local clock is slow against the ledger clock.
     pub(super) fn renewed(&mut self, sent: Moment, received: Moment, clock_ms: u64) -> bool {
         let slow = |(from, then): &(Moment, u64)| {
-            // From the sending of the older renewal to the receipt of the newer one: the longest
-            // time that can lie between the two readings of the ledger's clock.
+            // The span from sending the older renewal to receiving the newer one bounds the time
+            // between the two ledger timestamps, so network latency causes no false alarm.
             let own_ms = from.elapsed_ns(received) / MS;
             let ledger_ms = clock_ms.saturating_sub(*then);
             own_ms + GRAIN_MS < ledger_ms * 98 / 100
@@ -259,12 +258,12 @@ impl LedgerClockCheck {
         false
     }
 
-    /// Returns whether the local clock is trusted enough to hold offices.
+    /// Returns whether the local clock is reliable enough to hold gate leases.
     pub(super) fn trusted(&self) -> bool {
         self.wanted == 0
     }
 
-    /// Forgets the past renewals, because a new session begins.
+    /// Discards the samples when the ledger session ends.
     pub(super) fn clear(&mut self) {
         self.samples.clear();
     }
@@ -291,7 +290,7 @@ mod tests {
         assert_eq!(look(&clock), ClockAnomalies { wall_jumped: true, ..ClockAnomalies::default() });
         clock.set_realtime(u64::MAX / 4);
         assert_eq!(look(&clock), ClockAnomalies { wall_jumped: true, ..ClockAnomalies::default() });
-        // The kernel's fastest slewing is no suspend, and is reported once.
+        // The kernel's maximum slew rate is not mistaken for a suspend, and is reported once.
         let mut told = 0;
         for _ in 0..40 {
             clock.slew(S / 2, S / 2 * 110 / 100);
@@ -306,7 +305,7 @@ mod tests {
     fn a_slow_clock_is_caught_and_a_late_answer_is_not_taken_for_one() {
         let at = |ms: u64| Moment { boottime_ns: ms * MS, raw_ns: ms * MS };
         let mut check = LedgerClockCheck::default();
-        // The answers take up to 900 ms. The ledger's clock is read halfway.
+        // Responses take up to 900 ms. The ledger clock is read halfway.
         for i in 0..100u64 {
             let (sent, delay) = (i * 1_000, i * 37 % 900);
             assert!(!check.renewed(at(sent), at(sent + delay), 50_000 + sent + delay / 2), "{i}");

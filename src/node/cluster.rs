@@ -1,4 +1,4 @@
-//! Administration of a cluster: members, leadership and join tokens.
+//! Cluster administration: membership, leadership, ACLs, gossip keys and join tokens.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -17,32 +17,32 @@ use crate::ledger::{
 };
 use crate::net::AdminCommand;
 
-/// Shortest life of a join token.
+/// Minimum TTL of a join token.
 pub const JOIN_TOKEN_TTL_MIN: Duration = Duration::from_secs(1);
-/// Longest life of a join token.
+/// Maximum TTL of a join token.
 pub const JOIN_TOKEN_TTL_MAX: Duration = Duration::from_secs(7 * 86_400);
 
-/// Change of the keys that seal the datagrams of gossip.
+/// A change to the keys that encrypt gossip datagrams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GossipKeyChange {
-    /// Adds a new key, with which datagrams can be opened from now on.
+    /// Adds a new key, which is accepted for decryption from now on.
     Install,
-    /// Seals datagrams with the key of this number from now on.
+    /// Encrypts with the key that has this ID from now on.
     Use(u32),
-    /// Removes the key of this number.
+    /// Removes the key with this ID.
     Remove(u32),
-    /// Adds a new key, uses it after a minute, and removes the former ones after a day.
+    /// Adds a new key, switches to it after a minute, and removes the old keys after a day.
     Rotate,
 }
 
-/// Administration of a cluster.
+/// Cluster administration.
 ///
-/// The leader carries out all calls but [`Node::members`] and [`Node::survey`], wherever it
-/// runs. They wait for the leader for at most `request_timeout_ms` and then fail with
-/// [`Status::Unavailable`]. Repeating a call changes nothing that has been done.
+/// All calls except [`Node::members`] and [`Node::survey`] are forwarded to the leader, and fail
+/// with [`Status::Unavailable`] if it does not respond within `request_timeout_ms`. Retrying a call
+/// does not alter work that it has already done.
 ///
-/// Errors common to these calls: [`Status::Misuse`] on a node that is neither a member nor a
-/// client of a cluster, and [`Status::WouldDeadlock`] inside a callback.
+/// Common administration errors: [`Status::Misuse`] if the node is neither a member nor a client of
+/// a cluster, and [`Status::WouldDeadlock`] inside a callback.
 impl Node {
     pub(super) fn way(&self) -> Result<ClusterEngine<'_>> {
         check_may_block()?;
@@ -52,11 +52,11 @@ impl Node {
         cluster.ok_or_else(|| Error::new(Status::Misuse, "this node belongs to no cluster"))
     }
 
-    /// Returns the members that this node knows: none until it has heard of the cluster. A
-    /// client asks the member that it is connected to.
+    /// Returns the members known to this node. The list is empty until the node has made contact
+    /// with the cluster. A client queries the member that it is connected to.
     ///
     /// # Errors
-    /// The errors common to these calls.
+    /// The common administration errors.
     pub fn members(&self) -> Result<Vec<Member>> {
         match self.way()? {
             ClusterEngine::Member(engine) => {
@@ -66,11 +66,11 @@ impl Node {
         }
     }
 
-    /// Asks each member separately for the list of members and whether a majority works. Waits
-    /// for at most `limit` per member. For clients only.
+    /// Queries each member individually for its member list and for whether it can reach a quorum.
+    /// Waits up to `limit` per member. Clients only.
     ///
     /// # Errors
-    /// [`Status::Misuse`] unless the node is a client, and the errors common to these calls.
+    /// [`Status::Misuse`] unless the node is a client, and the common administration errors.
     pub fn survey(&self, limit: Duration) -> Result<Vec<SurveyedMember>> {
         match self.way()? {
             ClusterEngine::Member(_) => Err(Error::new(
@@ -85,33 +85,33 @@ impl Node {
         }
     }
 
-    /// Transfers the leadership to the member `to`, or to the voter with the most complete log,
-    /// and waits until the leader has handed it over.
+    /// Transfers Raft leadership to the member `to`, or to the voter with the most up-to-date log,
+    /// and waits for the transfer to complete.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] when `to` is not a voter, [`Status::Misuse`] when there is no
-    /// other voter, and the errors common to these calls.
+    /// [`Status::InvalidArgument`] if `to` is not a voter; [`Status::Misuse`] if there is no other
+    /// voter; the common administration errors.
     pub fn transfer_leader(&self, to: Option<&str>) -> Result<()> {
         self.way()?.admin(AdminCommand::TransferLeader(to.map(str::to_owned)))
     }
 
-    /// Removes a member from the cluster for good. The member is told, and its data directory is
-    /// refused from then on. A node with an empty directory may use its name. To replace a lost
-    /// or worn machine, remove its member and let the new machine join.
+    /// Permanently removes a member. The member is notified, and its data directory can no longer
+    /// be used. A node with an empty directory may reuse the name. To replace a machine, remove its
+    /// member and let the new machine join.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] when there is no such member, [`Status::Misuse`] for the last
-    /// voter, and the errors common to these calls.
+    /// [`Status::InvalidArgument`] if there is no such member; [`Status::Misuse`] for the last
+    /// voter; the common administration errors.
     pub fn remove_member(&self, name: &str) -> Result<()> {
         self.way()?.admin(AdminCommand::RemoveMember(name.to_owned()))
     }
 
-    /// Returns the rights of the cluster's clients as they were written, see [`Node::set_rights`];
-    /// empty if none were set.
+    /// Returns the client ACL exactly as it was passed to [`Node::set_rights`], or an empty string
+    /// if none is set.
     ///
     /// # Errors
-    /// [`Status::Forbidden`] for a client that may neither `read` all names nor `operate`, and the errors common to
-    /// these calls.
+    /// [`Status::Forbidden`] unless a client has `operate`, or `read` on all names; the common
+    /// administration errors.
     pub fn rights(&self) -> Result<String> {
         self.way()?;
         match self.0.context.engine.rights(RightsQuery::Text)? {
@@ -120,13 +120,13 @@ impl Node {
         }
     }
 
-    /// Replaces the rights of the cluster's clients and their shares of its limits, for all
-    /// members at once. Each line is `CLIENT NAMES VERB...` or `CLIENT share PERCENT%`; an empty
-    /// text lets the setting `rights` of each member count again. See `docs/security.md`.
+    /// Replaces the client ACL and quotas on all members at once. Each line has the form
+    /// `CLIENT NAMES VERB...` or `CLIENT share PERCENT%`. Empty text reverts to each member's
+    /// `rights` setting. See `docs/security.md`.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] with the line at fault, [`Status::Forbidden`] for a client that
-    /// may not `operate`, and the errors common to these calls.
+    /// [`Status::InvalidArgument`], naming the invalid line; [`Status::Forbidden`] if a client
+    /// lacks `operate`; the common administration errors.
     pub fn set_rights(&self, text: &str) -> Result<()> {
         self.way()?;
         RightsTable::parse(text)?;
@@ -137,14 +137,14 @@ impl Node {
         }
     }
 
-    /// Changes the keys that seal the datagrams of gossip, of which there are at most 4. The cluster
-    /// makes and rotates them by itself. Returns the number of the key that is concerned. No key
-    /// ever leaves the cluster by this call.
+    /// Changes the gossip encryption keys and returns the ID of the affected key. The cluster keeps
+    /// at most 4 keys, and generates and rotates them automatically. This call never returns key
+    /// material.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] when there is no such key, [`Status::Unsafe`] when it is in use,
-    /// [`Status::Limit`] when there are 4, [`Status::Forbidden`] for a client that may not
-    /// `operate`, and the errors common to these calls.
+    /// [`Status::InvalidArgument`] for an unknown key; [`Status::Unsafe`] if the key is in use;
+    /// [`Status::Limit`] if there are already 4 keys; [`Status::Forbidden`] if a client lacks
+    /// `operate`; the common administration errors.
     pub fn gossip_key(&self, change: GossipKeyChange) -> Result<u32> {
         self.way()?;
         let context = &self.0.context;
@@ -174,11 +174,11 @@ impl Node {
         }
     }
 
-    /// Returns the use that each client makes of the ledger, ordered by name. Members' own
-    /// sessions are listed under the members' names.
+    /// Returns each client's ledger usage, sorted by name. A member's own sessions are listed under
+    /// the member's name.
     ///
     /// # Errors
-    /// As [`Node::rights`].
+    /// See [`Node::rights`].
     pub fn client_usage(&self) -> Result<Vec<ClientUsage>> {
         self.way()?;
         match self.0.context.engine.rights(RightsQuery::Usage)? {
@@ -187,13 +187,13 @@ impl Node {
         }
     }
 
-    /// Creates a token with which the node `node_id` can join the cluster once within `ttl`
-    /// ([`JOIN_TOKEN_TTL_MIN`] to [`JOIN_TOKEN_TTL_MAX`], by the cluster's clock). The cluster
+    /// Creates a single-use token that lets `node_id` join the cluster within `ttl`
+    /// ([`JOIN_TOKEN_TTL_MIN`] to [`JOIN_TOKEN_TTL_MAX`], on the cluster's clock). The cluster
     /// stores only a digest of the token.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for the name or the ttl, [`Status::Limit`] when too many
-    /// tokens are valid at once, and the errors common to these calls.
+    /// [`Status::InvalidArgument`] for an invalid name or TTL; [`Status::Limit`] if too many tokens
+    /// are outstanding; the common administration errors.
     pub fn join_token_create(&self, node_id: &str, ttl: Duration) -> Result<String> {
         let way = self.way()?;
         NodeId::new(node_id)?;

@@ -1,4 +1,4 @@
-//! The part of a node's status that describes its cluster.
+//! The cluster section of a node's status.
 
 use std::collections::BTreeMap;
 
@@ -10,21 +10,20 @@ use crate::client::{Member, MemberReport};
 use crate::engine::{ClientEngine, ClusterEngine, RaftEngine};
 use crate::net::NetStatus;
 
-/// Answer of one member to [`super::Node::survey`].
+/// One member's response to [`super::Node::survey`].
 #[derive(Clone, Debug, Serialize)]
 pub struct SurveyedMember {
-    /// Address at which the member was asked.
+    /// Address that was queried.
     pub address: String,
-    /// The member's node id; `None` if the member did not answer.
+    /// The member's node ID, or `None` if it did not respond.
     pub name: Option<String>,
-    /// Present term, according to the member.
+    /// Current Raft term, according to this member.
     pub term: u64,
     /// Members of the cluster, according to the member.
     pub members: Vec<Member>,
-    /// Set if a majority works: the member needed one to answer the second question of the
-    /// survey.
+    /// Whether the member completed a read that requires a quorum.
     pub majority: bool,
-    /// Reason for the lack of an answer or of a majority; empty otherwise.
+    /// Why the member or the quorum was unreachable. Empty otherwise.
     pub error: String,
 }
 
@@ -62,26 +61,26 @@ pub struct LogStatus {
     pub purged_end: u64,
 }
 
-/// Numbers of operations on their way into the log.
+/// Counts of operations that have not reached the log yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct PendingStatus {
-    /// Operations that wait to be proposed.
+    /// Operations waiting to be proposed.
     pub waiting: usize,
-    /// Operations whose proposal is under way.
+    /// Operations whose proposal is in progress.
     pub under_way: usize,
 }
 
-/// Cluster, as one member or client sees it.
+/// A member's or client's view of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ClusterStatus {
     /// The cluster's name.
     pub cluster_id: String,
-    /// `leader`, `follower`, `learner` (its vote does not count yet), `none` (it belongs to no
-    /// cluster yet), or `client`.
+    /// `leader`, `follower`, `learner` (non-voting), `none` (has not joined a cluster yet) or
+    /// `client`.
     pub role: &'static str,
-    /// The leader's node id, if this member knows one.
+    /// The leader's node ID, if known.
     pub leader: Option<String>,
-    /// The present term.
+    /// Current Raft term.
     pub term: u64,
     /// Number of leaders that this member has seen since it was opened; 0 on a client.
     pub leader_changes: u64,
@@ -89,17 +88,17 @@ pub struct ClusterStatus {
     pub members: Vec<Member>,
     /// Positions in this member's log.
     pub log: LogStatus,
-    /// Operations on their way into the log.
+    /// Operations that have not reached the log yet.
     pub pending: PendingStatus,
-    /// Reasons for which other members refuse this one, by their node ids. Should be empty.
+    /// Why other members reject this one, by their node ID. Normally empty.
     pub refused: BTreeMap<String, String>,
-    /// For each node, index after the last log entry that the cluster remembers it to have on
-    /// disk. A node that comes back with less is refused, because it has lost data.
+    /// For each node, the index after the last log entry that it is known to have persisted. A node
+    /// that restarts with a shorter log has lost data and is rejected.
     pub marked: BTreeMap<String, u64>,
     /// Member that a client is connected to.
     pub connected_to: Option<String>,
-    /// State of the network connections: `security` is `tls`, `loopback`, or the weaker mode
-    /// `insecure`; `refused` counts refused connections and messages by reason.
+    /// Network status. `security` is `tls`, `loopback` or the unsafe option `insecure`. `refused`
+    /// counts rejected connections and messages by reason.
     pub net: Option<NetStatus>,
 }
 

@@ -1,4 +1,4 @@
-//! Context of a node: what every part of it needs. It knows none of them.
+//! State shared by all components of a node. It holds no direct references to sessions or gates.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::SeqCst};
@@ -26,23 +26,20 @@ const RUNNING: u8 = 0;
 const CLOSED: u8 = 1;
 const POISONED: u8 = 2;
 
-/// Engine, clock and settings of a node, its delivery to the host, and whether it still accepts
-/// calls.
+/// A node's engine, clock, settings, callback delivery and lifecycle state.
 pub(super) struct NodeContext {
     pub(super) id: NodeId,
     pub(super) config: Config,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) engine: Engine,
     pub(super) delivery: HostDelivery,
-    /// The latest events.
     pub(super) history: EventHistory,
-    /// Times from requests for locks that may wait to their grants.
+    /// Latency of successful lock requests that were allowed to wait.
     pub(super) acquire_times: TimeHistogram,
     pub(super) wake: Arc<WakeSignal>,
-    /// Store for the epochs of gates.
     pub(super) epochs: Arc<dyn EpochStore>,
     pub(super) subsystems: SubsystemRegistry,
-    /// Store for the secret of the node's own session, if the setting `take_over` asks for one.
+    /// Stores the default session's secret. `None` unless the `take_over` setting is enabled.
     secrets: Option<SessionSecretStore>,
     /// Thread for writes to the data directory. `None` in a manually stepped node.
     disk_jobs: Option<Arc<WorkerPool>>,
@@ -50,14 +47,13 @@ pub(super) struct NodeContext {
     pub(super) workers: Arc<WorkerPool>,
     /// Serial numbers of the sessions that the keeper must visit in its next round.
     pub(super) urgent_sessions: Mutex<BTreeSet<u64>>,
-    /// Set while a host keeps shards on this node.
+    /// Set while a shard host runs on this node.
     pub(super) keeps_shards: AtomicBool,
-    /// Set while the node hands over what it has, or is being closed: its gates campaign for no
-    /// office.
+    /// Set while the node is drained or closing. Gates do not campaign.
     pub(super) draining: AtomicBool,
-    /// Reason for which no probe is answered at the address of `ops_listen`.
+    /// Why the `ops_listen` endpoint is not serving probes, if it has failed.
     pub(super) ops_listen: OnceLock<Arc<Mutex<Option<String>>>>,
-    /// Part that the table of shards gives this node, if a host keeps shards on it.
+    /// This node's state in the routing table, if it runs a shard host.
     pub(super) shard_duty: Mutex<Option<NodeState>>,
     generation: u64,
     life: AtomicU8,
@@ -65,7 +61,7 @@ pub(super) struct NodeContext {
     rng: Mutex<Box<dyn Rng>>,
 }
 
-/// Parts of which a [`NodeContext`] is made.
+/// Arguments of [`NodeContext::new`].
 pub(super) struct ContextParts {
     pub(super) id: NodeId,
     pub(super) config: Config,
@@ -80,7 +76,7 @@ pub(super) struct ContextParts {
     pub(super) manual: bool,
 }
 
-/// Random numbers of a node. The generator is locked only while it gives one.
+/// Handle to the node's random number generator that locks it separately for each number.
 pub(super) struct NodeRng<'a>(&'a NodeContext);
 
 impl Rng for NodeRng<'_> {
@@ -136,19 +132,18 @@ impl NodeContext {
         }
     }
 
-    /// Delivers an event to the host, and remembers it for operators.
+    /// Delivers an event to the host and records it in the event history.
     pub(super) fn tell(&self, event: Event) {
         self.history.note(&event, self.clock.realtime_ns() / NS_PER_MS);
         self.delivery.event(event);
     }
 
-    /// Remembers a change of the cluster for operators.
+    /// Records a cluster change in the event history.
     pub(super) fn note_change(&self, change: &str) {
         self.history.note_change(change, self.clock.realtime_ns() / NS_PER_MS);
     }
 
-    /// Explains why a session is not open yet: the members that are not reached, the reasons,
-    /// and what to do about it.
+    /// Explains why a session is not open yet: the unreachable members, the causes and a remedy.
     #[cold]
     pub(super) fn explain_unopened(&self) -> String {
         #[cfg(feature = "cluster")]
@@ -162,7 +157,7 @@ impl NodeContext {
         "the session is not open: it has expired and is being opened anew".to_owned()
     }
 
-    /// Returns the state of the log. `None` in a forked child, where its locks may be held forever.
+    /// Returns the log's status, or `None` in a forked child, where its mutexes may never unlock.
     pub(super) fn storage(&self) -> Option<StorageStatus> {
         if self.forked() { None } else { self.engine.storage() }
     }
@@ -180,8 +175,8 @@ impl NodeContext {
         self.life.swap(CLOSED, SeqCst) != CLOSED
     }
 
-    /// Marks the node as poisoned: every call but status and close is refused from now on, with
-    /// the cause `why`. Returns false, and does nothing, unless the node was running.
+    /// Marks the node as poisoned with the cause `why`. Returns false and changes nothing unless
+    /// the node was running.
     pub(super) fn begin_poison(&self, why: &str) -> bool {
         let first = self.life.compare_exchange(RUNNING, POISONED, SeqCst, SeqCst).is_ok();
         if first {
@@ -198,7 +193,7 @@ impl NodeContext {
         use_it(&mut **lock(&self.rng))
     }
 
-    /// Returns the node's random numbers for a user who may take long between two of them.
+    /// Like [`NodeContext::with_rng`], for callers that may run for a long time between draws.
     pub(super) fn rng(&self) -> NodeRng<'_> {
         NodeRng(self)
     }
@@ -207,7 +202,7 @@ impl NodeContext {
         self.with_rng(|rng| rng.next_u128())
     }
 
-    /// Makes a key for the datagrams of gossip.
+    /// Generates a gossip encryption key.
     pub(super) fn gossip_secret(&self) -> GossipSecret {
         let mut secret = GossipSecret::default();
         for half in secret.0.chunks_exact_mut(16) {
@@ -241,9 +236,8 @@ impl NodeContext {
         self.secrets.is_some() && session == self.id.as_str()
     }
 
-    /// Stores the nonce of the node's own session if the setting `take_over` asks for it, so
-    /// that the next process can take the session over. Called before the session is opened with
-    /// the nonce.
+    /// Persists the default session's nonce if `take_over` is enabled, so that the next process can
+    /// take the session over. Must be called before the session is opened with that nonce.
     pub(super) fn remember_secret(&self, session: &str, nonce: u128) -> Result<()> {
         match &self.secrets {
             Some(secrets) if self.stores_secret_of(session) => secrets.put(nonce),

@@ -1,4 +1,4 @@
-//! Converts lock options to the ledger's terms, and the ledger's outcomes to results.
+//! Converts lock options to ledger types, and ledger outcomes to results.
 
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
@@ -10,13 +10,12 @@ use crate::base::sync::lock;
 use crate::base::{Error, Key, Result, Status, Token};
 use crate::ledger::{self, Outcome, Spec, WaitEnd};
 
-/// Checks the options, and returns whether the session's view tracks the grant in any case. A
-/// grant that the caller renews need not be tracked if the ledger is in this process and can be
-/// asked about it.
+/// Validates the options and returns whether the holder's view must track the grant on every
+/// engine. A manually renewed grant needs no tracking if the ledger is in this process.
 #[inline]
 pub(super) fn tracked(terms: &LockTerms<'_>) -> Result<bool> {
     terms.check()?;
-    // A lock that is held more than once has one deadline, however each acquisition is renewed.
+    // A reentrant lock has one deadline, whatever the renewal mode of each acquisition.
     Ok(terms.renew == Renew::Auto || terms.reentrant)
 }
 
@@ -38,12 +37,11 @@ pub(super) fn spec(terms: &LockTerms<'_>) -> Spec {
         },
         lock_delay_ms: terms.lock_delay_ms as u32,
         reentrant: terms.reentrant,
-        // A copy of an empty slice takes calls, and an empty vector takes none.
+        // Fast path: `to_vec` costs function calls even for an empty slice.
         metadata: if terms.metadata.is_empty() { Vec::new() } else { terms.metadata.to_vec() },
     }
 }
 
-/// Converts the outcome of an acquisition to a result.
 #[inline]
 pub(super) fn granted(outcome: Outcome) -> Result<Token> {
     match outcome {
@@ -73,7 +71,7 @@ pub(super) fn unexpected(outcome: Outcome) -> Error {
     }
 }
 
-/// Slot in which a blocked caller receives its result.
+/// One-shot slot that passes a result to a blocked caller.
 #[derive(Default)]
 pub(super) struct TokenSlot {
     result: Mutex<Option<Result<Token>>>,
@@ -86,10 +84,9 @@ impl TokenSlot {
         self.filled.notify_one();
     }
 
-    /// Waits for the result; `None` if the time runs out first, or the caller is told to stop.
+    /// Waits for the result. Returns `None` on timeout or interruption.
     pub(super) fn wait(&self, timeout: Option<Duration>) -> Option<Result<Token>> {
-        // A timeout of zero means not to wait in the lock's queue; the answer still takes as long
-        // as a commit.
+        // A zero timeout means "do not queue for the lock". The response still needs a commit.
         let timeout = timeout.filter(|t| !t.is_zero()).unwrap_or(Duration::MAX);
         let deadline = Deadline::after(timeout);
         loop {

@@ -1,5 +1,4 @@
-//! Core of a node: the registry of its sessions and gates, and the router that brings the
-//! engine's events to them.
+//! The node's registry of sessions and gates, and the routing of engine events to them.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -30,19 +29,18 @@ use crate::engine::{EventSink, LocalRead};
 use crate::gate::DenialReason;
 use crate::ledger::{self, GrantId, GrantStatus, PAGE_MAX, Query, QueryResult, entries};
 
-/// State that all handles of a node share.
+/// State shared by all handles of a node.
 pub(super) struct NodeCore {
     pub(super) context: Arc<NodeContext>,
     pub(super) gates: Arc<GateRegistry>,
     clock_monitor: Mutex<ClockMonitor>,
     pub(super) clock_counts: ClockCounters,
-    /// Gossip, if it is on.
+    /// Unset if gossip is disabled.
     #[cfg(feature = "cluster")]
     pub(super) peers: OnceLock<Arc<NodePeers>>,
-    /// Sessions that have a ledger session at present, by its id.
+    /// Sessions that are currently open in the ledger, by session ID.
     open_sessions: RwLock<HashMap<u64, Arc<SessionState>>>,
-    /// All sessions that the keeper thread renews, including those without a ledger session, by
-    /// serial number.
+    /// All sessions that the keeper maintains, open in the ledger or not, by serial number.
     all_sessions: RwLock<BTreeMap<u64, Arc<SessionState>>>,
     last_serial: AtomicU64,
     /// Set when the engine has skipped events, until the keeper has verified the grants.
@@ -68,13 +66,13 @@ impl NodeCore {
     }
 
     pub(super) fn clock_monitor(&self) -> MutexGuard<'_, ClockMonitor> {
-        // A lock that a panic has poisoned is safe to use: the data is consistent at every step.
+        // Mutex poisoning is harmless: no update leaves the data inconsistent.
         lock(&self.clock_monitor)
     }
 
-    /// Opens the node's own session. `takeover` names the session that the previous process
-    /// left behind, which is taken over if it is still live.
-    /// In a cluster the keeper opens the session later, once a majority is reachable.
+    /// Opens the node's default session. `takeover` identifies the previous process's session,
+    /// which is taken over if it is still alive. In a cluster, the keeper opens the session later,
+    /// once a quorum is reachable.
     pub(super) fn own_session(
         self: &Arc<Self>,
         ttl_ms: u32,
@@ -85,7 +83,7 @@ impl NodeCore {
             return Ok(self.keep_session(self.new_session(name, ttl_ms, takeover)));
         }
         match self.open_session(name.clone(), ttl_ms, takeover) {
-            // The old session has ended: there is nothing to take over.
+            // The old session is gone, so there is nothing to take over.
             Err(e) if takeover.is_some() && e.status() == Status::Expired => {
                 self.open_session(name, ttl_ms, None)
             }
@@ -116,7 +114,7 @@ impl NodeCore {
         Arc::new(SessionState::new(&self.context, observer, serial, name, ttl_ms, takeover))
     }
 
-    /// Lets the keeper thread renew a session.
+    /// Registers a session with the keeper for renewal.
     fn keep_session(&self, state: Arc<SessionState>) -> Session {
         self.all_sessions
             .write()
@@ -138,8 +136,8 @@ impl NodeCore {
         self.open_sessions.read().unwrap_or_else(PoisonError::into_inner).get(&id.0).cloned()
     }
 
-    /// Poisons the node: every call but status and close is refused from now on. The gates are
-    /// closed before anything else is done, and the host is told once.
+    /// Poisons the node, so that every call except status and close fails. Closes the gates first,
+    /// and notifies the host exactly once.
     pub(super) fn poison(&self, why: &str) {
         if !self.context.begin_poison(why) {
             return;
@@ -190,8 +188,8 @@ impl NodeCore {
 
     fn lost(&self, session: SessionId, key: Key, token: Token, reason: LossReason) {
         let session_state = self.session(session);
-        // Told here unless the session's own view has reported the loss before. That view changes
-        // first: a gate that is being granted this office finds it lost there.
+        // Update the session's view first, so that a gate that is concurrently being granted this
+        // lease sees the loss. Notify the host only if that view has not already reported it.
         let untold = session_state.filter(|s| s.grants.lost(token));
         if matches!(reason, LossReason::Forced | LossReason::Revoked) {
             // The ledger waits for this release before it reassigns a gate's lease.
@@ -257,13 +255,13 @@ impl SessionObserver for NodeCore {
     }
 }
 
-/// Receives the engine's events for a node. The engine is made first, so the sink is connected
-/// to the node later.
+/// Receives engine events for a node. The engine is created before the node, so the sink is
+/// connected later.
 #[derive(Default)]
 pub(super) struct NodeEventSink {
     core: OnceLock<Weak<NodeCore>>,
     wake: OnceLock<Arc<WakeSignal>>,
-    /// Changes of the cluster from the time before the node was connected.
+    /// Cluster changes received before the sink was connected.
     early_changes: Mutex<Vec<String>>,
 }
 
@@ -283,7 +281,7 @@ impl NodeEventSink {
 
 impl EventSink for NodeEventSink {
     fn event(&self, event: ledger::Event) {
-        // Before the node is connected only sessions of earlier processes can end.
+        // Until the sink is connected, events can only concern sessions of earlier processes.
         let Some(core) = self.core.get().and_then(Weak::upgrade) else { return };
         match event {
             ledger::Event::Lost { session, key, token, why } => {
@@ -300,10 +298,10 @@ impl EventSink for NodeEventSink {
                     core.context.wake.raise();
                 }
             }
-            // This node's requests learn of these by their completions.
+            // Local requests receive these outcomes through their completions.
             ledger::Event::Granted { .. } | ledger::Event::WaitEnded { .. } => {}
             ledger::Event::RevokeRequested { session, key, token, by, why, force_after_ms } => {
-                // Every member receives this event; only the holder's node tells its host.
+                // Every member receives this event, but only the holder's node notifies its host.
                 if core.session(session).is_some() {
                     let force_after = force_after_ms.map(Duration::from_millis);
                     core.context.tell(Event::RevokeRequested {
@@ -316,7 +314,7 @@ impl EventSink for NodeEventSink {
                     });
                 }
             }
-            // The engine itself feeds the watches.
+            // The engine delivers these to watches directly.
             ledger::Event::Changed(_) => {}
         }
     }
@@ -365,7 +363,7 @@ impl EventSink for NodeEventSink {
     }
 
     fn ended(&self, cause: &Error) {
-        // Before the node is connected, its opening fails by itself.
+        // If the sink is not connected yet, opening the node fails anyway.
         if let Some(core) = self.core.get().and_then(Weak::upgrade) {
             core.poison(cause.message());
         }

@@ -1,8 +1,8 @@
-//! Delivery of completions and events to the host, through one queue. A thread of the library
-//! runs them, or the host does.
+//! Delivers completions and events to the host through a single queue. The callbacks run either on
+//! a library thread or on a host thread.
 //!
-//! The design follows librdkafka's queue, which has three ways of delivery: a callback thread,
-//! polling, and an event file descriptor.
+//! The design follows librdkafka's queue, which supports a callback thread, polling and an event
+//! file descriptor.
 
 use std::cell::Cell;
 use std::os::fd::RawFd;
@@ -24,17 +24,18 @@ thread_local! {
     static IN_CALLBACK: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Returns whether this thread is inside a callback of the library.
+/// Returns whether this thread is inside a library callback.
 pub fn in_callback() -> bool {
     IN_CALLBACK.get()
 }
 
-/// Notes whether this thread answers a callback of the library for another one, which waits for it.
+/// Marks this thread as inside or outside a callback. Use it when the thread runs a callback on
+/// behalf of another thread that is waiting for the result.
 pub fn set_in_callback(is_inside: bool) {
     IN_CALLBACK.set(is_inside);
 }
 
-/// Fails inside a callback, where a blocking call could wait for that very callback.
+/// Fails inside a callback, where a blocking call could deadlock on the callback itself.
 pub(super) fn check_may_block() -> Result<()> {
     if in_callback() {
         return Err(Error::new(
@@ -45,10 +46,10 @@ pub(super) fn check_may_block() -> Result<()> {
     Ok(())
 }
 
-/// Runs a callback of the host on this thread.
+/// Runs a host callback on this thread.
 ///
 /// # Errors
-/// The payload of its panic.
+/// The panic payload, if the callback panics.
 pub(super) fn run_callback<R>(run: impl FnOnce() -> R) -> std::thread::Result<R> {
     let before = IN_CALLBACK.replace(true);
     let result = catch_unwind(AssertUnwindSafe(run));
@@ -56,24 +57,24 @@ pub(super) fn run_callback<R>(run: impl FnOnce() -> R) -> std::thread::Result<R>
     result
 }
 
-/// Decides whether a listener of the host may run, and lets the thread that ends it wait for it.
+/// Lets a thread disable a host listener and wait for its current invocation to return.
 #[derive(Default)]
 pub(super) struct ListenerGate {
     has_ended: AtomicBool,
     /// Held while the listener runs.
     running: Mutex<()>,
-    /// Thread on which it runs.
+    /// The thread that is running the listener.
     thread: Mutex<Option<ThreadId>>,
 }
 
-/// A run of a listener. It ends when this is dropped.
+/// Guard for one invocation of a listener.
 pub(super) struct ListenerRun<'a> {
     gate: &'a ListenerGate,
     _running: MutexGuard<'a, ()>,
 }
 
 impl ListenerGate {
-    /// Begins a run; `None` once the listener has ended.
+    /// Starts an invocation. Returns `None` if the listener is disabled.
     pub(super) fn enter(&self) -> Option<ListenerRun<'_>> {
         let running = lock(&self.running);
         if self.has_ended.load(SeqCst) {
@@ -83,7 +84,7 @@ impl ListenerGate {
         Some(ListenerRun { gate: self, _running: running })
     }
 
-    /// Ends the listener: it does not run afterwards, unless this is called inside that very run.
+    /// Disables the listener and waits for a running invocation, unless called from within it.
     pub(super) fn end(&self) {
         self.has_ended.store(true, SeqCst);
         let runs_here = *lock(&self.thread) == Some(current().id());
@@ -99,7 +100,7 @@ impl Drop for ListenerRun<'_> {
     }
 }
 
-/// Function of the host that receives events.
+/// A host callback that receives events.
 pub type EventListener = Box<dyn Fn(&Event) + Send + Sync>;
 
 enum QueuedCallback {
@@ -113,8 +114,7 @@ struct EventSubscription {
     listener: EventListener,
 }
 
-/// Way in which callbacks reach the host: on a thread of the library, or on the host's thread
-/// when the event file descriptor is readable.
+/// Where callbacks run: on a library thread, or on a host thread that polls the eventfd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DeliveryMode {
     Thread,
@@ -149,8 +149,8 @@ impl HostDelivery {
         })
     }
 
-    /// Starts the delivery thread, if this mode has one. Call this before the first push that a
-    /// host waits for.
+    /// Starts the delivery thread, if this mode uses one. Must be called before queueing anything
+    /// that the host waits for.
     pub(super) fn start(&self) -> Result<()> {
         if self.shared.fd.is_some() {
             return Ok(());
@@ -173,7 +173,6 @@ impl HostDelivery {
         }
     }
 
-    /// Returns whether the host listens to events.
     pub(super) fn has_listeners(&self) -> bool {
         !lock(&self.shared.subscriptions).is_empty()
     }
@@ -203,7 +202,7 @@ impl HostDelivery {
         }
     }
 
-    /// Runs up to `max` callbacks on the calling thread. Returns their number.
+    /// Runs up to `max` callbacks on the calling thread and returns how many ran.
     pub(super) fn dispatch(&self, max: usize) -> Result<usize> {
         self.fd()?;
         check_may_block()?;
@@ -216,14 +215,14 @@ impl HostDelivery {
         Ok(done)
     }
 
-    /// Closes the queue and runs what is still in it: on the delivery thread, or here with
-    /// [`DeliveryMode::Fd`].
+    /// Closes the queue and runs the remaining callbacks: on the delivery thread, or on the calling
+    /// thread with [`DeliveryMode::Fd`].
     pub(super) fn close(&self) {
         self.shared.queue.close();
         if let Some(slot) = self.thread.get() {
             let thread = lock(slot).take();
             if let Some(thread) = thread {
-                // The thread catches the panics of callbacks, so it cannot end in one.
+                // The thread catches callback panics, so `join` cannot fail.
                 let _ = thread.join();
             }
         }
@@ -235,8 +234,8 @@ impl HostDelivery {
 
 impl Drop for HostDelivery {
     fn drop(&mut self) {
-        // Not joined: the last owner may be the delivery thread itself, or a forked child that has
-        // no such thread.
+        // Do not join: this may run on the delivery thread itself, or in a forked child that has no
+        // such thread.
         self.shared.queue.close();
     }
 }
@@ -244,7 +243,7 @@ impl Drop for HostDelivery {
 impl CallbackDispatcher {
     fn push(&self, item: QueuedCallback) {
         let given_back = self.queue.push(item, || self.fd.iter().for_each(EventFd::raise));
-        // Every accepted submit completes exactly once, even one that ends while the node closes.
+        // Every accepted request must complete exactly once, even after the queue has closed.
         if let Err(item @ QueuedCallback::Completion(_)) = given_back {
             self.run_one(item);
         }
@@ -324,7 +323,7 @@ mod tests {
         d.close();
     }
 
-    /// The host frees what its listener uses, once the listener has ended.
+    /// The host may free the listener's data as soon as `unsubscribe` returns.
     #[test]
     fn a_listener_ended_in_another_callback_no_longer_runs() {
         let (one, two) = (

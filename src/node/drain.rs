@@ -1,4 +1,4 @@
-//! Drain of a node: others take over what it does, while its process lives on.
+//! Node drain: transfers a running node's leases and Raft leadership to other nodes.
 
 use std::sync::TryLockError;
 use std::sync::atomic::Ordering::SeqCst;
@@ -10,37 +10,37 @@ use super::wake::Deadline;
 use crate::base::{Error, Result, Status, interrupt};
 use crate::engine::ClusterEngine;
 
-/// Longest pause before a drain looks whether the one before it has ended.
+/// Poll interval while waiting for a concurrent drain.
 const TURN: Duration = Duration::from_millis(10);
 
 /// Result of [`Node::drain`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DrainReport {
-    /// Gates with writes in flight or an office, and the leadership of the cluster, if the node
-    /// could not hand them over. A sentence each; empty when the drain is complete.
+    /// One message for each gate that still has in-flight writes or a lease, and one if Raft
+    /// leadership could not be transferred. Empty if the drain is complete.
     pub left: Vec<String>,
-    /// Locks that the node's sessions hold. Only the host can give them back.
+    /// Number of locks that the node's sessions still hold. Only the host can release them.
     pub locks: usize,
 }
 
 impl Node {
-    /// Hands over what other nodes can take over. Each gate closes to new writes, waits for those
-    /// in flight, and gives its office back, so that a successor has no lease to wait out. Then the
-    /// leadership of the cluster goes to another member. Until [`Node::undrain`] no gate campaigns
-    /// for an office. Drains of two callers come one after the other.
+    /// Transfers this node's responsibilities to other nodes. Each gate stops admitting writes,
+    /// waits for in-flight writes and releases its lease, so that successors need not wait for
+    /// expiry. Raft leadership is then transferred to another member. No gate campaigns until
+    /// [`Node::undrain`]. Concurrent calls are serialized.
     ///
-    /// `timeout` is for the writes in flight. A call after an incomplete drain goes on with it.
+    /// `timeout` limits the wait for in-flight writes. Call again to resume an incomplete drain.
     ///
     /// # Errors
-    /// [`Status::WouldDeadlock`] inside a callback, [`Status::Timeout`] while another drain is under
-    /// way, and the errors common to all calls.
+    /// [`Status::WouldDeadlock`] inside a callback; [`Status::Timeout`] if another drain is still
+    /// in progress; the common errors.
     pub fn drain(&self, timeout: Duration) -> Result<DrainReport> {
         let (context, core) = (&self.0.context, &self.0.core);
         context.check()?;
         check_may_block()?;
         let deadline = Deadline::after(timeout);
         context.draining.store(true, SeqCst);
-        // Not by `lock`: a signal handler may drain a node whose drain it has interrupted.
+        // `lock` could deadlock: a signal handler may call this while its own thread is draining.
         let _turn = loop {
             match self.0.drains.try_lock() {
                 Ok(turn) => break turn,
@@ -60,11 +60,12 @@ impl Node {
         Ok(DrainReport { left, locks })
     }
 
-    /// Ends the drain: gates campaign again, and those that still waited for writes let new ones in
-    /// while their leases hold. A gate that heartbeats have opened needs a higher epoch than before.
+    /// Reverses [`Node::drain`]. Gates resume their campaigns, and those still draining admit
+    /// writes again as long as their leases are valid. A drained gate that is driven by heartbeats
+    /// needs a higher epoch to reopen.
     ///
     /// # Errors
-    /// The errors common to all calls.
+    /// The common errors; see [`Node`].
     pub fn undrain(&self) -> Result<()> {
         self.0.context.check()?;
         self.0.context.draining.store(false, SeqCst);

@@ -1,9 +1,10 @@
-//! Planning on one node of a cluster at a time. The node is elected by a lock. It keeps a copy of
-//! replicated state, plans over it, and proposes operations to the ledger. Nothing here waits:
-//! answers come on any thread, and wake the owner's thread.
+//! Runs a planner on one cluster node at a time.
 //!
-//! The lock only saves effort. The ledger has to judge every proposal, because a former holder may
-//! not know yet that it has lost the lock.
+//! A lock elects the node. The planner keeps a copy of replicated state and proposes operations to
+//! the ledger. Nothing here blocks: responses arrive on any thread and wake the owner's thread.
+//!
+//! The lock only avoids duplicate work. Safety comes from the ledger, which must validate every
+//! proposal, because a deposed planner may not yet know that it has lost the lock.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,45 +18,43 @@ use crate::base::{Key, Result, SessionId, Status, Token};
 use crate::engine::Engine;
 use crate::ledger::{Op, Outcome};
 
-/// Interval at which other nodes check in their own copy of the ledger whether the lock is free,
-/// ns.
+/// Interval at which standby nodes check their ledger replica for a free lock.
 pub(super) const LOOK_NS: u64 = 200 * NS_PER_MS;
-/// Interval at which other nodes request the lock even if their copy shows a holder, ns.
+/// Interval at which standby nodes request the lock even if their replica shows a holder.
 const TRY_NS: u64 = 10_000 * NS_PER_MS;
-/// Longest sleep of the lock's holder, ns.
+/// Default sleep of the elected node when nothing is scheduled.
 const LONGEST_NS: u64 = 1_000 * NS_PER_MS;
-/// Most plans in one round.
+/// Maximum number of planning passes per round.
 const PLANS: usize = 16;
 
 /// Operation that a planner proposes to the ledger.
 pub(super) trait Proposal: Clone + Into<Op> {
     type Answer: Send + 'static;
-    /// True if the ledger has to know the session that proposes.
+    /// Whether the ledger needs the proposer's session ID.
     const NAMES_SESSION: bool = false;
 
-    /// Returns the answer in an outcome, or the error for an outcome that has none.
+    /// Extracts the response from an outcome, or converts an unexpected outcome to an error.
     fn answer(outcome: Outcome) -> Result<Self::Answer>;
 }
 
-/// Planner with its copy of replicated state. It is made when this node is elected, and dropped
-/// with the lock.
+/// A planner and its copy of replicated state. Created when this node is elected, and dropped when
+/// it loses the lock.
 pub(super) trait ElectedPlanner {
-    /// Lock whose holder plans.
+    /// Name of the election lock.
     const KEY: &'static [u8];
     type Op: Proposal;
-    /// Owner of the election. Each call has access to it.
+    /// The component that owns the election. Passed to each call.
     type Owner;
 
-    /// Creates the planner of a node that was elected at `now_ns`, BOOTTIME, with this token of the
-    /// lock.
+    /// Creates the planner for a node elected at `now_ns` (BOOTTIME) with the given lock token.
     fn new(now_ns: u64, token: Token) -> Self;
 
-    /// Updates the copy and plans over it. Returns the proposals that are due, and the time until
-    /// the next plan if nothing changes before, ns.
+    /// Refreshes the copy and plans. Returns the proposals that are due, and the time in ns until
+    /// the next pass if nothing changes earlier.
     fn plan(&mut self, owner: &Self::Owner) -> Result<(Vec<Self::Op>, Option<u64>)>;
 
-    /// Takes the answers to `ops`, in the same order. The last one came after `took_ms`. Returns
-    /// the proposals that follow from them.
+    /// Handles the responses to `ops`, in the same order. The batch took `took_ms`. Returns any
+    /// follow-up proposals.
     fn take_answers(
         &mut self,
         owner: &Self::Owner,
@@ -65,30 +64,30 @@ pub(super) trait ElectedPlanner {
     ) -> Vec<Self::Op>;
 }
 
-/// Election of the node that plans, as one node takes part in it.
+/// One node's participation in the planner election.
 ///
-/// Its owner keeps it in a mutex. An owner that closes first marks itself as closed, and then locks
-/// the mutex to resign. So it has to check that mark with the mutex locked before each call of
-/// [`PlannerElection::elect`]: otherwise a closed owner could be elected again.
+/// The owner keeps this in a mutex. To shut down, it sets its closed flag and then locks the mutex
+/// to resign. It must check that flag under the mutex before each call of
+/// [`PlannerElection::elect`], or a closed owner could be re-elected.
 pub(super) struct PlannerElection<P: ElectedPlanner> {
     session: Session,
-    /// Signal that wakes the owner's thread.
+    /// Wakes the owner's thread.
     wake: Arc<WakeSignal>,
-    /// Set if the owner has no thread, and its caller polls.
+    /// Set if the owner has no thread and is polled instead.
     manual: bool,
     term: Option<PlannerTerm<P>>,
-    /// Request for the lock that has no answer yet.
+    /// The pending lock request, if any.
     bid: Option<Arc<PlannerBid>>,
     looked_ns: Option<u64>,
     tried_ns: Option<u64>,
 }
 
-/// Time for which this node holds the lock.
+/// State that exists while this node holds the lock.
 struct PlannerTerm<P: ElectedPlanner> {
     token: Token,
     planner: P,
-    /// Proposals whose answers have not been taken. Dropped with the lock: the proposals of a
-    /// former holder do not concern the next one.
+    /// Proposals whose responses have not been processed. Dropped with the lock, so that they do
+    /// not affect the next term.
     open_proposals: Option<ProposalBatch<P::Op>>,
 }
 
@@ -103,8 +102,8 @@ impl<P: ElectedPlanner> PlannerElection<P> {
         self.term.as_ref().map(|term| &term.planner)
     }
 
-    /// Returns the planner if this node is the elected one. If not, it tries to get the lock; the
-    /// next call is due after [`LOOK_NS`].
+    /// Returns the planner if this node is elected. Otherwise tries to acquire the lock, and should
+    /// be called again after [`LOOK_NS`].
     pub(super) fn elect(&mut self, now_ns: u64) -> Option<&mut P> {
         if self.term.as_ref().is_some_and(|term| !self.session.believes(term.token)) {
             self.term = None;
@@ -117,13 +116,13 @@ impl<P: ElectedPlanner> PlannerElection<P> {
         self.term.as_mut().map(|term| &mut term.planner)
     }
 
-    /// Returns the token of the lock once a request for it is granted.
+    /// Returns the lock's token once a request has been granted.
     fn won(&mut self, now_ns: u64) -> Option<Token> {
         if self.bid.is_none() {
             self.bid = self.request(now_ns);
         }
         let bid = self.bid.as_ref()?;
-        // No answer can come any more if this is the last reference.
+        // The callback holds the only other reference. Once it is dropped, no response can arrive.
         let (over, answer) = (Arc::strong_count(bid) == 1, bid.take());
         if !over && answer.is_none() {
             return None;
@@ -132,7 +131,7 @@ impl<P: ElectedPlanner> PlannerElection<P> {
         answer.and_then(Result::ok)
     }
 
-    /// Requests the lock if a request is due and the lock seems to be free.
+    /// Requests the lock if a request is due and the lock appears free.
     fn request(&mut self, now_ns: u64) -> Option<Arc<PlannerBid>> {
         if self.looked_ns.is_some_and(|at| now_ns < at + LOOK_NS) {
             return None;
@@ -147,7 +146,7 @@ impl<P: ElectedPlanner> PlannerElection<P> {
         PlannerBid::send(&self.session, P::KEY, &self.wake)
     }
 
-    /// Gives the lock back, also if a request for it is granted later.
+    /// Releases the lock, including a grant that arrives later for a pending request.
     pub(super) fn resign(&mut self) {
         if let Some(term) = self.term.take() {
             self.session.release_later(P::KEY, term.token);
@@ -155,16 +154,16 @@ impl<P: ElectedPlanner> PlannerElection<P> {
         self.bid = None;
     }
 
-    /// Runs one round of an elected planner: takes the answers once all have come, plans, and
-    /// proposes what is due. Returns the time until the next round is due, ns.
+    /// Runs one planner round: processes the responses once all have arrived, plans, and submits
+    /// proposals. Returns the time until the next round, in ns.
     pub(super) fn run(&mut self, owner: &P::Owner) -> u64 {
         let Some(term) = &mut self.term else { return LOOK_NS };
         let (mut next_ns, mut plans) = (None, 0);
         loop {
             if let Some(batch) = &term.open_proposals {
                 let Some((answers, took_ms)) = batch.take() else {
-                    // The last answer wakes the owner's thread. With `manual` there is no
-                    // thread, so the caller has to poll.
+                    // The last response wakes the owner's thread. In manual mode there is no
+                    // thread, so the caller must poll.
                     return if self.manual { NS_PER_MS } else { LONGEST_NS };
                 };
                 let follow = term.planner.take_answers(owner, &batch.ops, answers, took_ms);
@@ -190,8 +189,7 @@ impl<P: ElectedPlanner> PlannerElection<P> {
     }
 }
 
-/// Request for the lock of an election. A grant that is not taken from here is given back when
-/// the request is dropped.
+/// A request for the election lock. Dropping it releases any grant that was not collected.
 struct PlannerBid {
     session: Session,
     key: &'static [u8],
@@ -199,7 +197,7 @@ struct PlannerBid {
 }
 
 impl PlannerBid {
-    /// Requests the lock, without waiting in its queue. `None` while the session is not open.
+    /// Requests the lock without queueing. Returns `None` if the session is not open.
     fn send(
         session: &Session,
         key: &'static [u8],
@@ -216,7 +214,6 @@ impl PlannerBid {
         Some(bid)
     }
 
-    /// Takes the answer, once it has come.
     fn take(&self) -> Option<Result<Token>> {
         lock(&self.answer).take()
     }
@@ -230,7 +227,7 @@ impl Drop for PlannerBid {
     }
 }
 
-/// Proposals that were sent together, and their answers.
+/// Proposals that were submitted together, and their responses.
 struct ProposalBatch<O: Proposal> {
     ops: Vec<O>,
     asked_ms: u64,
@@ -240,12 +237,12 @@ struct ProposalBatch<O: Proposal> {
 struct ProposalAnswers<A> {
     all: Vec<Option<Result<A>>>,
     missing: usize,
-    /// Time of the last answer, by the local clock, ms.
+    /// Arrival time of the last response (local monotonic clock).
     ended_ms: u64,
 }
 
 impl<O: Proposal> ProposalBatch<O> {
-    /// Sends all these proposals at once. The last answer raises `wake`.
+    /// Submits all proposals concurrently. The last response raises `wake`.
     fn send(session: &Session, ops: Vec<O>, wake: &Arc<WakeSignal>) -> ProposalBatch<O> {
         let none = ProposalAnswers {
             all: ops.iter().map(|_| None).collect(),
@@ -270,8 +267,8 @@ impl<O: Proposal> ProposalBatch<O> {
         ProposalBatch { ops, asked_ms, answers }
     }
 
-    /// Takes the answers, in the order of the proposals, and the time that the last of them
-    /// took, ms. `None` until all have come.
+    /// Returns the responses in proposal order and the batch latency in ms, or `None` until all
+    /// responses have arrived.
     fn take(&self) -> Option<(Vec<Result<O::Answer>>, u64)> {
         let mut answers = lock(&self.answers);
         if answers.missing > 0 {
@@ -282,8 +279,8 @@ impl<O: Proposal> ProposalBatch<O> {
     }
 }
 
-/// Callback that is called exactly once. If it is dropped without an answer, it receives
-/// [`Status::Closed`].
+/// Guarantees that a callback runs exactly once. If dropped without a response, the callback
+/// receives [`Status::Closed`].
 struct OnceCallback<F: FnOnce(Result<Outcome>)>(Option<F>);
 
 impl<F: FnOnce(Result<Outcome>)> OnceCallback<F> {
@@ -300,8 +297,8 @@ impl<F: FnOnce(Result<Outcome>)> Drop for OnceCallback<F> {
     }
 }
 
-/// Sends an operation to the ledger, for `session` or with number 0 for no session. `done`
-/// receives the answer once, on any thread, possibly before this call returns.
+/// Submits an operation on behalf of `session` (0 for none). `done` is called exactly once, on any
+/// thread, possibly before this function returns.
 pub(super) fn propose<O: Proposal>(
     engine: &Engine,
     session: SessionId,

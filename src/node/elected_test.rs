@@ -1,4 +1,4 @@
-//! Election of a planner that frees locks.
+//! Tests the planner election with a planner that force-releases locks.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -6,7 +6,7 @@ use crate::base::{Config, SeededRng, VirtualClock};
 use crate::node::convert::unexpected;
 use crate::node::{Env, Node};
 
-/// Frees the lock of this name. The answer is the number of grants that it had.
+/// Force-releases the named lock. The response is the number of grants released.
 #[derive(Clone)]
 struct FreeLock(&'static [u8]);
 
@@ -27,7 +27,7 @@ impl Proposal for FreeLock {
     }
 }
 
-/// Plans to free `a` and `b` once, and `c` after them.
+/// Proposes releasing `a` and `b` once, then `c` as a follow-up.
 struct LockFreer {
     began_ns: u64,
     answers: Vec<(&'static [u8], u64)>,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::base::{Key, SessionId, Token};
 use crate::ledger;
 
-/// Reason for which a grant, a session or an office ended against the holder's will.
+/// Why a grant, session or lease was lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LossReason {
@@ -13,31 +13,29 @@ pub enum LossReason {
     Expired,
     /// The session that held the grant was not renewed in time.
     SessionExpired,
-    /// An operator took the lock away.
+    /// An operator force-released the lock.
     Forced,
     /// The node was closed.
     Closed,
     /// The node was poisoned by an earlier failure.
     Poisoned,
-    /// The holder was asked to give the lock back and did not do so in time.
+    /// The holder did not release the lock before a revocation deadline.
     Revoked,
-    /// Another process of the same owner has taken the session over.
+    /// Another process of the same owner took over the session.
     Superseded,
-    /// The renewals were not answered: the cluster's majority or the disk was out of reach for
-    /// too long.
+    /// Renewals received no response: the quorum or the disk was unavailable for too long.
     NodeLost,
-    /// The machine's clocks disagree on how much time has passed, as after a suspend, and by one
-    /// of them the grant has expired.
+    /// The local clocks disagree, as after a suspend, and the grant has expired on one of them.
     Clock,
     /// This process is a forked child: the grant belongs to its parent.
     Forked,
-    /// The machine was restored from a snapshot, cloned or moved: another copy of it may hold
+    /// The machine was restored from a snapshot, cloned or migrated. Another copy of it may hold
     /// the same grant.
     Restored,
 }
 
 impl LossReason {
-    /// The reason as a word for logs and status.
+    /// Returns the name used in logs and status output.
     pub fn as_str(self) -> &'static str {
         match self {
             LossReason::Expired => "expired",
@@ -68,11 +66,11 @@ impl From<ledger::TerminationReason> for LossReason {
     }
 }
 
-/// Event of a node. Each event is delivered once and in order, on the thread that the setting
-/// `delivery` selects, with no lock of the library held.
+/// A node event. Events are delivered once and in order, on the thread selected by the `delivery`
+/// setting, with no library lock held.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A grant will be lost unless it is renewed: less than a third of its ttl is left.
+    /// A grant has less than a third of its TTL left and will be lost unless it is renewed.
     AtRisk {
         /// Session that holds the grant.
         session: SessionId,
@@ -80,7 +78,7 @@ pub enum Event {
         key: Key,
         /// Fencing token of the grant.
         token: Token,
-        /// Remaining time of the grant, by the holder's own clock.
+        /// Remaining time in the holder's view.
         remaining: Duration,
     },
     /// A grant is lost. From now on another session may hold the lock.
@@ -91,10 +89,10 @@ pub enum Event {
         key: Key,
         /// Fencing token of the grant.
         token: Token,
-        /// Reason of the loss.
+        /// Why the grant was lost.
         reason: LossReason,
     },
-    /// The holder of a grant is asked to give it back.
+    /// A session or operator requests that the holder release a grant.
     RevokeRequested {
         /// Session that holds the grant.
         session: SessionId,
@@ -102,31 +100,31 @@ pub enum Event {
         key: Key,
         /// Fencing token of the grant.
         token: Token,
-        /// Name of the session that asks; empty for an operator without a session.
+        /// Name of the requesting session. Empty for an operator without a session.
         by: String,
-        /// Reason given by the session that asks.
+        /// Reason given by the requester.
         why: String,
-        /// Time from the request until the grant is taken away, by the ledger's clock; `None` if
-        /// it is not taken away.
+        /// Time from the request until forced revocation, on the ledger clock. `None` if the
+        /// release is voluntary.
         force_after: Option<Duration>,
     },
-    /// A gate changed.
+    /// A gate changed state.
     Gate {
         /// The gate's name.
         name: String,
-        /// Change of the gate.
+        /// The state change.
         event: crate::gate::GateEvent,
     },
-    /// A move of shards, whose source this node leads, has been taken over or has ended.
+    /// A shard migration was resumed or has ended. Reported on the source group's primary.
     ShardMove {
-        /// Number of the move.
+        /// Migration ID.
         id: u64,
         /// `resumed`, `cleaned_up` or `aborted`.
         event: &'static str,
-        /// Step of a move that goes on, or the reason for which it was undone; with an explanation.
+        /// The current step of a continuing migration, or why it was rolled back, with details.
         note: String,
     },
-    /// The node is poisoned: every call but status and close is refused from now on.
+    /// The node is poisoned: every call except status and close now fails.
     Poisoned {
         /// Cause of the poisoning.
         message: String,

@@ -1,4 +1,4 @@
-//! Event file descriptor (eventfd(2)) whose number is never 0 to 2.
+//! An eventfd(2) that never occupies descriptors 0 to 2.
 
 #![allow(unsafe_code)]
 
@@ -17,7 +17,7 @@ impl EventFd {
             Descriptor::new(File::from(fd)).map(EventFd).map_err(|e| Error::io("eventfd", &e))
         };
         let failed = || Error::io("eventfd", &std::io::Error::last_os_error());
-        // SAFETY: plain system call; the descriptor returned is owned by nobody else.
+        // SAFETY: the call takes no pointers, and nothing else owns the returned descriptor.
         let fd = unsafe {
             let fd = libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK);
             if fd < 0 {
@@ -28,8 +28,8 @@ impl EventFd {
         if fd.as_raw_fd() > 2 {
             return ours(fd);
         }
-        // A host that daemonises closes 0 to 2 and later opens its own files there.
-        // SAFETY: duplicates a live descriptor to a new one >= 3, which nobody else owns.
+        // A host that daemonizes closes descriptors 0 to 2 and later reopens its own files there.
+        // SAFETY: `fd` is open, and nothing else owns the duplicate (>= 3).
         unsafe {
             let moved = libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, 3);
             if moved < 0 { Err(failed()) } else { ours(OwnedFd::from_raw_fd(moved)) }
@@ -40,8 +40,8 @@ impl EventFd {
         self.0.raw()
     }
 
-    /// Makes the descriptor readable. Errors are ignored: the write fails only when the host has
-    /// closed the descriptor, because the counter is far from its limit and `lower` resets it.
+    /// Makes the descriptor readable. Errors are ignored: the counter cannot overflow because
+    /// `lower` resets it, so the write fails only if the host has closed the descriptor.
     pub(super) fn raise(&self) {
         let _ = self.0.get().and_then(|mut fd| fd.write(&1u64.to_ne_bytes()));
     }
@@ -54,7 +54,7 @@ impl EventFd {
     #[cfg(test)]
     pub(super) fn is_readable(fd: RawFd) -> bool {
         let mut poll = libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
-        // SAFETY: one live pollfd, no waiting.
+        // SAFETY: passes one valid `pollfd` and a count of 1.
         unsafe { libc::poll(&mut poll, 1, 0) == 1 }
     }
 }

@@ -1,9 +1,10 @@
-//! The granter's side of an office: gives it to a holder, extends the holder's lease, and
-//! promotes a successor.
+//! Granters: controllers that issue leases to other nodes, extend them and promote successors.
 //!
-//! A controller that sends leases to other nodes is a granter while it holds a lock of its own.
-//! It records each lease in the ledger, on the ledger's clock, before it sends the lease. So a
-//! lease is as durable and as replicated as the ledger.
+//! A controller must not promote a successor while the old holder's lease may still be valid, even
+//! if the controller itself has failed over. It therefore acts only while holding its own lock, and
+//! records each lease in the ledger, on the ledger clock, before sending it. The ledger fences a
+//! deposed granter, and rejects a promotion until the recorded lease has expired or its holder has
+//! confirmed stepping down. Leases are thus as durable and as replicated as the ledger.
 
 use crate::engine::LedgerReader;
 use std::collections::HashMap;
@@ -20,38 +21,38 @@ use crate::base::sync::lock;
 use crate::base::{Error, Key, NodeId, Result, SessionId, Status, Token};
 use crate::ledger::{self, ComponentOutcome, GranterLock, Outcome, PromiseOp, PromiseOutcome};
 
-/// Lease to be sent to the holder of an office, which gives it to [`super::Gate::heartbeat`].
+/// A lease grant to send to the holder, which passes it to [`super::Gate::heartbeat`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OfficeLease {
-    /// The office's epoch.
+    /// The lease's epoch.
     pub epoch: u64,
-    /// Time for which the holder may act, counted from when it made the nonce.
+    /// How long the holder may act, measured from when it issued the nonce.
     pub ttl: Duration,
     /// The holder's nonce.
     pub nonce: Option<u64>,
-    /// Name of the holder, to which the lease is to be sent.
+    /// Name of the holder to send this grant to.
     pub holder: String,
-    /// Time from now for which the office cannot be given to another holder: the ttl and a
-    /// margin for the clocks.
+    /// Time from now during which the lease cannot be reassigned: the TTL plus a clock drift
+    /// margin.
     pub promised: Duration,
 }
 
-/// Office, as recorded in the granter's ledger.
+/// An issued lease, as recorded in the ledger.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Promise {
-    /// Name of the office.
+    /// Name of the lease.
     #[serde(serialize_with = "text")]
     pub office: Key,
-    /// The office's epoch.
+    /// The lease's epoch.
     pub epoch: u64,
     /// Name of the holder.
     pub holder: String,
-    /// Longest time for which the holder may still act.
+    /// Upper bound on how long the holder may still act.
     #[serde(rename = "remaining_ms", serialize_with = "ms")]
     pub remaining: Duration,
     /// Set once the holder has confirmed that it stepped down.
     pub settled: bool,
-    /// Term of the granter that gave the office: the token of the granter's lock.
+    /// Term (lock token) of the granter that issued the lease.
     pub term: Token,
 }
 
@@ -63,21 +64,20 @@ fn ms<S: serde::Serializer>(time: &Duration, s: S) -> std::result::Result<S::Ok,
     s.serialize_u64(time.as_millis() as u64)
 }
 
-/// Controller that gives offices to other nodes and extends their leases. It is a granter as
-/// long as it holds its lock. After that every call fails with [`Status::Fenced`], and the
-/// leases that it recorded bind its successor. Clones are the same granter; any thread may use
-/// it.
+/// A controller that issues and extends leases for other nodes while it holds the granter lock.
+/// Once it loses the lock, its updates fail with [`Status::Fenced`], and its successor is bound by
+/// the leases that it recorded. Thread-safe; clones share the granter.
 #[derive(Clone)]
 pub struct Granter {
     session: Session,
     by: GranterLock,
-    /// Epoch and holder of each office, as the ledger last reported them. Nobody else changes
-    /// them while this granter holds its lock.
+    /// Cached epoch and holder of each lease. Only this granter can change them while it holds its
+    /// lock.
     known: Arc<Mutex<HashMap<Key, (u64, String)>>>,
 }
 
 impl Granter {
-    /// Waits for the lock that makes this node the granter.
+    /// Acquires the granter lock.
     pub(super) fn open(
         session: Session,
         key: &[u8],
@@ -96,18 +96,17 @@ impl Granter {
         })
     }
 
-    /// As [`super::Node::poison`], for the node that this granter belongs to.
+    /// Poisons the granter's node. See [`super::Node::poison`].
     pub fn poison_node(&self, why: &str) {
         self.session.poison_node(why);
     }
 
-    /// The granter's term: the token of its lock. Of two granters the later one has the higher
-    /// term.
+    /// Returns the granter's term, which is its lock token. A later granter has a higher term.
     pub fn term(&self) -> Token {
         self.by.term
     }
 
-    /// Returns whether the granter still holds its lock, in its own view.
+    /// Returns whether the granter still holds its lock, in the holder's view.
     pub fn in_office(&self) -> bool {
         self.session.is_held(self.by.key.as_bytes(), self.by.term)
     }
@@ -129,7 +128,7 @@ impl Granter {
     }
 
     fn known(&self) -> MutexGuard<'_, HashMap<Key, (u64, String)>> {
-        // A lock that a panic has poisoned is safe to use: the map is consistent at every step.
+        // Mutex poisoning is harmless: no update leaves the map inconsistent.
         lock(&self.known)
     }
 
@@ -139,18 +138,19 @@ impl Granter {
         Error::new(Status::Fenced, text).with_token(current.0)
     }
 
-    /// Gives `office` to `holder` under a new epoch, and returns that epoch: `epoch`, or the last
-    /// one plus 1 for `None`. The holder learns of its office by the first lease, which
-    /// [`Granter::heartbeat`] makes, and may not act before that.
+    /// Assigns the lease `office` to `holder` and returns the new epoch: `epoch` if given,
+    /// otherwise the previous epoch plus 1. The holder may not act until it receives its first
+    /// lease grant from [`Granter::heartbeat`].
     ///
     /// # Errors
-    /// [`Status::TooEarly`] while the former holder may still act. [`Error::retry_after_ms`]
-    /// then has the time to wait, by the ledger's clock and with a margin for the clocks, and
-    /// the token is the former epoch. [`Status::Fenced`] when this granter has lost its lock.
-    /// [`Status::InvalidArgument`] when `office` is not a valid lock name, `holder` is not a
-    /// valid node id, or `epoch` is not above the last one, which is then the error's token.
-    /// [`Status::Limit`] when the ledger has no room for another office. The errors common to all
-    /// calls.
+    /// - [`Status::TooEarly`] while the previous holder may still act. [`Error::retry_after_ms`]
+    ///   gives the time to wait on the ledger clock, including the drift margin. The error's token
+    ///   is the previous epoch.
+    /// - [`Status::Fenced`] if this granter has lost its lock.
+    /// - [`Status::InvalidArgument`] if `office` is not a valid lock name, `holder` is not a valid
+    ///   node ID, or `epoch` does not exceed the previous epoch (which is then the error's token).
+    /// - [`Status::Limit`] if the ledger cannot store another lease.
+    /// - The common errors.
     pub fn promote(&self, office: &[u8], holder: &str, epoch: Option<u64>) -> Result<u64> {
         NodeId::from_argument("holder", holder)?;
         if epoch == Some(0) {
@@ -183,17 +183,17 @@ impl Granter {
         }
     }
 
-    /// Lets the office's holder act for another `ttl`, and returns the lease to send to it.
+    /// Extends the lease by `ttl` from now, and returns the grant to send to the holder.
     ///
-    /// `nonce` is one that the holder has made ([`super::Gate::next_nonce`], or the answer to
-    /// the last heartbeat). The lease counts from when the nonce was made, so a late message
-    /// grants no more than was promised here. Without a nonce the lease counts from its receipt,
-    /// however late that is: see the setting `granter_trust_receipt`.
+    /// `nonce` comes from the holder: from [`super::Gate::next_nonce`] or its last heartbeat reply.
+    /// The lease starts when the nonce was issued, so a delayed message cannot outlast the recorded
+    /// lease. Without a nonce the lease starts on receipt, however late that is. See the
+    /// `granter_trust_receipt` setting.
     ///
     /// # Errors
-    /// [`Status::Fenced`] when this granter has lost its lock; [`Status::NotHolder`] when the
-    /// office was given to nobody, or its holder has stepped down; [`Status::InvalidArgument`]
-    /// for the ttl or a missing nonce; and the errors common to all calls.
+    /// [`Status::Fenced`] if this granter has lost its lock; [`Status::NotHolder`] if the lease is
+    /// unassigned or its holder has stepped down; [`Status::InvalidArgument`] for an invalid TTL or
+    /// a missing nonce; the common errors.
     pub fn heartbeat(
         &self,
         office: &[u8],
@@ -236,12 +236,12 @@ impl Granter {
         }
     }
 
-    /// Records that the holder no longer acts in this epoch, because its gate was drained. The
-    /// office can then be given to another node at once.
+    /// Records that the holder has drained its gate and stepped down from `epoch`. The lease can
+    /// then be reassigned immediately.
     ///
     /// # Errors
-    /// [`Status::Fenced`] when this granter has lost its lock; [`Status::NotHolder`], with the
-    /// office's epoch, for another epoch.
+    /// [`Status::Fenced`] if this granter has lost its lock; [`Status::NotHolder`], with the
+    /// current epoch, if `epoch` is not current.
     pub fn acknowledge(&self, office: &[u8], epoch: u64) -> Result<()> {
         match self.ask(PromiseOp::Settle {
             by: self.by.clone(),
@@ -258,25 +258,25 @@ impl Granter {
         }
     }
 
-    /// Returns the record of an office; `None` if it was never given.
+    /// Returns the ledger's record of a lease, or `None` if it was never issued.
     ///
     /// # Errors
-    /// The errors common to all calls.
+    /// The common errors; see [`super::Node`].
     pub fn promise(&self, office: &[u8]) -> Result<Option<Promise>> {
         let key = Key::new(office)?;
         Ok(promises(&self.session.context, office, 1)?.into_iter().find(|p| p.office == key))
     }
 
-    /// Releases the granter's lock: another granter may take it at once. The recorded leases stay
-    /// valid.
+    /// Releases the granter lock, so that another granter can acquire it immediately. Recorded
+    /// leases remain valid.
     ///
     /// # Errors
-    /// [`Status::NotHolder`] when the lock was lost before, and the errors common to all calls.
+    /// [`Status::NotHolder`] if the lock was already lost, and the common errors.
     pub fn resign(&self) -> Result<()> {
         self.session.release(self.by.key.as_bytes(), self.by.term)
     }
 
-    /// As [`Granter::resign`], without waiting and without an answer: for destructors.
+    /// Like [`Granter::resign`], but does not block or report errors. For use in destructors.
     pub fn resign_later(&self) {
         self.session.release_later(self.by.key.as_bytes(), self.by.term);
     }
@@ -286,7 +286,7 @@ fn misfit(promised: PromiseOutcome) -> Error {
     unexpected(Outcome::Component(ComponentOutcome::Offices(promised)))
 }
 
-/// Lists the offices whose names begin with `prefix`, sorted by name, at most `limit`.
+/// Lists up to `limit` issued leases whose names start with `prefix`, sorted by name.
 pub(super) fn promises(context: &NodeContext, prefix: &[u8], limit: usize) -> Result<Vec<Promise>> {
     context.check()?;
     let found = context.engine.promises(prefix, limit)?;

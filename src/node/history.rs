@@ -1,4 +1,4 @@
-//! The latest events of a node, in words, and counts of the locks that it has lost. For operators.
+//! A node's recent events in human-readable form, and its lost-lock counters, for operators.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
@@ -9,47 +9,46 @@ use super::event::{Event, LossReason};
 use crate::base::sync::lock;
 use crate::gate::{DenialReason, GateEvent};
 
-/// Number of events that are remembered.
 const EVENTS_MAX: usize = 50;
-/// Time in which losses of locks for the same reason count as one event, ms.
+/// Lock losses with the same reason are merged into one event if they are less than this far apart.
 const LOSSES_MS: u64 = 1_000;
 
-/// Origin of an event, by which the events of several members are joined.
+/// The scope of an event, used to merge the histories of several members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EventScope {
-    /// The event is the node's own.
+    /// The event is local to this node.
     Node,
-    /// The event is one of the cluster: every member remembers it, in the same words.
+    /// The event is cluster-wide. Every member records it with identical text.
     Cluster,
-    /// The ledger remembers the event too, see [`super::LedgerEvent`].
+    /// The event is also recorded in the ledger; see [`super::LedgerEvent`].
     Ledger,
 }
 
-/// Event of a node, in words.
+/// A human-readable node event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RecentEvent {
-    /// Time of the event, UTC ms.
+    /// Time of the event, in Unix ms.
     pub at_ms: u64,
-    /// `ok`, `busy` (something is under way), `warn`, `bad`, or `off` (neither good nor bad).
+    /// Severity: `ok`, `busy` (in progress), `warn` (warning), `bad` (critical) or `off` (neutral).
     pub level: &'static str,
-    /// Sentence without the node's name.
+    /// Description, without the node's name.
     pub text: String,
-    /// Origin of the event.
+    /// Scope of the event.
     pub scope: EventScope,
 }
 
 #[derive(Default)]
 struct EventHistoryState {
     latest: VecDeque<RecentEvent>,
-    /// Numbers of lost locks by reason.
+    /// Count of lost locks by reason.
     lost: BTreeMap<&'static str, u64>,
     last_loss: Option<(LossReason, u64)>,
 }
 
 impl EventHistoryState {
     fn put(&mut self, event: RecentEvent) {
-        // An event that comes again and again must not push out the others.
+        // Deduplicate, so that a recurring event does not evict the others.
         self.latest.retain(|before| before.text != event.text);
         if self.latest.len() == EVENTS_MAX {
             self.latest.pop_front();
@@ -58,7 +57,6 @@ impl EventHistoryState {
     }
 }
 
-/// The latest events of a node.
 #[derive(Default)]
 pub(super) struct EventHistory(Mutex<EventHistoryState>);
 
@@ -77,24 +75,24 @@ impl EventHistory {
         state.put(RecentEvent { at_ms: now_ms, level, text, scope: scope_of(event) });
     }
 
-    /// Adds a change of the cluster's leader or members.
+    /// Records a leader or membership change.
     pub(super) fn note_change(&self, change: &str, now_ms: u64) {
         let (text, scope) = (change.to_owned(), EventScope::Cluster);
         lock(&self.0).put(RecentEvent { at_ms: now_ms, level: "busy", text, scope });
     }
 
-    /// Returns the latest events, the newest last.
+    /// Returns the recent events, oldest first.
     pub(super) fn latest(&self) -> Vec<RecentEvent> {
         lock(&self.0).latest.iter().cloned().collect()
     }
 
-    /// Returns the numbers of lost locks by reason.
+    /// Returns the count of lost locks by reason.
     pub(super) fn lost(&self) -> BTreeMap<&'static str, u64> {
         lock(&self.0).lost.clone()
     }
 }
 
-/// Returns the origin of an event. A loss that the ledger has decided is in its history.
+/// Returns an event's scope. Losses decided by the ledger also appear in the ledger's history.
 fn scope_of(event: &Event) -> EventScope {
     match event {
         Event::Lost {
@@ -110,7 +108,7 @@ fn scope_of(event: &Event) -> EventScope {
     }
 }
 
-/// Describes an event; `None` for those that operators need not see.
+/// Returns an event's severity and text, or `None` if it is of no interest to operators.
 fn describe(event: &Event) -> Option<(&'static str, String)> {
     Some(match event {
         Event::Lost { reason: LossReason::Closed, .. } | Event::AtRisk { .. } => return None,

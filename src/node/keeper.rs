@@ -1,8 +1,7 @@
-//! The keeper thread of a node: renews sessions, updates gates, and lets the ledger expire what
-//! is due.
+//! The keeper thread: renews sessions, refreshes gates and drives expiry in the ledger.
 //!
-//! The thread never waits for an answer. It submits renewals, and their answers arrive on other
-//! threads, so a stalled disk does not keep it from closing a gate.
+//! The keeper never waits for a response. It submits renewals whose responses arrive on other
+//! threads, so a stalled disk cannot prevent it from closing a gate.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,10 +19,10 @@ use crate::base::timekeeping::Timekeeping;
 use crate::base::{Moment, work};
 use crate::gate::DenialReason;
 
-/// Longest sleep of the keeper, ns. A missed wake-up delays a round by no more than this.
+/// Maximum sleep between rounds. This also bounds the delay caused by a missed wakeup.
 const LONGEST_NS: u64 = 500_000_000;
 
-/// Interval at which the keeper checks whether the last writes of a closed gate have ended, ns.
+/// Poll interval while a closed gate still has in-flight writes.
 const WRITES_NS: u64 = 5_000_000;
 
 /// The sweep interval grows by 1 ms for every this many sessions, up to [`LONGEST_NS`].
@@ -45,7 +44,7 @@ pub(super) struct SessionTimers {
 pub(super) fn step(core: &Arc<NodeCore>, now: Moment) -> u64 {
     let mut next = LONGEST_NS;
     check_clocks(core);
-    // Gates first: a lease that has ended closes its gate, however slow the rest is.
+    // Handle gates first, so that slow work below cannot delay closing an expired gate.
     for gate in core.gates.iter() {
         next = next.min(gate.keep());
     }
@@ -74,7 +73,7 @@ pub(super) fn step(core: &Arc<NodeCore>, now: Moment) -> u64 {
     next
 }
 
-/// Visits the sessions that need attention. Returns the time until the next one does, ns.
+/// Visits the sessions that are due. Returns the time until the next one is due, in ns.
 fn keep_sessions(core: &NodeCore, now: Moment) -> u64 {
     let now_ns = now.boottime_ns;
     let mut serials = std::mem::take(&mut *lock(&core.context.urgent_sessions));
@@ -92,7 +91,7 @@ fn keep_sessions(core: &NodeCore, now: Moment) -> u64 {
         }
         serials.into_iter().filter_map(|serial| core.session_by_serial(serial)).collect()
     };
-    // Unlocked, because a visit can deliver events to the host.
+    // Unlock, because a visit can deliver events to the host.
     drop(timers);
     let visit = |session: &Arc<SessionState>| {
         work::count();
@@ -146,13 +145,13 @@ fn check_clocks(core: &NodeCore) {
     }
 }
 
-/// Body of the keeper thread. It holds the node only while it works, so that dropping the last
-/// handle ends the thread.
+/// Body of the keeper thread. It holds a strong reference only during a round, so dropping the last
+/// handle stops the thread.
 pub(super) fn run(core: &Weak<NodeCore>, wake: &WakeSignal) {
     loop {
         let next = {
             let Some(core) = core.upgrade() else { return };
-            // Dropped before `core`: the last reference closes the engine, which syncs.
+            // Must drop before `core`: the last reference closes the engine, which calls fsync.
             let _timekeeping = Timekeeping::enter();
             step(&core, core.context.now())
         };

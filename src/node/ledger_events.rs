@@ -1,4 +1,4 @@
-//! Events of the cluster that its ledger remembers, with their times by the wall clock.
+//! Reads the ledger's event history and converts its timestamps to wall clock time.
 
 use serde::Serialize;
 
@@ -12,60 +12,59 @@ use crate::ledger::{
     ComponentQuery, ComponentResult, HistoryEntry, HistoryKind, HistoryPage, Query, QueryResult,
 };
 
-/// Growth of the difference between the clocks from which on the ledger's clock counts as having
-/// stood still, ms. Smaller ones come from the age of the ledger's last entry.
+/// If the offset between the wall clock and the ledger clock grows by this much, the ledger clock
+/// is assumed to have paused. Smaller increases reflect the age of the last log entry.
 const STOOD_STILL_MS: u64 = 10_000;
 
-/// Event of the cluster that its ledger has decided and remembers.
+/// A cluster event recorded in the ledger.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct LedgerEvent {
-    /// Number of the event. Each has a larger one than all before it.
+    /// Strictly increasing sequence number.
     pub number: u64,
-    /// Time of the event, UTC ms. The ledger counts time by a clock of its own, which stands still
-    /// while no majority works: an event before such a time seems to be later than it was.
+    /// Time of the event, in Unix ms. The ledger clock pauses while there is no quorum, so an event
+    /// that preceded an outage appears later than it was.
     pub at_ms: u64,
     /// `lock_lost`, `run_failed`, `switchover_ordered`, `handed_over` or `switchover_failed`.
     pub kind: &'static str,
     /// Name of the lock or of the schedule.
     pub name: String,
-    /// Name of the session that held the lock, or that had the run.
+    /// Name of the session that held the lock or executed the run.
     pub holder: String,
     /// Fencing token of the grant or of the run; 0 for none.
     pub token: u64,
-    /// Reason: one of [`LossReason`] for a lost lock, the name of the operator for an order,
-    /// otherwise a text.
+    /// A [`LossReason`] name for a lost lock, the operator's name for a command, and otherwise free
+    /// text.
     pub reason: String,
     /// Number of further locks that the holder lost at the same time for the same reason.
     pub more: u64,
-    /// Name of the node that has the office or is to have it; empty for any candidate, and for
-    /// other events.
-    pub successor: String,
-    /// Time for which writes were refused until the successor had the office, us; 0 for other
+    /// Name of the new or intended lease holder. Empty if any candidate may succeed, and for other
     /// events.
+    pub successor: String,
+    /// Write downtime of a switchover, in microseconds. 0 for other events.
     pub refused_us: u64,
 }
 
-/// Events after a given number.
+/// Result of [`Node::ledger_events`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LedgerEvents {
-    /// Number of the last event, shown or not.
+    /// Sequence number of the latest event, even if it is not included in `events`.
     pub last: u64,
     /// The events, oldest first.
     pub events: Vec<LedgerEvent>,
 }
 
 impl Node {
-    /// Returns the events that the ledger remembers, of those after the number `after`; 0 stands
-    /// for all. These are the latest 1 000. A client gets those whose names it may read.
+    /// Returns the events with a sequence number above `after` (0 for all). The ledger retains the
+    /// latest 1,000. A client sees only events whose names it has permission to read.
     ///
     /// # Errors
-    /// The errors common to all calls; [`Status::Misuse`] over a lock service.
+    /// The common errors; [`Status::Misuse`] on a lock service.
     pub fn ledger_events(&self, after: u64) -> Result<LedgerEvents> {
         self.0.context.check()?;
         self.read_events(&self.0.context.engine, after)
     }
 
-    /// As [`Node::ledger_events`], from this copy of the ledger.
+    /// Like [`Node::ledger_events`], but reads from `ledger`.
     pub(super) fn read_events(
         &self,
         ledger: &impl LedgerReader,
@@ -80,8 +79,8 @@ impl Node {
         Ok(LedgerEvents { last: page.last, events })
     }
 
-    /// Returns the wall time minus the ledger's clock, ms. The reading of the ledger's clock is as
-    /// old as the ledger's last entry, so the smallest difference is the best one.
+    /// Estimates wall clock time minus ledger time. A ledger timestamp is as old as the last log
+    /// entry, so the smallest offset observed is the most accurate.
     fn wall_ahead_ms(&self, page: &HistoryPage) -> u64 {
         let now_ms = self.clock().realtime_ns() / NS_PER_MS;
         let seen_ms = now_ms.saturating_sub(page.clock_ms);

@@ -1,5 +1,4 @@
-//! Reads the settings of cluster members and clients, and refuses those that contradict each
-//! other.
+//! Parses and validates the settings of cluster members and clients.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -38,7 +37,7 @@ pub(super) fn split<'a>(setting: &str, address: &'a str) -> Result<(&'a str, u16
     Ok((bare, port))
 }
 
-/// Checks an address that other nodes connect to. Returns its host.
+/// Validates an address that other nodes connect to, and returns its host.
 pub(super) fn dialled<'a>(setting: &str, address: &'a str) -> Result<&'a str> {
     let (host, port) = split(setting, address)?;
     if port == 0 {
@@ -61,7 +60,7 @@ fn list(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|part| !part.is_empty())
 }
 
-/// Reads the names and addresses of the members that found the cluster.
+/// Parses the names and addresses of the initial members.
 fn founders(config: &Config, node: &NodeId) -> Result<Vec<(String, String)>> {
     let mut found: Vec<(String, String)> = Vec::new();
     for peer in list(config.get("peers")?) {
@@ -176,8 +175,7 @@ fn security(config: &Config, party: &Party, clock: &Arc<dyn Clock>) -> Result<Tr
     Ok(TransportSecurity::Tls(Arc::new(tls)))
 }
 
-/// Reads the secret that keeps other users of the machine out where connections are not
-/// encrypted.
+/// Reads the shared secret that keeps other local users out when connections are unencrypted.
 fn secret(config: &Config) -> Result<Option<Arc<Secret>>> {
     let file = config.get("secret_file")?;
     if file.is_empty() {
@@ -186,7 +184,7 @@ fn secret(config: &Config) -> Result<Option<Arc<Secret>>> {
     Secret::read(Path::new(file)).map(|secret| Some(Arc::new(secret)))
 }
 
-/// Reads the rights that clients have while the cluster has none of its own.
+/// Reads the fallback client ACL, which applies while the cluster has none stored.
 fn rights(config: &Config) -> Result<Arc<RightsTable>> {
     let file = config.get("rights")?;
     if file.is_empty() {
@@ -202,8 +200,8 @@ fn rights(config: &Config) -> Result<Arc<RightsTable>> {
     Ok(Arc::new(table))
 }
 
-/// Reads the addresses for clients, if they have their own: the one to listen at, and the one to
-/// advertise.
+/// Returns the listen and advertise addresses of the separate client listener, or empty strings if
+/// there is none.
 fn client_door(config: &Config, security: &TransportSecurity) -> Result<(String, String)> {
     let (listen, advertise) = (config.get("listen_clients")?, config.get("advertise_clients")?);
     if listen.is_empty() {
@@ -227,8 +225,8 @@ fn client_door(config: &Config, security: &TransportSecurity) -> Result<(String,
     Ok((listen.to_owned(), advertise.to_owned()))
 }
 
-/// Refuses addresses outside of this machine. Unencrypted connections leave the machine only
-/// with the weaker mode `insecure = true`.
+/// Rejects non-loopback addresses. Plaintext connections may leave the machine only with the unsafe
+/// option `insecure = true`.
 fn check_plain<'a>(setting: &str, addresses: impl IntoIterator<Item = &'a str>) -> Result<()> {
     for address in addresses {
         let (host, _) = split(setting, address)?;
@@ -242,7 +240,6 @@ fn check_plain<'a>(setting: &str, addresses: impl IntoIterator<Item = &'a str>) 
     Ok(())
 }
 
-/// Reads the options of a cluster member.
 pub(super) fn options(
     config: &Config,
     named: Option<&NodeId>,
@@ -349,7 +346,6 @@ pub(super) fn options(
     Ok((options, timing))
 }
 
-/// Reads the options of a cluster client.
 pub(super) fn client(
     config: &Config,
     name: &NodeId,

@@ -1,7 +1,9 @@
-//! The library's Rust interface: nodes, sessions, locks, gates, elections and orchestrators.
+//! The public Rust API: nodes, sessions, locks, gates, elections and orchestrators.
 //!
-//! [`Node::open`] opens a ledger and starts the thread that renews sessions and updates gates. A
-//! [`Session`] holds locks. A [`Gate`] answers "do I still hold office?".
+//! [`Node::open`] opens a ledger (the state machine that stores sessions and locks) and starts the
+//! keeper thread, which renews sessions and refreshes gates. A [`Session`] holds locks. A [`Gate`]
+//! admits writes only while this process holds a valid lease. The *host* is the application that
+//! embeds the library.
 
 mod assemble;
 #[cfg(feature = "cluster")]
@@ -59,7 +61,7 @@ mod table_feed;
 mod wake;
 mod watch;
 
-/// Lock types of `queue`. The model checker's test compiles `queue` with others.
+/// Synchronization primitives for `queue`. `queue_model_test` substitutes those of loom.
 mod sync {
     pub(super) use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 }
@@ -140,32 +142,32 @@ use crate::gate::GateStatus;
 use crate::ledger::KeyPattern;
 use crate::plug::LockService;
 
-/// Clocks, randomness and threading of a node. Simulations and virtual time replace them.
+/// A node's clock, random number generator and threading mode. Simulations substitute their own.
 pub struct Env {
-    /// The clocks.
+    /// Time source.
     pub clock: Arc<dyn Clock>,
-    /// Randomness for nonces and names.
+    /// Random number generator for nonces and generated names.
     pub rng: Box<dyn Rng>,
-    /// Starts no keeper thread: the caller runs the node's periodic work with [`Node::step`].
+    /// If set, no keeper thread is started and the caller drives the node with [`Node::step`].
     pub manual: bool,
 }
 
 impl Env {
-    /// The operating system's clocks and randomness.
+    /// Returns an environment that uses the system clocks and random number generator.
     ///
     /// # Errors
-    /// [`Status::Io`] when the system gives no randomness.
+    /// [`Status::Io`] if the system's random number generator is unavailable.
     pub fn system() -> Result<Env> {
         Ok(Env { clock: Arc::new(SystemClock), rng: Box::new(SystemRng::new()?), manual: false })
     }
 }
 
-/// A running node. Clones are the same node; any thread may use it. Dropping the last clone
-/// closes the node as [`Node::close`] does, but waits for at most a second.
+/// A thread-safe handle to a running node. Clones share the node. Dropping the last clone calls
+/// [`Node::close`] with a timeout of one second.
 ///
-/// Errors common to all calls, here and on everything that a node opens: [`Status::Closed`],
-/// [`Status::Poisoned`] and [`Status::Forked`] when the node has ended for this process, and
-/// [`Status::Unavailable`] when the ledger cannot answer in time.
+/// The following common errors apply to all calls on a node and on the objects that it opens:
+/// [`Status::Closed`], [`Status::Poisoned`] or [`Status::Forked`] if this process can no longer use
+/// the node, and [`Status::Unavailable`] if the ledger does not respond in time.
 #[derive(Clone)]
 pub struct Node(Arc<OpenNode>);
 
@@ -175,20 +177,19 @@ struct OpenNode {
     session: Session,
     keeper: Mutex<Option<JoinHandle<()>>>,
     unanswered_claims: once::UnansweredClaims,
-    /// Held during [`Node::drain`].
+    /// Serializes calls of [`Node::drain`].
     drains: Mutex<()>,
-    /// Dropped once the node is closed.
+    /// Set by [`Node::attach`] and dropped when the node closes.
     companion: Mutex<Option<Box<dyn Any + Send>>>,
     #[cfg(feature = "cluster")]
     operations: OperationsState,
 }
 
-/// A node that this handle does not keep open.
+/// A handle that does not keep the node open.
 #[derive(Clone)]
 pub(crate) struct WeakNode(Weak<OpenNode>);
 
 impl WeakNode {
-    /// Returns the node, unless its last handle was dropped.
     pub(crate) fn upgrade(&self) -> Option<Node> {
         self.0.upgrade().map(Node)
     }
@@ -200,11 +201,10 @@ impl std::fmt::Debug for Node {
     }
 }
 
-/// Longest wait, when the last handle is dropped without a close, until the end of the sessions
-/// is recorded.
+/// Close timeout when the last handle is dropped without an explicit [`Node::close`].
 const DROP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Longest wait for an orchestrator's handlers when a node is closed, whatever its timeout. A
-/// handler that is stuck must not keep the node open.
+/// Upper bound on the wait for orchestrator handlers during close, regardless of the caller's
+/// timeout. A stuck handler must not keep the node open.
 const ORCHESTRATORS_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl OpenNode {
@@ -212,10 +212,11 @@ impl OpenNode {
         let (context, core) = (&self.context, &self.core);
         let deadline = wake::Deadline::after(timeout);
         context.draining.store(true, SeqCst);
-        // First, so that runs still have their locks and gates while they end and are recorded.
+        // Close subsystems first: runs need their locks and gates to finish and record a result.
         context.subsystems.close_all(&context.id, (timeout / 2).min(ORCHESTRATORS_TIMEOUT));
         core.gates.close_all();
-        // With its session an office is free, and a successor may write.
+        // Closing a session frees its leases for a successor, so in-flight writes must finish
+        // first. If they do not finish in time, the sessions are left to expire.
         let finished = context.check().is_err() || last_writes_end(core, &deadline);
         #[cfg(feature = "cluster")]
         if let Some(peers) = core.peers.get() {
@@ -255,12 +256,12 @@ impl OpenNode {
 impl Drop for OpenNode {
     fn drop(&mut self) {
         if self.context.forked() {
-            // A forked child has none of the node's threads and no right to the parent's locks.
+            // A forked child has none of the node's threads and must not free the parent's locks.
             return;
         }
         if in_callback() {
-            // This thread must not block, because others may be waiting for it. The locks expire
-            // by themselves.
+            // Other threads may be waiting for this callback, so it must not block. The locks are
+            // left to expire.
             self.core.gates.close_all();
             self.context.begin_close();
             self.context.wake.stop();
@@ -271,36 +272,36 @@ impl Drop for OpenNode {
 }
 
 impl Node {
-    /// Opens a node of the kind that the settings ask for: a client of a cluster (`connect`), a
-    /// member of a cluster (`listen` with `peers` or `seeds`), a node over etcd (`etcd`), a node
-    /// with a ledger on disk (`data_dir` alone), or else one in memory.
+    /// Opens a node. The settings select its kind: a cluster client (`connect`), a cluster member
+    /// (`listen` with `peers` or `seeds`), an etcd-backed node (`etcd`), a standalone durable node
+    /// (`data_dir` alone), or otherwise an in-memory node.
     ///
-    /// A member is open once it runs and listens. It does not wait for the other members;
-    /// [`Node::wait_ready`] does. While no majority can be reached, calls wait for at most
-    /// `request_timeout_ms` and then fail with [`Status::Unavailable`].
+    /// For a member, this returns as soon as it is listening. Use [`Node::wait_ready`] to wait for
+    /// a quorum. Without a quorum, calls fail with [`Status::Unavailable`] after at most
+    /// `request_timeout_ms`.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for settings that contradict each other, the `Data...` statuses
-    /// for a directory that is refused (the message names the file), [`Status::Io`].
+    /// [`Status::InvalidArgument`] for conflicting settings; one of the `Data...` statuses if the
+    /// data directory is rejected (the message names the file); [`Status::Io`].
     pub fn open(config: &Config) -> Result<Node> {
         Node::open_with(config, Env::system()?)
     }
 
-    /// As [`Node::open`], with the clocks, randomness and threading of `env`.
+    /// Like [`Node::open`], but uses the clock, randomness and threading mode of `env`.
     ///
     /// # Errors
-    /// As [`Node::open`].
+    /// See [`Node::open`].
     pub fn open_with(config: &Config, env: Env) -> Result<Node> {
         Node::open_in(config, env, None)
     }
 
-    /// Opens a node over a lock service that the host provides. The node's id is the service's
-    /// name for it. `docs/plug-ins.md` explains the capabilities of a service. The service is
-    /// dropped once the node is closed and the last call of the service has returned.
+    /// Opens a node backed by a host-provided lock service, which also supplies the node ID. See
+    /// `docs/plug-ins.md` for service capabilities. The service is dropped after the node has
+    /// closed and the last call into the service has returned.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for a `data_dir` or `listen`, for a `node_id` other than the
-    /// service's, and for capabilities that contradict each other; errors of the service.
+    /// [`Status::InvalidArgument`] if `data_dir` or `listen` is set, `node_id` differs from the
+    /// service's, or the capabilities are inconsistent; any error returned by the service.
     pub fn open_with_service(config: &Config, service: Arc<dyn LockService>) -> Result<Node> {
         Node::open_in(config, Env::system()?, Some(service))
     }
@@ -325,7 +326,7 @@ impl Node {
         process::with_enough_stack(|| Node::open_by(config, env, make))?
     }
 
-    /// Opens a node over an engine that a simulation has made.
+    /// Opens a node on a test-supplied engine.
     #[cfg(test)]
     pub(crate) fn open_over(
         config: &Config,
@@ -400,8 +401,8 @@ impl Node {
         Ok(Node(Arc::new(node)))
     }
 
-    /// Keeps a part that serves this node, and drops it once the node is closed. The part has a
-    /// [`WeakNode`], so that it does not keep the node open.
+    /// Keeps `companion` alive until the node closes. It must refer to the node through a
+    /// [`WeakNode`] to avoid a reference cycle.
     pub(crate) fn attach(&self, companion: Box<dyn Any + Send>) {
         *lock(&self.0.companion) = Some(companion);
     }
@@ -410,61 +411,61 @@ impl Node {
         WeakNode(Arc::downgrade(&self.0))
     }
 
-    /// Settings that the node was opened with.
     pub(crate) fn settings(&self) -> &Config {
         &self.0.context.config
     }
 
-    /// This node's name.
+    /// Returns the node ID.
     pub fn id(&self) -> &NodeId {
         &self.0.context.id
     }
 
-    /// The node's own session, under which it holds its locks.
+    /// Returns the node's default session, which holds its locks.
     pub fn session(&self) -> Session {
         self.0.session.clone()
     }
 
-    /// Waits for at most `timeout` until the node can be used. A member or client of a cluster
-    /// can be used once a majority is reachable and the node's session is open; any other node
-    /// from the start.
+    /// Waits up to `timeout` for the node to become ready. A cluster member or client is ready once
+    /// a quorum is reachable and its session is open. Other nodes are ready immediately.
     ///
     /// # Errors
-    /// [`Status::Timeout`], with the members that cannot be reached; [`Status::Forbidden`] for a
-    /// client without rights and [`Status::Limit`] for one whose share of sessions is used up, see
-    /// [`Node::set_rights`]; [`Status::WouldDeadlock`] inside a callback; [`Status::Poisoned`] when
-    /// the cluster has refused this node, with the reason.
+    /// - [`Status::Timeout`]: the message lists the unreachable members.
+    /// - [`Status::Forbidden`] if a client lacks permission, or [`Status::Limit`] if it has
+    ///   exhausted its session quota. See [`Node::set_rights`].
+    /// - [`Status::WouldDeadlock`] inside a callback.
+    /// - [`Status::Poisoned`] if the cluster rejected this node. The message gives the reason.
     pub fn wait_ready(&self, timeout: Duration) -> Result<()> {
         self.0.session.wait_ready(timeout)
     }
 
-    /// Opens a further session: another identity in this process, which the node renews like its
-    /// own.
+    /// Opens an additional session, which acts as a separate lock owner in this process. The node
+    /// renews it automatically.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for the name, which has the form of a node id, or the ttl. A
-    /// client with a certificate can only open sessions of the name in it. [`Status::Limit`].
+    /// [`Status::InvalidArgument`] if `name` is not a valid node ID or `ttl` is out of range;
+    /// [`Status::Limit`]. A client with a certificate can only open sessions under the
+    /// certificate's name.
     pub fn open_session(&self, name: &str, ttl: Duration) -> Result<Session> {
         self.0.context.check()?;
         NodeId::from_argument("name", name)?;
         self.0.core.open_session(name.to_owned(), options::ttl_ms(ttl)?, None)
     }
 
-    /// Opens a session in place of an old one, for example that of a process that has crashed or
-    /// hangs. The old session ends, and its further requests are refused. `secret` is the old
-    /// session's [`Session::secret`]: it proves that the caller owns that session.
+    /// Opens a session that replaces an existing one, such as that of a crashed or hung process.
+    /// The old session is terminated and its later requests are rejected. `secret` is the old
+    /// session's [`Session::secret`] and proves ownership.
     ///
-    /// With `keep` the old session's locks become the new session's, each under a new and larger
-    /// token; [`Session::inherited`] returns them. Without `keep` the locks are lost, and become
-    /// free when their lock-delays are over.
+    /// With `keep`, the old session's locks are transferred to the new session under new, higher
+    /// tokens, and [`Session::inherited`] returns them. Otherwise the locks are lost and become
+    /// available after their lock-delays.
     ///
-    /// The leases of the old session's gates are never inherited. The old process may still be
-    /// writing, so they stay unavailable for one TTL. A lock with a pending forced revocation is
-    /// not inherited either.
+    /// Gate leases are never inherited. The old process may still be writing, so they remain
+    /// unavailable for one TTL. A lock with a pending forced revocation is not inherited either.
     ///
     /// # Errors
-    /// As [`Node::open_session`]; [`Status::Expired`] when the old session has ended;
-    /// [`Status::Limit`] when it holds more than 4096 locks, the most that can move in one step.
+    /// See [`Node::open_session`]. Also [`Status::Expired`] if the old session no longer exists,
+    /// and [`Status::Limit`] if `keep` is set and it holds more than 4096 locks, the maximum that
+    /// can be transferred atomically.
     pub fn take_over(
         &self,
         name: &str,
@@ -478,46 +479,46 @@ impl Node {
         self.0.core.open_session(name.to_owned(), options::ttl_ms(ttl)?, Some(takeover))
     }
 
-    /// Opens a gate. `gate.*` settings in `over` take precedence over the node's.
+    /// Opens a gate. The `gate.*` settings in `over` override the node's.
     ///
     /// # Errors
-    /// [`Status::Misuse`] when a gate of that name is open, [`Status::InvalidArgument`] for the
-    /// name or the settings.
+    /// [`Status::Misuse`] if a gate with this name is already open; [`Status::InvalidArgument`] for
+    /// an invalid name or setting.
     pub fn gate(&self, name: &str, over: &Config) -> Result<Gate> {
         self.0.context.check()?;
         Gate::open(&self.0.core.gates, &self.0.session, name, over)
     }
 
-    /// Returns the status of the open gate of this name; `None` if there is none. Works in every
+    /// Returns the status of the named gate, or `None` if no such gate is open. Works in any node
     /// state.
     pub fn gate_status(&self, name: &str) -> Option<GateStatus> {
         Some(self.0.core.gates.named(name)?.status())
     }
 
-    /// Makes this node a granter of offices. Waits for the lock `key` for at most `timeout`
-    /// (`None`: without limit) and holds it with this ttl until [`Granter::resign`]. The node
-    /// renews the lock.
+    /// Makes this node a granter, which issues leases to other nodes. Waits up to `timeout` for the
+    /// lock `key` (`None` waits indefinitely), then holds and renews it with the given `ttl` until
+    /// [`Granter::resign`].
     ///
     /// # Errors
-    /// As [`Session::acquire_token`]; [`Status::Held`] for a timeout of zero.
+    /// See [`Session::acquire_token`]. [`Status::Held`] if `timeout` is zero and the lock is held.
     pub fn granter(&self, key: &[u8], ttl: Duration, timeout: Option<Duration>) -> Result<Granter> {
         self.0.context.check()?;
         Granter::open(self.0.session.clone(), key, ttl, timeout)
     }
 
-    /// Lists the offices whose names begin with `prefix`, with the time that granters have
-    /// promised to their holders. Sorted by name, at most `limit`.
+    /// Lists up to `limit` granter-issued leases whose names start with `prefix`, sorted by name.
+    /// Each entry includes the holder's remaining time.
     ///
     /// # Errors
-    /// The errors common to all calls.
+    /// The common errors; see [`Node`].
     pub fn promises(&self, prefix: &[u8], limit: usize) -> Result<Vec<Promise>> {
         granter::promises(&self.0.context, prefix, limit)
     }
 
-    /// Opens an orchestrator that works under the node's own session.
+    /// Opens an orchestrator on the node's default session.
     ///
     /// # Errors
-    /// As [`Session::orchestrator`].
+    /// See [`Session::orchestrator`].
     #[cfg(feature = "cluster")]
     pub fn orchestrator(
         &self,
@@ -527,16 +528,16 @@ impl Node {
         self.session().orchestrator(options, manual)
     }
 
-    /// Reports to all gates of this node that the host is alive: see the setting
-    /// `gate.beat_timeout_ms`. Cheap; never blocks.
+    /// Sends a watchdog ping to every gate of this node; see the `gate.beat_timeout_ms` setting.
+    /// Cheap and non-blocking.
     pub fn beat(&self) {
         self.0.core.gates.iter().for_each(|g| g.beat());
     }
 
-    /// Lists the locks whose names begin with `prefix`, sorted by name, at most `limit`.
+    /// Lists up to `limit` locks whose names start with `prefix`, sorted by name.
     ///
     /// # Errors
-    /// The errors common to all calls.
+    /// The common errors; see [`Node`].
     pub fn locks(&self, prefix: &[u8], limit: usize) -> Result<Vec<LockInfo>> {
         self.0.context.check()?;
         let found = self.0.context.engine.locks(prefix, None, limit)?;
@@ -546,19 +547,19 @@ impl Node {
             .collect())
     }
 
-    /// Watches the holder of the lock `key`. [`Watch::next`] returns the events.
+    /// Watches the lock `key` for holder changes. Read the events with [`Watch::next`].
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for the key, and the errors common to all calls.
+    /// [`Status::InvalidArgument`] for an invalid key, and the common errors.
     pub fn watch(&self, key: &[u8]) -> Result<Watch> {
         self.watch_pattern(KeyPattern::Key(Key::new(key)?))
     }
 
-    /// Watches the holders of all locks whose names begin with `prefix`: at most 1024 bytes,
-    /// empty for every lock.
+    /// Watches all locks whose names start with `prefix` (at most 1024 bytes) for holder changes.
+    /// An empty prefix matches every lock.
     ///
     /// # Errors
-    /// As [`Node::watch`].
+    /// See [`Node::watch`].
     pub fn watch_prefix(&self, prefix: &[u8]) -> Result<Watch> {
         self.watch_pattern(pattern(prefix)?)
     }
@@ -569,12 +570,12 @@ impl Node {
         Ok(Watch::new(context, context.engine.watch(pattern)?))
     }
 
-    /// As [`Node::watch`], or as [`Node::watch_prefix`] if `prefix` is set. The events go to
-    /// `listener`, on the thread that the setting `delivery` selects. A listener
-    /// that panics misses that event only.
+    /// Like [`Node::watch`], or [`Node::watch_prefix`] if `prefix` is set, but passes the events to
+    /// `listener` on the thread selected by the `delivery` setting. If the listener panics, only
+    /// that event is lost.
     ///
     /// # Errors
-    /// As [`Node::watch`]; [`Status::Io`] when the system gives no thread.
+    /// See [`Node::watch`]. [`Status::Io`] if the delivery thread cannot be started.
     pub fn watch_with(&self, name: &[u8], prefix: bool, listener: WatchListener) -> Result<Watch> {
         let context = &self.0.context;
         context.check()?;
@@ -583,30 +584,30 @@ impl Node {
         Ok(Watch::to(context, context.engine.watch(pattern)?, listener))
     }
 
-    /// Returns the node's status. Works in every state.
+    /// Returns the node's status. Works in any node state.
     pub fn status(&self) -> NodeStatus {
         status::of(&self.0.core)
     }
 
-    /// Calls `listener` for every event from now on, on the thread that the setting `delivery`
-    /// selects. Returns a number for [`Node::unsubscribe`]. The listener must not panic: a panic
-    /// is caught, but other listeners may then miss the event.
+    /// Subscribes `listener` to all future events and returns an ID for [`Node::unsubscribe`]. The
+    /// listener runs on the thread selected by the `delivery` setting and must not panic: a panic
+    /// is caught, but other listeners may miss the event.
     ///
     /// # Errors
-    /// [`Status::Io`] when the system gives no thread.
+    /// [`Status::Io`] if the delivery thread cannot be started.
     pub fn subscribe(&self, listener: EventListener) -> Result<u64> {
         self.0.context.check()?;
         self.0.context.delivery.subscribe(listener)
     }
 
-    /// Ends a subscription. Returns false if there is none with this number. Once the call has
-    /// returned, the listener is not running and will not run again. Inside a callback the call
-    /// does not wait for a listener that is running.
+    /// Cancels a subscription. Returns false if `id` is unknown. After this returns, the listener
+    /// is not running and is never called again. The exception is a listener that unsubscribes
+    /// itself: its current invocation continues.
     pub fn unsubscribe(&self, id: u64) -> bool {
         self.0.context.delivery.unsubscribe(id)
     }
 
-    /// Returns a file descriptor that is readable while completions or events wait for
+    /// Returns a file descriptor that is readable while completions or events are waiting for
     /// [`Node::dispatch`]. The library owns the descriptor and closes it.
     ///
     /// # Errors
@@ -615,19 +616,19 @@ impl Node {
         self.0.context.delivery.fd()
     }
 
-    /// Runs up to `max` waiting completions and events on the calling thread. Returns their
-    /// number.
+    /// Runs up to `max` queued completions and events on the calling thread and returns how many
+    /// ran.
     ///
     /// # Errors
-    /// [`Status::Misuse`] unless the node was opened with `delivery = fd`,
+    /// [`Status::Misuse`] unless the node was opened with `delivery = fd`;
     /// [`Status::WouldDeadlock`] inside a callback.
     pub fn dispatch(&self, max: usize) -> Result<usize> {
         process_check(&self.0.context)?;
         self.0.context.delivery.dispatch(max)
     }
 
-    /// Runs one round of the keeper thread's work, for a node opened with [`Env::manual`].
-    /// Returns the time until the next round is due.
+    /// Runs one iteration of the keeper loop on a node opened with [`Env::manual`]. Returns the
+    /// time until the next iteration is due.
     pub fn step(&self) -> Duration {
         Duration::from_nanos(keeper::step(&self.0.core, self.0.context.now()))
     }
@@ -638,18 +639,18 @@ impl Node {
         self.0.context.workers.clone()
     }
 
-    /// Poisons the node: from now on its gates deny every write, and every call but status and
-    /// close is refused. For a host that can no longer trust its own state, and for the C
-    /// interface after a panic.
+    /// Poisons the node: its gates deny all writes, and every call except status and close fails.
+    /// Use this if the host can no longer trust its own state. The C API calls it after a panic.
     pub fn poison(&self, why: &str) {
         self.0.core.poison(why);
     }
 
-    /// Closes the node. Its orchestrators are closed first, within half of `timeout` and at most
-    /// 30 s. Then its gates close, its sessions end (which frees their locks), its threads end,
-    /// and everything queued for the host is delivered. Waits for at most `timeout` until the
-    /// end of the sessions is recorded. A session whose end is not recorded in time expires by
-    /// itself. Closing twice is no error.
+    /// Shuts the node down. Idempotent.
+    ///
+    /// Orchestrators are closed first, within half of `timeout` and at most 30 s. The node then
+    /// closes its gates, closes its sessions (releasing their locks), stops its threads and
+    /// delivers all queued callbacks. It waits up to `timeout` for the ledger to record that the
+    /// sessions are closed. Any session not recorded as closed by then is left to expire.
     ///
     /// # Errors
     /// [`Status::WouldDeadlock`] inside a callback, [`Status::Timeout`], [`Status::Forked`].
@@ -674,8 +675,8 @@ fn process_check(context: &NodeContext) -> Result<()> {
     if context.forked() { Err(Status::Forked.into()) } else { Ok(()) }
 }
 
-/// Waits until the last write through a gate that holds an office has finished. Returns whether
-/// it has.
+/// Waits for the in-flight writes of every gate that holds a lease. Returns false on timeout or
+/// interruption.
 fn last_writes_end(core: &NodeCore, deadline: &wake::Deadline) -> bool {
     while !core.gates.leave_offices() {
         if deadline.left().is_zero() || is_interrupted() {
@@ -686,14 +687,13 @@ fn last_writes_end(core: &NodeCore, deadline: &wake::Deadline) -> bool {
     true
 }
 
-/// Ends all sessions at once and waits for the answers. Returns false if some did not come in
-/// time.
+/// Closes all sessions concurrently. Returns false unless all responses arrive in time.
 fn end_sessions(core: &NodeCore, timeout: Duration) -> bool {
     let (tx, rx) = std::sync::mpsc::channel();
     let mut waiting = 0;
     let sessions = core.session_list();
-    // Cancelled before any session ends, because its locks would be granted to waiting requests
-    // of the others.
+    // Cancel all waits first. Otherwise closing one session could grant its locks to another
+    // session that is also about to close.
     sessions.iter().for_each(|s| s.cancel_all());
     for state in sessions {
         let tx = tx.clone();

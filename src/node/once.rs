@@ -1,4 +1,4 @@
-//! Jobs whose ticks are started once in the whole cluster.
+//! Cluster-wide at-most-once execution of periodic jobs. A tick is one scheduled firing of a job.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -15,11 +15,11 @@ use crate::base::{Error, Key, Result, Status, Token};
 use crate::engine::LedgerReader;
 use crate::ledger::{ClaimOp, ClaimOutcome, ComponentOutcome, Outcome};
 
-/// Longest time by which a tick may be ahead of this node's clock. A tick in the wrong unit would
-/// otherwise keep all later ones from being claimed.
+/// Maximum time by which a tick may be ahead of this node's clock. Without this limit, a tick in
+/// the wrong unit would block all later claims.
 pub const TICK_AHEAD_MAX: Duration = Duration::from_secs(86_400);
 
-/// Most claims without an answer that a node remembers.
+/// Maximum number of in-doubt claims that a node remembers.
 const UNANSWERED_MAX: usize = 1_024;
 
 /// Last claimed tick of a job.
@@ -28,7 +28,7 @@ pub struct JobTick {
     /// Name of the job.
     #[serde(serialize_with = "text")]
     pub job: Key,
-    /// The tick, ms since 1970 in UTC.
+    /// The tick, in Unix ms.
     pub tick_ms: i64,
     /// The fencing token of the claim.
     pub token: Token,
@@ -38,8 +38,8 @@ pub struct JobTick {
     pub age_ms: u64,
 }
 
-/// Nonces of claims whose answers were lost, by job and tick. The cluster may have given the tick
-/// to such a claim, so the next one for it uses the same nonce, and gets the same answer.
+/// Nonces of claims whose responses were lost, by job and tick. Such a claim may have succeeded, so
+/// a retry reuses the nonce to get the same result.
 #[derive(Default)]
 pub(super) struct UnansweredClaims(Mutex<BTreeMap<(Key, i64), u128>>);
 
@@ -58,21 +58,24 @@ impl UnansweredClaims {
 }
 
 impl Node {
-    /// Claims a tick of a job: of all callers in the cluster one gets it, with a fencing token that
-    /// is larger than those of all earlier ticks. `job` has the form of a lock's name and is
-    /// independent of locks. `tick_ms` is the instant at which the job is due by its timetable, ms
-    /// since 1970 in UTC: all callers derive the same one, whatever their clocks show.
+    /// Claims a tick of a job. Only one caller in the cluster succeeds, and receives a fencing
+    /// token higher than those of all earlier ticks. `job` follows the rules for lock names, but
+    /// has a separate namespace. `tick_ms` is the scheduled time in Unix ms, not the current time,
+    /// so all callers compute the same value regardless of clock skew.
     ///
-    /// The tick belongs to the caller from then on and is given to nobody else, even if the caller
-    /// ends before it has started the job. After [`Status::Unavailable`] the tick may have been
-    /// claimed for this node: the same call, repeated on this node, then succeeds.
+    /// A claimed tick is never reassigned, even if the caller exits before starting the job. After
+    /// [`Status::Unavailable`] the claim may have succeeded. If it did, repeating the same call on
+    /// this node returns success.
     ///
     /// # Errors
-    /// [`Status::Held`] when this tick or a later one was claimed before; the error's token is that
-    /// of the last claim. [`Status::InvalidArgument`] for the name, or a tick that is further ahead
-    /// of this node's clock than [`TICK_AHEAD_MAX`]. [`Status::Limit`] when the ledger has 16384
-    /// jobs; it drops those that were not claimed for 30 days. [`Status::Unsupported`] over a
-    /// host's lock service. The errors common to all calls.
+    /// - [`Status::Held`] if this tick or a later one is already claimed. The error carries the
+    ///   last claim's token.
+    /// - [`Status::InvalidArgument`] for an invalid name, or a tick more than [`TICK_AHEAD_MAX`]
+    ///   ahead of this node's clock.
+    /// - [`Status::Limit`] if the ledger already has 16384 jobs. Jobs that have not been claimed
+    ///   for 30 days are discarded.
+    /// - [`Status::Unsupported`] on a lock service.
+    /// - The common errors.
     pub fn once(&self, job: &[u8], tick_ms: i64) -> Result<Token> {
         let context = &self.0.context;
         context.check()?;
@@ -118,11 +121,11 @@ impl Node {
         }
     }
 
-    /// Lists the last claimed ticks of the jobs whose names begin with `prefix`, sorted by name, at
-    /// most `limit`.
+    /// Lists the last claimed tick of up to `limit` jobs whose names start with `prefix`, sorted by
+    /// name.
     ///
     /// # Errors
-    /// The errors common to all calls.
+    /// The common errors; see [`Node`].
     pub fn job_ticks(&self, prefix: &[u8], limit: usize) -> Result<Vec<JobTick>> {
         self.0.context.check()?;
         let claims = self.0.context.engine.claims(prefix, limit)?;

@@ -1,4 +1,4 @@
-//! Options of a lock request, and descriptions of locks, their holders and their waiters.
+//! Lock request options, and the types that describe locks, holders and waiters.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -6,24 +6,24 @@ use std::time::Duration;
 use crate::base::{Error, Key, Result, SessionId, Token};
 use crate::ledger::{self, LockMode};
 
-/// Shortest ttl of a grant.
+/// Minimum TTL of a grant.
 pub const TTL_MIN: Duration = Duration::from_millis(100);
-/// Longest ttl of a grant.
+/// Maximum TTL of a grant.
 pub const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
-/// Longest lock-delay.
+/// Maximum lock-delay.
 pub const LOCK_DELAY_MAX: Duration = Duration::from_secs(3600);
-/// Most bytes of metadata on a grant.
+/// Maximum size of a grant's metadata, in bytes.
 pub const METADATA_MAX: usize = 1024;
 
 /// Renewal mode of a grant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Renew {
-    /// The node renews the grant for as long as the process runs. One renewal serves all such
-    /// grants of a session.
+    /// The node renews the grant for as long as the process runs. One session renewal covers all
+    /// such grants.
     #[default]
     Auto,
-    /// The caller renews the grant. Otherwise it ends `ttl` after it was given or last renewed.
+    /// The caller renews the grant. It expires `ttl` after it was granted or last renewed.
     Manual,
 }
 
@@ -32,18 +32,18 @@ pub enum Renew {
 pub struct LockOptions {
     /// Sharing mode. Default: exclusive.
     pub mode: LockMode,
-    /// Time for which the grant outlives its last renewal, [`TTL_MIN`] to [`TTL_MAX`]. Default:
-    /// 10 s.
+    /// Time from the last renewal until the grant expires, from [`TTL_MIN`] to [`TTL_MAX`].
+    /// Default: 10 s.
     pub ttl: Duration,
-    /// Renewal mode. Default: the node renews the grant.
+    /// Renewal mode. Default: automatic.
     pub renew: Renew,
-    /// Lock-delay: time for which nobody is granted the lock after this grant is lost. A release
-    /// causes no delay. Default: none.
+    /// How long the lock remains unavailable after this grant is lost. Does not apply to a normal
+    /// release. Default: zero.
     pub lock_delay: Duration,
-    /// Allows the session to take the lock again while it holds it, under the same token. It
-    /// then has to release the lock as often. Default: no.
+    /// Lets the session reacquire a lock that it holds, under the same token. Each acquisition
+    /// needs its own release. Default: false.
     pub reentrant: bool,
-    /// Bytes shown to callers that query or watch the holder, at most [`METADATA_MAX`].
+    /// Up to [`METADATA_MAX`] bytes that are visible to holder queries and watches.
     pub metadata: Vec<u8>,
 }
 
@@ -53,21 +53,21 @@ impl Default for LockOptions {
     }
 }
 
-/// [`LockOptions`] that own nothing, with times in whole milliseconds. A request for a free lock
-/// takes so little time that making the options would be a good part of it.
+/// A borrowed form of [`LockOptions`], with times in whole milliseconds. An uncontended acquisition
+/// is so fast that constructing `LockOptions` would be a significant part of its cost.
 #[derive(Clone, Copy, Debug)]
 pub struct LockTerms<'a> {
-    /// As in [`LockOptions`].
+    /// See [`LockOptions::mode`].
     pub mode: LockMode,
-    /// As in [`LockOptions`], ms.
+    /// [`LockOptions::ttl`] in ms.
     pub ttl_ms: u64,
-    /// As in [`LockOptions`].
+    /// See [`LockOptions::renew`].
     pub renew: Renew,
-    /// As in [`LockOptions`], ms.
+    /// [`LockOptions::lock_delay`] in ms.
     pub lock_delay_ms: u64,
-    /// As in [`LockOptions`].
+    /// See [`LockOptions::reentrant`].
     pub reentrant: bool,
-    /// As in [`LockOptions`].
+    /// See [`LockOptions::metadata`].
     pub metadata: &'a [u8],
 }
 
@@ -98,10 +98,10 @@ impl From<LockTerms<'_>> for LockOptions {
     }
 }
 
-/// Checks a ttl and converts it to milliseconds.
+/// Validates a TTL and converts it to milliseconds.
 ///
 /// # Errors
-/// [`crate::base::Status::InvalidArgument`] naming the range.
+/// [`crate::base::Status::InvalidArgument`], naming the valid range.
 #[inline]
 pub(super) fn ttl_ms(ttl: Duration) -> Result<u32> {
     if ttl < TTL_MIN || ttl > TTL_MAX {
@@ -116,7 +116,6 @@ fn wrong_ttl(ttl: Duration) -> Error {
 }
 
 impl LockOptions {
-    /// Returns the options in their short form.
     #[inline]
     pub(super) fn terms(&self) -> LockTerms<'_> {
         let whole_ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
@@ -132,10 +131,10 @@ impl LockOptions {
 }
 
 impl LockTerms<'_> {
-    /// Checks every field.
+    /// Validates every field.
     ///
     /// # Errors
-    /// [`crate::base::Status::InvalidArgument`] naming the field.
+    /// [`crate::base::Status::InvalidArgument`], naming the invalid field.
     #[inline]
     pub(super) fn check(&self) -> Result<()> {
         const TTLS: RangeInclusive<u64> = TTL_MIN.as_millis() as u64..=TTL_MAX.as_millis() as u64;
@@ -176,7 +175,7 @@ fn wrong_permits(count: u32, limit: u32) -> Error {
 /// Holder of a lock.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Holder {
-    /// Name of the holder's session. For a node's own session this is the node id.
+    /// Name of the holder's session. For a node's default session, this is the node ID.
     pub node: String,
     /// The holder's session.
     pub session: SessionId,
@@ -184,26 +183,26 @@ pub struct Holder {
     pub token: Token,
     /// Sharing mode of the grant.
     pub mode: LockMode,
-    /// Time until the grant ends unless it is renewed, by the ledger's clock.
+    /// Time until the grant expires unless renewed, on the ledger clock.
     pub remaining: Duration,
-    /// Time since the grant was given, by the ledger's clock.
+    /// Time since the lock was granted, on the ledger clock.
     pub held_for: Duration,
     /// Metadata that the holder attached to the grant.
     pub metadata: Vec<u8>,
-    /// Number of requests that wait for the lock.
+    /// Number of requests waiting for the lock.
     pub waiters: u32,
 }
 
 /// Waiter for a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Waiter {
-    /// Name of the waiter's session. For a node's own session this is the node id.
+    /// Name of the waiter's session. For a node's default session, this is the node ID.
     pub node: String,
     /// The waiter's session.
     pub session: SessionId,
-    /// Sharing mode that the waiter asks for.
+    /// Requested sharing mode.
     pub mode: LockMode,
-    /// Time waited so far, by the ledger's clock.
+    /// Time waited so far, on the ledger clock.
     pub waited: Duration,
     /// Metadata that the waiter will attach to its grant.
     pub metadata: Vec<u8>,
@@ -214,36 +213,35 @@ pub struct Waiter {
 pub struct Contenders {
     /// Holders, sorted by token.
     pub holders: Vec<Holder>,
-    /// Waiters, in the order in which they came.
+    /// Waiters, in arrival order.
     pub waiters: Vec<Waiter>,
-    /// Remaining lock-delay, in which nobody is granted the lock.
+    /// Remaining lock-delay, during which the lock cannot be granted.
     pub delay: Duration,
 }
 
-/// Holder of a lock according to one copy of the ledger, which may be out of date. The copy is
-/// the node's own, or for a client that of the member it is connected to.
+/// A lock's holder according to one ledger replica, which may be stale. A client uses the replica
+/// of the member that it is connected to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalHolder {
-    /// First holder by token; `None` if nobody holds the lock.
+    /// The holder with the lowest token, or `None` if the lock is not held.
     pub holder: Option<Holder>,
-    /// Index of the last log entry that the copy had applied; 0 for a node in memory, which has
+    /// Index of the last log entry that the replica had applied. 0 on an in-memory node, which has
     /// no log.
     pub applied: u64,
-    /// Time since the copy last applied a log entry. The answer is at most that old, apart from
-    /// changes that were then on their way to the copy. Zero for a node that is alone.
+    /// Time since the replica last applied an entry. This bounds the staleness, except for entries
+    /// that were in flight at that time. Zero on a standalone node.
     pub age: Duration,
 }
 
-/// Lock in a listing.
+/// An entry in a lock listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockInfo {
     /// Name of the lock.
     pub key: Key,
-    /// Holders. A shared lock or semaphore can have several, a lock in its lock-delay has none.
+    /// A shared lock or semaphore can have several holders. A lock in its lock-delay has none.
     pub holders: Vec<Holder>,
 }
 
-/// Converts the ledger's view of a lock, with its queue.
 pub(super) fn contenders(info: ledger::LockView) -> Contenders {
     let waiter = |w: &ledger::WaiterView| Waiter {
         node: w.name.clone(),
@@ -257,7 +255,6 @@ pub(super) fn contenders(info: ledger::LockView) -> Contenders {
     Contenders { holders: holders(info), waiters, delay }
 }
 
-/// Converts the holders in the ledger's view of a lock.
 pub(super) fn holders(info: ledger::LockView) -> Vec<Holder> {
     let waiters = info.waiters.len() as u32;
     let holder = |h: ledger::HolderView| Holder {

@@ -1,8 +1,7 @@
-//! Queue of callbacks, between the threads that push them and the thread that runs them. Each
-//! item is taken exactly once, whatever happens concurrently.
+//! Multi-producer callback queue. Each item is dequeued exactly once under any interleaving.
 //!
-//! The lock types come from the module around this one, so that the model checker runs the very
-//! code that ships.
+//! The synchronization primitives come from the parent module, so that the model checker (loom)
+//! tests the production code.
 
 use std::collections::VecDeque;
 
@@ -27,8 +26,8 @@ impl<T> CallbackQueue<T> {
     }
 
     fn lock(&self) -> MutexGuard<'_, CallbackQueueState<T>> {
-        // A lock that a panic has poisoned is safe to use: no host code runs under this lock,
-        // and the data is consistent at every step.
+        // Mutex poisoning is harmless: no host code runs under this mutex, and no update leaves the
+        // data inconsistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -47,7 +46,7 @@ impl<T> CallbackQueue<T> {
         Ok(())
     }
 
-    /// Takes the first item, if there is one. Calls `lower`, under the lock, if none is left.
+    /// Dequeues the first item, if any. Calls `lower`, under the lock, if the queue is then empty.
     pub(super) fn take(&self, lower: impl FnOnce()) -> Option<T> {
         let mut state = self.lock();
         let item = state.items.pop_front();
@@ -57,8 +56,8 @@ impl<T> CallbackQueue<T> {
         item
     }
 
-    /// Waits for the first item and takes it. Returns `None` once the queue is closed and empty.
-    /// For one thread at a time.
+    /// Blocks until an item can be dequeued. Returns `None` once the queue is closed and empty.
+    /// Supports only one waiting thread at a time.
     pub(super) fn wait(&self) -> Option<T> {
         let mut state = self.lock();
         loop {
@@ -72,7 +71,7 @@ impl<T> CallbackQueue<T> {
         }
     }
 
-    /// Closes the queue: it accepts no more items, but those in it can still be taken.
+    /// Rejects further pushes. Queued items can still be dequeued.
     pub(super) fn close(&self) {
         self.lock().closed = true;
         self.filled.notify_all();

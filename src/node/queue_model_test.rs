@@ -1,9 +1,8 @@
-//! Test of the callback queue by a model checker. It runs the interleavings of two threads that
-//! push, one that runs the callbacks and one that closes the queue. Known mistakes are also
-//! planted in turn, and the checker has to find each.
+//! Model checks the callback queue with loom, exploring the interleavings of two producers, a
+//! consumer and a thread that closes the queue. The checker must also catch each known mutant.
 
 #![allow(clippy::unwrap_used, clippy::panic)]
-// `queue.rs` is compiled a second time here, with the locks of the model checker.
+// `queue.rs` is compiled a second time here, against loom's primitives.
 #![allow(clippy::duplicate_mod)]
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -22,11 +21,11 @@ mod queue;
 use queue::CallbackQueue;
 
 const SOUND: u8 = 0;
-/// Mistake: the thread that closes does not take what came after the runner's last look.
+/// Mutant: the closing thread does not dequeue the items left after the consumer exits.
 const NO_LAST_LOOK: u8 = 1;
-/// Mistake: nobody runs an item that the closed queue gives back.
+/// Mutant: an item rejected by the closed queue is dropped instead of run.
 const DROPPED: u8 = 2;
-/// Mistake: the descriptor is made readable after the lock was released.
+/// Mutant: the descriptor is made readable after the mutex is released.
 const RAISED_LATE: u8 = 3;
 const PUSHERS: usize = 2;
 
@@ -82,7 +81,7 @@ fn check(run: impl Fn() + Sync + Send + 'static) {
     builder.check(run);
 }
 
-/// Checks that each item runs once when a thread runs them and the queue is closed meanwhile.
+/// Checks that each item runs exactly once while the queue is closed concurrently.
 fn each_item_runs_once<const MISTAKE: u8>() {
     check(|| {
         let world = QueueModel::<MISTAKE>::new();
@@ -90,7 +89,7 @@ fn each_item_runs_once<const MISTAKE: u8>() {
             let world = world.clone();
             thread::spawn(move || {
                 if MISTAKE == NO_LAST_LOOK {
-                    // Ends after one item, not when the queue is closed and empty.
+                    // Exit after one item instead of when the queue is closed and empty.
                     return world.queue.wait().into_iter().for_each(|item| world.run(item));
                 }
                 while let Some(item) = world.queue.wait() {
@@ -110,7 +109,7 @@ fn each_item_runs_once<const MISTAKE: u8>() {
     });
 }
 
-/// Checks that the descriptor is readable while items wait, and only then.
+/// Checks that the descriptor is readable if and only if items are queued.
 fn what_waits_is_readable<const MISTAKE: u8>() {
     check(|| {
         let world = QueueModel::<MISTAKE>::new();

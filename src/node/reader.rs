@@ -1,4 +1,4 @@
-//! [`LevelReader`]: reads of the ledger that are as recent as the caller asks.
+//! Ledger reads at a consistency level chosen by the caller.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -14,15 +14,16 @@ use crate::ledger::routes::{RouteTable, office_of};
 use crate::ledger::{Query, QueryResult};
 use crate::shards::ReadLevel;
 
-/// Reader of the ledger for one question. Reads of a lower level than [`ReadLevel::Strong`] use the
-/// copy of the ledger that this process has, or for a client the member that it is connected to.
+/// Reads the ledger for one request. Below [`ReadLevel::Strong`], reads use the local replica, or
+/// on a client the connected member's. A bounded read falls back to a strong read if the replica is
+/// too stale.
 pub(crate) struct LevelReader<'a> {
     engine: &'a Engine,
     level: ReadLevel,
     age: Cell<Duration>,
 }
 
-/// Shards that follow each other and have one group.
+/// A contiguous range of shards owned by one group.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RangeOverview {
     /// First shard.
@@ -31,16 +32,15 @@ pub(crate) struct RangeOverview {
     pub last: u32,
     /// Name of the group; empty for none.
     pub group: String,
-    /// Node that leads the group, and the token of its office.
+    /// The group's primary and its lease token.
     pub leader: Option<(String, Token)>,
-    /// Address at which clients of the host's database reach the leader; empty if unknown.
+    /// The primary's address for database clients. Empty if unknown.
     pub address: String,
-    /// Names of the group's members.
+    /// Names of the group's replicas.
     pub members: Vec<String>,
 }
 
 impl Node {
-    /// Returns a reader of the ledger.
     pub(crate) fn reader(&self, level: ReadLevel) -> LevelReader<'_> {
         LevelReader { engine: &self.0.context.engine, level, age: Cell::default() }
     }
@@ -65,12 +65,12 @@ impl LedgerReader for LevelReader<'_> {
 }
 
 impl LevelReader<'_> {
-    /// Returns the age of the oldest copy that has answered; zero if the whole cluster has.
+    /// Returns the maximum staleness of the reads so far, or zero if all were linearizable.
     pub fn age(&self) -> Duration {
         self.age.get()
     }
 
-    /// Returns the table of shards, and the ledger's clock in ms.
+    /// Returns the routing table and the ledger time in ms.
     fn routes(&self) -> Result<(RouteTable, u64)> {
         let (mut table, page) = match read_table(self, 0, RouteTable::put)? {
             TableUpdate::Changes(page) => (RouteTable::default(), page),
@@ -80,10 +80,10 @@ impl LevelReader<'_> {
         Ok((table, page.clock_ms))
     }
 
-    /// Returns the number of shards, and the ranges of all of them or of one.
+    /// Returns the shard count, and either all ranges or the range that contains `shard`.
     ///
     /// # Errors
-    /// Those of the engine.
+    /// Any engine error.
     pub fn ranges(&self, shard: Option<u32>) -> Result<(u32, Vec<RangeOverview>)> {
         let (table, _) = self.routes()?;
         let has = |first: u32, last: u32| shard.is_none_or(|shard| (first..=last).contains(&shard));
@@ -111,10 +111,10 @@ impl LevelReader<'_> {
         Ok((table.settings.shards, ranges))
     }
 
-    /// Returns the moves of shards that are under way.
+    /// Returns the migrations in progress.
     ///
     /// # Errors
-    /// Those of the engine.
+    /// Any engine error.
     pub fn moves(&self) -> Result<Vec<MoveOverview>> {
         let (table, clock_ms) = self.routes()?;
         Ok(table.moves.values().map(|row| move_overview(&table, row, clock_ms)).collect())

@@ -1,4 +1,4 @@
-//! Readiness of a node: whether it should get work at present.
+//! Readiness: whether a node should currently receive work.
 
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -7,24 +7,24 @@ use crate::base::sync::lock;
 use crate::engine::ClusterEngine;
 use crate::ledger::routes::NodeState;
 
-/// Reason for which a node should get no work.
+/// Why a node should not receive work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotReady {
-    /// The node is closed or poisoned, or belongs to the parent of this process.
+    /// The node is closed or poisoned, or this process is a forked child.
     Ended,
-    /// The node hands over what it has, see [`Node::drain`], or an operator has ordered that.
+    /// The node is draining, through [`Node::drain`] or an operator command.
     Draining,
-    /// An operator takes the node out of service for good: its groups of shards move away.
+    /// An operator is permanently removing the node, and its shard groups are migrating away.
     Decommissioned,
-    /// The member has no vote yet, because it is still catching up.
+    /// The member is still catching up and cannot vote yet.
     Learner,
-    /// The node knows no leader that a majority answers, or gets no answer from the cluster.
+    /// The node knows of no leader with a quorum, or the cluster is not responding.
     NoMajority,
 }
 
 impl Node {
-    /// Returns the reasons for which this node should get no work; none if it is ready. Asks no
-    /// other node, and works in every state.
+    /// Returns the reasons why this node should not receive work, or an empty list if it is ready.
+    /// Contacts no other node, and works in any node state.
     pub fn not_ready(&self) -> Vec<NotReady> {
         let context = &self.0.context;
         if context.check().is_err() {

@@ -1,5 +1,4 @@
-//! Reports for operators: what this process knows of itself, what the other members answer, and the
-//! part of the ledger that operators look at.
+//! Operator reports: this process's state, the other members' reports, and a ledger overview.
 
 use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, HashMap};
@@ -32,67 +31,67 @@ use crate::ledger::schedules::{HistoryRecord, OrchestratorStatus, Schedule, Sche
 use crate::ledger::{BusiestLocks, PAGE_MAX, Query, QueryResult, Verb};
 use crate::orchestrator::calendar::Calendar;
 
-/// Gates in a report for another process, at most.
+/// Maximum number of gates in a report sent to another process.
 const GATES_SENT: usize = 500;
-/// Schedules in an overview, at most.
+/// Maximum number of schedules in an overview.
 const SCHEDULES_SHOWN: u32 = 200;
-/// History records of each schedule in an overview, at most.
+/// Maximum number of history records per schedule.
 const RECORDS_SHOWN: u32 = 12;
-/// Next ticks of each schedule in an overview, at most.
+/// Maximum number of upcoming ticks per schedule, in addition to the next one.
 const TICKS_SHOWN: usize = 48;
-/// Groups in an overview, at most. Also the number of shards up to which each has its owner there.
+/// Maximum number of groups in an overview, and the maximum shard count for per-shard owners.
 const GROUPS_SHOWN: usize = 64;
 const DAY_MS: i64 = 86_400_000;
 
-/// Report of one process for operators.
+/// One process's report for operators.
 #[derive(Clone, Debug, Serialize)]
 pub struct NodeReport {
     /// The node's status.
     pub status: NodeStatus,
-    /// Wall clock of the process, UTC ms.
+    /// The process's wall clock time, in Unix ms.
     pub now_ms: u64,
-    /// Time that 99 % of the log's syncs of the last one to two minutes took at most, us, rounded up.
-    /// The 4 longest are left out in any case; `None` if there were no others.
+    /// p99 log fsync latency over the last one to two minutes, in microseconds, rounded up. Always
+    /// excludes the 4 slowest samples, and is `None` if there are no others.
     pub fsync_p99_us: Option<u64>,
     /// Set while the disk has too little space for new sessions and locks.
     pub disk_full: bool,
-    /// Reason for which no probe is answered at the address of `ops_listen`.
+    /// Why the `ops_listen` endpoint is not serving probes, if it has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ops_listen_error: Option<String>,
-    /// Names of objects for which the host's check of a change takes longer than half of the setting
+    /// Catalog objects for which the host's change validation is taking longer than half of
     /// `request_timeout_ms`.
     pub hanging_checks: Vec<String>,
-    /// The latest events, the newest last.
+    /// Recent events, oldest first.
     pub events: Vec<RecentEvent>,
 }
 
-/// Answer of a member to [`Node::member_answers`].
+/// One member's response to [`Node::member_answers`].
 #[derive(Clone, Debug, Default)]
 pub struct MemberAnswer {
-    /// The member's node id; empty if nobody who answered knows who is at the address.
+    /// The member's node ID. Empty if no responding member knows the address.
     pub name: String,
-    /// Address at which the member was asked.
+    /// Address that was queried.
     pub address: String,
-    /// Time until the answer came; `None` if the member is silent.
+    /// Round-trip time, or `None` if the member is unreachable.
     pub round_trip: Option<Duration>,
-    /// The member's [`NodeReport`], in the form of its version. `None` if the member is silent, of a
-    /// version without reports, or does not allow this client to read it.
+    /// The member's [`NodeReport`], in the schema of its own version. `None` if the member is
+    /// unreachable, predates reports, or denies this client access.
     pub report: Option<Value>,
-    /// Reason for the silence; empty otherwise.
+    /// Why the member is unreachable. Empty otherwise.
     pub error: String,
 }
 
-/// Figures of this process that only metrics show.
+/// Process statistics that are exposed only as metrics.
 #[derive(Clone, Debug, Default)]
 pub struct NodeFigures {
-    /// Durations of the log's syncs; `None` without a log.
+    /// Log fsync latency, or `None` if the node has no log.
     pub syncs: Option<DurationSummary>,
-    /// Times from requests for locks that may wait to their grants.
+    /// Latency of successful lock requests that were allowed to wait.
     pub acquires: DurationSummary,
-    /// Times from ticks of schedules to the starts of their runs here; `None` without an
+    /// Delay from a schedule's tick to the start of its run on this node, or `None` without an
     /// orchestrator.
     pub start_lags: Option<DurationSummary>,
-    /// Numbers of locks that were lost, by reason.
+    /// Count of lost locks by reason.
     pub lost: BTreeMap<&'static str, u64>,
 }
 
@@ -103,7 +102,7 @@ pub struct BusyLock {
     pub key: Key,
     /// Holders and waiters.
     pub contenders: Contenders,
-    /// Ttl of the first grant; zero if nobody holds the lock.
+    /// TTL of the first grant, or zero if the lock is not held.
     pub ttl: Duration,
 }
 
@@ -114,47 +113,47 @@ pub struct ScheduleOverview {
     pub state: ScheduleInfo,
     /// The latest history records, oldest first.
     pub records: Vec<HistoryRecord>,
-    /// Next ticks, UTC ms: the first one, and further ones within a day, at most 49.
+    /// Up to 49 upcoming ticks in Unix ms: the next one, and any others within a day.
     pub next: Vec<i64>,
-    /// Reason for which no worker can do its runs; empty otherwise.
+    /// Why no worker can execute this schedule's runs. Empty otherwise.
     pub unable: String,
 }
 
-/// Group of nodes that keep the same shards, in a [`RouteOverview`].
+/// A group of nodes that replicate the same shards, in a [`RouteOverview`].
 #[derive(Clone, Debug, Default)]
 pub struct GroupOverview {
     /// Name of the group.
     pub name: String,
-    /// Leader of the group; `None` while it has none.
+    /// The group's primary, if any.
     pub leader: Option<String>,
-    /// Names of its members.
+    /// Names of the group's replicas.
     pub members: Vec<String>,
-    /// Wanted number of members.
+    /// Target number of replicas.
     pub size: u32,
     /// Number of shards that the group owns.
     pub shards: u32,
 }
 
-/// Move of shards or of a member, in a [`RouteOverview`].
+/// A shard or replica migration in a [`RouteOverview`].
 #[derive(Clone, Debug, Default)]
 pub struct MoveOverview {
-    /// Number of the move.
+    /// Migration ID.
     pub id: u64,
-    /// Subject of the move: shards such as `0-4095`, or empty for a member.
+    /// The migrating shards, such as `0-4095`. Empty for a replica migration.
     pub shards: String,
-    /// The group or the member that gives its place; empty for none.
+    /// Source group or replica. Empty if there is none.
     pub from: String,
-    /// The group or the member that takes the place; empty for none.
+    /// Destination group or replica. Empty if there is none.
     pub to: String,
-    /// Present step, as in the ledger: `copy`, `fence`, `clean`, `learn`, `replace` or `undo`.
+    /// Current step: `copy`, `fence`, `clean`, `learn`, `replace` or `undo`.
     pub step: &'static str,
-    /// Bytes copied, and bytes to be copied as far as they are known.
+    /// Bytes copied so far, and the total as far as it is known.
     pub bytes: (u64, u64),
-    /// Time since the order.
+    /// Time since the migration was requested.
     pub age: Duration,
     /// Time since the last progress.
     pub idle: Duration,
-    /// Explanation by the leader; empty for none.
+    /// Status message from the primary. May be empty.
     pub note: String,
 }
 
@@ -163,24 +162,24 @@ pub struct MoveOverview {
 pub struct RouteOverview {
     /// Number of shards.
     pub shards: u32,
-    /// Place in `groups` of the owner of each shard. Empty with more than 64 shards.
+    /// For each shard, the index of its owner in `groups`. Empty if there are more than 64 shards.
     pub owners: Vec<Option<usize>>,
     /// The first 64 groups.
     pub groups: Vec<GroupOverview>,
-    /// Moves under way.
+    /// Migrations in progress.
     pub moves: Vec<MoveOverview>,
 }
 
-/// Part of the ledger that operators look at, from this process's copy, which may be old.
+/// An operator's summary of the ledger, read from the local replica, which may be stale.
 #[derive(Clone, Debug, Default)]
 pub struct LedgerOverview {
     /// Number of grants.
     pub held: u64,
-    /// Number of requests that wait; `None` over a host's lock service.
+    /// Number of waiting requests, or `None` on a lock service.
     pub waiting: Option<u64>,
-    /// Last fencing token given.
+    /// Last fencing token issued.
     pub last_token: u64,
-    /// The locks with the longest queues; with few locks also those that nobody waits for.
+    /// The locks with the longest queues. Includes uncontended locks if there are few locks.
     pub busiest: Vec<BusyLock>,
     /// Status of the orchestrator; `None` if it cannot be read.
     pub orchestrator: Option<OrchestratorStatus>,
@@ -188,20 +187,20 @@ pub struct LedgerOverview {
     pub schedules: Vec<ScheduleOverview>,
     /// The shards; `None` if none are defined.
     pub routes: Option<RouteOverview>,
-    /// Events that the ledger remembers, oldest first.
+    /// The ledger's event history, oldest first.
     pub events: Vec<LedgerEvent>,
-    /// Hosts of the catalog.
+    /// Catalog hosts.
     pub hosts: Vec<CatalogHostRow>,
 }
 
-/// State that a node keeps between two looks of an operator.
+/// State cached between operator requests.
 #[derive(Default)]
 pub(super) struct OperationsState {
-    /// Copy of the table of routes.
+    /// Copy of the routing table.
     routes: Mutex<RouteTable>,
-    /// Wall time minus the ledger's clock, ms; `None` before the first look.
+    /// Wall clock time minus ledger time. `None` until first measured.
     pub(super) wall_ahead_ms: Mutex<Option<u64>>,
-    /// States of the layer above, by their types.
+    /// Per-node state of higher layers, keyed by type.
     attached: Mutex<HashMap<TypeId, Arc<dyn Any + Send + Sync>>>,
 }
 
@@ -219,7 +218,7 @@ fn of(core: &NodeCore) -> NodeReport {
     }
 }
 
-/// Encodes the report of this process for another one.
+/// Handles the report RPC.
 pub(super) fn handle_call(core: &NodeCore, origin: &CallOrigin) -> Result<Vec<u8>> {
     if let CallOrigin::Client { name, rights } = origin {
         rights.require(name.as_deref(), Verb::Read, b"")?;
@@ -230,23 +229,23 @@ pub(super) fn handle_call(core: &NodeCore, origin: &CallOrigin) -> Result<Vec<u8
         .map_err(|e| Error::new(Status::Internal, format!("cannot encode the report: {e}")))
 }
 
-/// Reports of a node for operators.
+/// Operator reports.
 impl Node {
-    /// Notes where the layer above keeps the reason for which no probe is answered.
+    /// Registers the slot in which the `ops_listen` server records its failure.
     pub(crate) fn report_ops_listen(&self, failure: Arc<Mutex<Option<String>>>) {
         let _ = self.0.context.ops_listen.set(failure);
     }
 
-    /// Returns the report of this process. Works in every state, and asks nobody.
+    /// Returns this process's report. Contacts no other node, and works in any node state.
     pub fn report(&self) -> NodeReport {
         of(&self.0.core)
     }
 
-    /// Asks all other members for their reports, each by itself, for at most `limit`. A client asks
-    /// all members.
+    /// Requests a report from each other member individually, waiting up to `limit`. A client
+    /// queries all members.
     ///
     /// # Errors
-    /// [`crate::base::Status::Misuse`] on a node that belongs to no cluster, and
+    /// [`crate::base::Status::Misuse`] if the node is not part of a cluster;
     /// [`crate::base::Status::WouldDeadlock`] inside a callback.
     pub fn member_answers(&self, limit: Duration) -> Result<Vec<MemberAnswer>> {
         let call = calls::encode(&NodeCall::Report)?;
@@ -261,7 +260,7 @@ impl Node {
         })
     }
 
-    /// Returns figures that only metrics show.
+    /// Returns the statistics that are exposed only as metrics.
     pub fn figures(&self) -> NodeFigures {
         let context = &self.0.context;
         NodeFigures {
@@ -272,20 +271,20 @@ impl Node {
         }
     }
 
-    /// Returns the locks whose names begin with `prefix`, those with the longest queues first, at most
-    /// `limit`. From this process's copy of the ledger, which may be old.
+    /// Returns up to `limit` locks whose names start with `prefix`, longest queue first. Reads the
+    /// local replica, which may be stale.
     ///
     /// # Errors
-    /// The errors common to all calls; [`crate::base::Status::Unsupported`] over a lock service.
+    /// The common errors; [`crate::base::Status::Unsupported`] on a lock service.
     pub fn busiest_locks(&self, prefix: &[u8], limit: usize) -> Result<Vec<BusyLock>> {
         self.0.context.check()?;
         Ok(busiest(&LocalLedger(&self.0.context.engine), prefix, limit)?.1)
     }
 
-    /// Returns the part of the ledger that operators look at, with at most `locks` locks.
+    /// Returns a summary of the ledger that lists at most `locks` locks.
     ///
     /// # Errors
-    /// The errors common to all calls.
+    /// The common errors; see [`Node`].
     pub fn ledger_overview(&self, locks: usize) -> Result<LedgerOverview> {
         let context = &self.0.context;
         context.check()?;
@@ -346,13 +345,11 @@ impl Node {
         }))
     }
 
-    /// Returns the node's clocks.
     pub(crate) fn clock(&self) -> &dyn Clock {
         &*self.0.context.clock
     }
 
-    /// Returns the state of this type that the layer above keeps for the node, made at the first
-    /// call.
+    /// Returns a higher layer's per-node state of type `T`, creating it on first use.
     pub(crate) fn attached<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
         let mut attached = lock(&self.0.operations.attached);
         let state = attached.entry(TypeId::of::<T>()).or_insert_with(|| Arc::<T>::default());
@@ -381,7 +378,8 @@ impl From<MemberResponse> for MemberAnswer {
     }
 }
 
-/// Converts the answers to a client. The members that answer name those that are silent.
+/// Converts a client's survey results. Unreachable members are named from the member list of the
+/// respondent with the highest term.
 fn of_clients(surveyed: Vec<(String, Result<MemberReport>)>) -> Vec<MemberAnswer> {
     let latest = surveyed.iter().filter_map(|(_, seen)| seen.as_ref().ok()).max_by_key(|m| m.term);
     let names: BTreeMap<String, String> = latest
@@ -439,7 +437,7 @@ fn schedules(
     ledger.list_schedules("", SCHEDULES_SHOWN).into_iter().flatten().map(overview).collect()
 }
 
-/// Returns the next tick of a schedule, and the further ones within a day.
+/// Returns a schedule's next tick, and any others within a day.
 pub(crate) fn next_ticks(schedule: &Schedule, now_ms: i64) -> Vec<i64> {
     let Ok(calendar) = Calendar::new(schedule) else { return Vec::new() };
     let ticks = std::iter::successors(calendar.next(now_ms), |tick| {
@@ -448,7 +446,6 @@ pub(crate) fn next_ticks(schedule: &Schedule, now_ms: i64) -> Vec<i64> {
     ticks.take(TICKS_SHOWN + 1).collect()
 }
 
-/// Returns a move of the table, for people.
 pub(super) fn move_overview(table: &RouteTable, row: &MoveRow, clock_ms: u64) -> MoveOverview {
     let (shards, from, to) = match &row.kind {
         MoveKind::Shards { runs, from, to } => {

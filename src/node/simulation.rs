@@ -1,5 +1,5 @@
-//! Simulation of a node and its orchestrator in virtual time. A year of schedules takes seconds,
-//! and the same seed gives the same run.
+//! Deterministic simulation of a node and its orchestrator in virtual time. A year of schedules
+//! runs in seconds, and the same seed reproduces the same run.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -13,13 +13,12 @@ use crate::base::rng::SeededRng;
 use crate::base::sync::lock;
 use crate::base::{Clock, Config, Result, VirtualClock};
 
-/// Ttl of the session, ms. As long as allowed, so that renewals are rare: nothing else happens
-/// between two ticks.
+/// The maximum session TTL. It keeps renewals rare, and they are the only work between ticks.
 const SESSION_TTL_MS: &str = "86400000";
 
-/// Node in memory with a virtual clock. Time passes only in [`Simulation::next_task`], and while
-/// a handler waits or rests ([`TaskContext::wait_stop`], [`TaskContext::pace`]). The caller is
-/// the handler: it receives each task in turn and reports its result.
+/// An in-memory node with a virtual clock. Time advances only in [`Simulation::next_task`],
+/// [`TaskContext::wait_stop`] and [`TaskContext::pace`]. The caller acts as the handler: it
+/// receives each task in turn and reports the result.
 #[derive(Debug)]
 pub struct Simulation(Arc<SimulatedNode>);
 
@@ -29,7 +28,7 @@ struct SimulatedNode {
     clock: VirtualClock,
     orchestrator: Orchestrator,
     tasks: Arc<Mutex<VecDeque<TaskContext>>>,
-    /// Time at which [`Node::step`] is due next, ns.
+    /// Time at which the next [`Node::step`] is due.
     upkeep_ns: AtomicU64,
 }
 
@@ -64,11 +63,11 @@ impl SimulatedNode {
 }
 
 impl Simulation {
-    /// Creates a simulation whose wall clock starts at `start_ms` (UTC), with one node called
-    /// `sim`.
+    /// Creates a simulation with one node named `sim`, whose wall clock starts at `start_ms` (Unix
+    /// ms).
     ///
     /// # Errors
-    /// As [`Node::open_with`].
+    /// See [`Node::open_with`].
     pub fn new(start_ms: u64, seed: u64) -> Result<Simulation> {
         let clock = VirtualClock::new(start_ms.saturating_mul(NS_PER_MS));
         let mut config = Config::new();
@@ -105,24 +104,24 @@ impl Simulation {
         &self.0.orchestrator
     }
 
-    /// Present time of the simulation, UTC ms.
+    /// Returns the current simulated time, in Unix ms.
     pub fn now_ms(&self) -> u64 {
         self.0.clock.realtime_ns() / NS_PER_MS
     }
 
-    /// Makes the caller the handler for this kind of task.
+    /// Registers the caller as the handler for tasks of this kind.
     ///
     /// # Errors
-    /// As [`Orchestrator::register`].
+    /// See [`Orchestrator::register`].
     pub fn handle(&self, kind: &str) -> Result<()> {
         let tasks = self.0.tasks.clone();
         let queue = move |context| lock(&tasks).push_back(context);
         self.0.orchestrator.register(kind, Handler::Deferred(Arc::new(queue)))
     }
 
-    /// Lets time pass until a task is due, at most until `until_ms`, and returns the task.
-    /// `None` if that time comes first or lies in the past. A task that the caller keeps goes on
-    /// while time passes; [`TaskContext::finish`] ends it.
+    /// Advances time until a task is due, and returns the task. Returns `None` if `until_ms` is
+    /// reached first or has already passed. The task remains running as time advances, until the
+    /// caller calls [`TaskContext::finish`].
     pub fn next_task(&self, until_ms: u64) -> Option<TaskContext> {
         let until_ns = until_ms.saturating_mul(NS_PER_MS);
         let waiting = || !self.0.queue().is_empty();

@@ -10,27 +10,27 @@ use crate::engine::EngineKind;
 use crate::gate::{GateMode, GateStatus, is_wiped_by_kernel};
 use crate::plug::Capabilities;
 
-/// Status of a node, for people and monitoring. C and Python return it as JSON.
+/// A node's status, for operators and monitoring. The C and Python APIs return it as JSON.
 #[derive(Clone, Debug, Serialize)]
 pub struct NodeStatus {
     /// The library's version.
     pub version: &'static str,
-    /// Feature level of this release. It rises with releases that add operations or messages.
+    /// Feature level of this release. Increases with each release that adds operations or messages.
     pub level: u16,
-    /// Feature level that a release needs to read the ledger, and the first release that has it. It
-    /// rises when an operation of a newer release is used. Only members and durable nodes have it.
+    /// Minimum feature level required to read the ledger, and the first release with that level.
+    /// Increases when a newer operation is used. Present only on members and durable nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ledger_level: Option<(u16, &'static str)>,
-    /// The node's id.
+    /// The node ID.
     pub node_id: String,
-    /// Kind of ledger: `memory`, `durable`, `raft` (a member of a cluster), `client`, or
-    /// `plugged` (a lock service of the host).
+    /// Engine type: `memory`, `durable`, `raft` (cluster member), `client` or `plugged` (external
+    /// lock service).
     pub form: &'static str,
     /// `running`, `poisoned`, `closed` or `forked`.
     pub state: &'static str,
     /// Cause of the poisoning; empty for a node that was not poisoned.
     pub poisoned: String,
-    /// Named weaker modes that are on. Those of a gate begin with its name. Empty is best.
+    /// Unsafe options in effect, ideally none. A gate's entries are prefixed with its name.
     pub weaker_modes: Vec<String>,
     /// Number of sessions in the ledger. A client counts only its own here and in the next three
     /// fields.
@@ -39,29 +39,28 @@ pub struct NodeStatus {
     pub keys: u64,
     /// Number of grants and of waiting requests.
     pub locks: u64,
-    /// Last fencing token given; on a client the largest of its own.
+    /// Last fencing token issued. On a client, the highest token that it has received.
     pub last_token: u64,
-    /// Number of times that an advance of the ledger's clock was cut to its largest step.
+    /// Number of times an advance of the ledger clock was clamped to the maximum step.
     pub clock_clamped: u64,
-    /// Number of log entries that could not be read and were left out since the node was opened.
-    /// Should be 0.
+    /// Number of unreadable log entries skipped since the node was opened. Should be 0.
     pub skipped_entries: u64,
-    /// Rights of a member's clients: `all` while every client may do everything, otherwise
-    /// `by name`. Only a member knows them without a call.
+    /// Client ACL mode: `all` if every client has full access, otherwise `by name`. Present only on
+    /// members, which know it without an RPC.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rights: Option<&'static str>,
     /// Capabilities of the host's lock service, if the node uses one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lock_service: Option<LockServiceStatus>,
-    /// Anomalies of the clocks and the machine.
+    /// Clock and machine anomaly counters.
     pub clock: ClockStatus,
     /// Status of each gate that has not been closed.
     pub gates: Vec<GateStatus>,
-    /// The cluster, as this member or client sees it.
+    /// This member's or client's view of the cluster.
     #[cfg(feature = "cluster")]
     pub cluster: Option<super::ClusterStatus>,
-    /// Gossip, if it is on: revision of the list of peers, ids of the keys, local health, and
-    /// datagrams sent, received, and dropped by reason.
+    /// Gossip status, if enabled: directory revision, key IDs, local health, and counts of
+    /// datagrams sent, received and dropped (by reason).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gossip: Option<serde_json::Value>,
 }
@@ -165,7 +164,7 @@ impl LockServiceStatus {
     }
 }
 
-/// Returns the named weaker modes that follow from a lock service's capabilities.
+/// Returns the unsafe options implied by a lock service's capabilities.
 fn service_modes(context: &NodeContext, caps: Capabilities) -> impl Iterator<Item = &'static str> {
     let unfenced_gates =
         !caps.fencing && context.config.flag("service_unfenced_gates").unwrap_or(false);
@@ -178,7 +177,7 @@ fn service_modes(context: &NodeContext, caps: Capabilities) -> impl Iterator<Ite
     modes.into_iter().filter_map(|(on, name)| on.then_some(name))
 }
 
-/// Returns the named weaker modes that a gate's settings switch on.
+/// Returns the unsafe options enabled by a gate's settings.
 fn weaker_modes(gate: &GateStatus) -> impl Iterator<Item = &'static str> {
     let modes = [
         (gate.mode == GateMode::Disabled, "gate.mode=disabled"),

@@ -1,5 +1,5 @@
-//! Small values that a node keeps in its data directory: the secret of its own session, the epochs
-//! of its gates, and the generation id of its machine.
+//! Metadata that a node persists in its data directory: the default session's secret, gate epochs
+//! and the VM generation ID.
 
 use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex};
@@ -11,7 +11,7 @@ use crate::engine::Engine;
 use crate::gate::{EpochStore, MemoryEpochs};
 use crate::store::{RedbState, StateStore};
 
-/// Store for the secret of a node's own session, in the node's data directory.
+/// Persists the default session's secret for takeover by the next process.
 pub(super) struct SessionSecretStore {
     values: Arc<RedbState>,
     /// Identifies this boot of the machine and this copy of the data directory; empty if unknown.
@@ -22,7 +22,7 @@ const SECRET: &str = "session.secret";
 const LOCATION: &str = "session.location";
 
 impl SessionSecretStore {
-    /// Returns the takeover of the session that the previous process left behind, if there is one.
+    /// Returns a takeover request for the previous process's session, if a secret is stored.
     pub(super) fn takeover(&self, keep: bool) -> Result<Option<Takeover>> {
         let Some(stored) = self.values.get_meta(SECRET)? else { return Ok(None) };
         let Ok(bytes) = stored.try_into() else {
@@ -50,19 +50,18 @@ fn location(data_dir: &str, clock: &dyn Clock) -> Vec<u8> {
     }
 }
 
-/// Treatment of the session that the previous process left behind.
+/// What to do with the previous process's session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TakeOverPolicy {
-    /// The session expires by itself.
+    /// Let the session expire.
     Leave,
-    /// The session ends at once. Its locks are free when their lock-delays are over.
+    /// Terminate the session immediately. Its locks become available after their lock-delays.
     Release,
-    /// The session's locks become the new process's, under new tokens.
+    /// Transfer the session's locks to the new process, under new tokens.
     Keep,
 }
 
-/// Reads the setting `take_over`, and returns it with the store for the session secret that it
-/// needs.
+/// Parses the `take_over` setting, and returns the policy with the secret store if it needs one.
 pub(super) fn take_over_policy(
     config: &Config,
     engine: &Engine,
@@ -83,19 +82,19 @@ pub(super) fn take_over_policy(
     Ok((heritage, Some(SessionSecretStore { values, location })))
 }
 
-/// Store for the generation id of the machine, in the node's data directory.
+/// Persists the VM generation ID, to detect a restore or clone across restarts.
 #[derive(Clone)]
 pub(super) struct MachineGenerationStore(Arc<RedbState>);
 
 const GENERATION: &str = "machine.generation";
 
 impl MachineGenerationStore {
-    /// Returns the store of a node; `None` if the node has no data directory.
+    /// Returns `None` if the node has no data directory.
     pub(super) fn new(engine: &Engine) -> Option<MachineGenerationStore> {
         engine.state_store().map(MachineGenerationStore)
     }
 
-    /// Stores the id of the present generation. Returns whether another one was stored before.
+    /// Stores the current generation ID. Returns whether it replaced a different one.
     pub(super) fn replace(&self, generation: &[u8]) -> Result<bool> {
         let stored = self.0.get_meta(GENERATION)?;
         if stored.as_deref() != Some(generation) {
@@ -105,11 +104,10 @@ impl MachineGenerationStore {
     }
 }
 
-/// Store for the epochs of gates, in a data directory.
+/// Persists gate epochs in the data directory.
 struct DurableEpochs {
     values: Arc<RedbState>,
-    /// Locked from the comparison with the stored epochs until the commit, so that no epoch goes
-    /// back.
+    /// Held from reading the stored epochs until the commit, so that no epoch can decrease.
     writing: Mutex<()>,
 }
 
@@ -158,8 +156,7 @@ impl EpochStore for DurableEpochs {
     }
 }
 
-/// Returns the store for the epochs of gates: in the data directory if the node has one, else in
-/// memory.
+/// Returns a durable epoch store if the node has a data directory, and otherwise an in-memory one.
 pub(super) fn epochs(engine: &Engine) -> Arc<dyn EpochStore> {
     match engine.state_store() {
         Some(values) => Arc::new(DurableEpochs { values, writing: Mutex::default() }),

@@ -1,5 +1,5 @@
-//! Subsystems that work on a node under one of its sessions, such as orchestrators. The node tells
-//! them of changes in the ledger, and closes them before its sessions.
+//! Subsystems, such as orchestrators, that run under one of a node's sessions. The node notifies
+//! them of ledger changes, and closes them before it closes its sessions.
 
 use std::any::Any;
 use std::sync::{Arc, Mutex, Weak};
@@ -10,23 +10,22 @@ use crate::base::histogram::DurationSummary;
 use crate::base::sync::lock;
 use crate::base::{NodeId, Result, SessionId};
 
-/// Listener for changes of schedules and runs, called with the session of
-/// [`crate::ledger::Event::Wake`]. Must not block. Returns false once it is no longer needed.
+/// Receives schedule and run changes, with the session from [`crate::ledger::Event::Wake`]. Must
+/// not block. Returns false to unsubscribe.
 pub(super) type ScheduleChangeListener = Box<dyn Fn(SessionId) -> bool + Send>;
 
-/// Subsystem that works on a node until it or the node is closed.
+/// A subsystem that runs until it or its node is closed.
 pub(super) trait NodeSubsystem: Any + Send + Sync {
-    /// Closes the subsystem. Waits for at most `timeout` until its work has ended.
+    /// Closes the subsystem, waiting up to `timeout` for its work to finish.
     fn close(self: Arc<Self>, timeout: Duration) -> Result<()>;
 
-    /// Returns the times from ticks to the starts of their runs here; `None` if the subsystem runs
-    /// nothing.
+    /// Returns the delays from ticks to the start of their runs on this node, or `None` if the
+    /// subsystem executes no runs.
     fn start_lags(&self) -> Option<DurationSummary> {
         None
     }
 }
 
-/// Subsystems of one node.
 #[derive(Default)]
 pub(super) struct SubsystemRegistry {
     /// Open subsystems. Some may have been dropped.
@@ -35,14 +34,14 @@ pub(super) struct SubsystemRegistry {
 }
 
 impl SubsystemRegistry {
-    /// Adds a subsystem that is to be closed before the node.
+    /// Registers a subsystem to be closed before the node.
     pub(super) fn add(&self, subsystem: Weak<dyn NodeSubsystem>) {
         let mut open = lock(&self.open);
         open.retain(|owner| owner.strong_count() > 0);
         open.push(subsystem);
     }
 
-    /// Returns whether a subsystem works on the node.
+    /// Returns whether any subsystem is open.
     pub(super) fn are_open(&self) -> bool {
         lock(&self.open).iter().any(|subsystem| subsystem.strong_count() > 0)
     }
@@ -58,7 +57,7 @@ impl SubsystemRegistry {
         }
     }
 
-    /// Returns the first answer to [`NodeSubsystem::start_lags`].
+    /// Returns the [`NodeSubsystem::start_lags`] of the first subsystem that reports them.
     pub(super) fn start_lags(&self) -> Option<DurationSummary> {
         let open = lock(&self.open).clone();
         open.iter().filter_map(Weak::upgrade).find_map(|subsystem| subsystem.start_lags())
@@ -77,8 +76,8 @@ impl SubsystemRegistry {
         lock(&self.listeners).push(listener);
     }
 
-    /// Tells the listeners that the runs of `session` have changed, or for 0 that the node that
-    /// gives out work has to look at a change.
+    /// Notifies the listeners that the runs of `session` have changed. Session 0 addresses the node
+    /// that assigns work.
     pub(super) fn schedules_changed(&self, session: SessionId) {
         lock(&self.listeners).retain(|listener| listener(session));
     }

@@ -1,4 +1,16 @@
-//! Offices of gates, as operators see them, and the order to hand one over.
+//! Operator API for listing gate leases and for planned switchover.
+//!
+//! Only the holder of a lease can drain its gate, but the operator may be connected to any node.
+//! The two therefore communicate through the ledger:
+//!
+//! 1. The operator stores a command with a deadline. A lease has at most one active command.
+//! 2. The holder accepts the command, which the ledger rejects after the deadline.
+//! 3. The holder drains its gate and transfers the lock to the successor (`gate::switchover`).
+//! 4. The holder stores the outcome, which the operator is watching for.
+//!
+//! The command itself never revokes the lease. The holder transfers it only after a complete
+//! drain, so the successor can open its gate without waiting for expiry. If the holder is
+//! unreachable or its drain times out, the lease stays where it is.
 
 use std::time::Duration;
 
@@ -18,52 +30,52 @@ use crate::ledger::{
     GateQueryResult, KeyPattern, LockView, Query, QueryResult, SwitchoverEnd, SwitchoverOrder,
 };
 
-/// Most offices in a list.
+/// Maximum number of leases of each kind in a listing.
 const OFFICES_SHOWN: usize = 1_000;
-/// Longest time between two looks at an order.
+/// Maximum interval between polls of a command's state.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// Office for which gates campaign.
+/// A lease that gates campaign for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct GateOffice {
     /// Name of the gate.
     pub gate: String,
-    /// The office: the name of its lock.
+    /// Name of the lease's lock.
     #[serde(serialize_with = "text")]
     pub office: Key,
-    /// `held`, or `free` while nobody holds the office.
+    /// `held` or `free`.
     pub state: &'static str,
-    /// Name of the node in office; `None` while there is none.
+    /// Name of the node that holds the lease, if any.
     pub holder: Option<String>,
-    /// Epoch of the holder; 0 for none.
+    /// The holder's epoch, or 0 if the lease is free.
     pub epoch: u64,
-    /// Time that the holder's lease has left without a renewal, ms.
+    /// Time until the lease expires unless renewed, in ms.
     pub remaining_ms: u64,
-    /// Names of the nodes that wait for the office, the next one first.
+    /// Names of the nodes waiting for the lease, in queue order.
     pub candidates: Vec<String>,
 }
 
 /// Result of [`Node::switchover`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Switchover {
-    /// The office.
+    /// Name of the lease's lock.
     pub office: Key,
-    /// Name of the node that holds it now.
+    /// Name of the current holder.
     pub holder: String,
-    /// Its epoch.
+    /// The current holder's epoch.
     pub epoch: u64,
-    /// Time for which the former holder refused writes until the office had its new holder. Zero if
-    /// that node held the office already.
+    /// Write downtime: the time from the start of the drain until the successor held the lease.
+    /// Zero if the target was already the holder.
     pub refused: Duration,
 }
 
 impl Node {
-    /// Returns the offices for which gates campaign, by [`super::Gate::hold`] or as the leaders of
-    /// groups of shards: the first 1 000 of each kind, ordered by name. A client gets those that it
-    /// may read. An office that nobody holds or waits for is left out.
+    /// Lists the leases used by [`super::Gate::hold`] and by shard group primaries: the first 1,000
+    /// of each kind, sorted by name. Leases with no holder and no candidate are omitted. A client
+    /// sees only the leases that it has permission to read.
     ///
     /// # Errors
-    /// The errors common to all calls; [`Status::Misuse`] over a lock service.
+    /// The common errors; [`Status::Misuse`] on a lock service.
     pub fn gate_offices(&self) -> Result<Vec<GateOffice>> {
         self.0.context.check()?;
         check_may_block()?;
@@ -80,25 +92,27 @@ impl Node {
         Ok(rows)
     }
 
-    /// Orders the holder of an office to hand it over to the node `to`, or to the next candidate,
-    /// and waits until that is done. `gate` is the name of the office, or of its gate if no other
-    /// office has a gate of that name. The holder drains its gate, so that no write is in flight,
-    /// and nobody waits for the end of a lease. It is a candidate again afterwards.
+    /// Instructs the holder of a lease to transfer it to `to`, or to the next candidate, and waits
+    /// for completion. `gate` is the lease name, or the gate name if that is unambiguous. The
+    /// holder drains its gate first, so the successor need not wait for the lease to expire. The
+    /// former holder remains a candidate.
     ///
-    /// The holder has `timeout` for all of it. An order that it has not begun by then is void,
-    /// however late it reads it. If its writes do not end in that time, it keeps the office and
-    /// lets writes in again. If the successor stops to wait during the drain, the office goes to
-    /// the next candidate, which may be the former holder.
+    /// `timeout` covers the holder's entire part. A command that the holder has not started by then
+    /// is void, even if the holder reads it later. If in-flight writes do not finish in time, the
+    /// holder keeps the lease and resumes admitting writes. If the successor withdraws during the
+    /// drain, the lease goes to the next candidate, which may be the former holder.
     ///
     /// # Errors
-    /// Nothing was done after [`Status::InvalidArgument`], when no gate holds an office of this name
-    /// or `to` does not wait for it; [`Status::Unsafe`], when nobody waits for it; [`Status::Held`],
-    /// when another order for it is under way; [`Status::Misuse`] for the office of a group of
-    /// shards, whose leader is chosen by the order `lead`; and [`Status::Forbidden`] for a client
-    /// that may not `operate`.
+    /// These errors mean that nothing was changed:
     ///
-    /// [`Status::Cancelled`] with the reason for which the holder did not hand over the office.
-    /// [`Status::Timeout`] when it has not answered.
+    /// - [`Status::InvalidArgument`] if no gate holds such a lease, or `to` is not a candidate.
+    /// - [`Status::Unsafe`] if there is no candidate.
+    /// - [`Status::Held`] if another switchover of this lease is in progress.
+    /// - [`Status::Misuse`] for a shard group's lease. Use the `lead` command instead.
+    /// - [`Status::Forbidden`] if a client lacks the `operate` permission.
+    ///
+    /// After the command has been issued: [`Status::Cancelled`], with the holder's reason, if the
+    /// transfer failed, and [`Status::Timeout`] if the holder did not respond.
     pub fn switchover(
         &self,
         gate: &[u8],
@@ -147,7 +161,7 @@ impl Node {
         Ok(Switchover { office, holder, epoch: epoch.0, refused })
     }
 
-    /// Gives the order, and waits for its end.
+    /// Issues the command and waits for its outcome.
     fn order_switchover(
         &self,
         office: &Key,
@@ -158,7 +172,7 @@ impl Node {
         let (context, session) = (&self.0.context, self.session());
         let within_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
         let nonce = context.nonce();
-        // Opened first, so that no change is overlooked.
+        // Open the watch before issuing the command, so that no update is missed.
         let changes = context.engine.watch(KeyPattern::Key(Key::new(GATES_WATCHED)?))?;
         let (order, to) = (office.clone(), to.to_owned());
         let order = GateOp::Switch { office: order, to, within_ms, nonce };
@@ -170,7 +184,7 @@ impl Node {
             }
             _ => return Err(self.not_a_gate(office.as_bytes())),
         };
-        // The holder reports after its time, too, if it has begun before that.
+        // A holder that accepts in time may report its outcome after the deadline.
         let latest = Deadline::after(timeout.saturating_add(session.request_timeout() * 2));
         loop {
             let found = orders(&context.engine, GateQuery::Order(office.clone()))?;
@@ -196,7 +210,7 @@ impl Node {
         }
     }
 
-    /// Returns the office that has this name, or whose gate has it.
+    /// Resolves a lease name or gate name to the lease's key.
     fn office_of_gate(&self, name: &[u8]) -> Result<Key> {
         let key = Key::new(name)
             .map_err(|e| Error::new(e.status(), e.message().replace("key", "gate")))?;
@@ -221,7 +235,7 @@ impl Node {
         }
     }
 
-    /// Returns the offices with this name, or whose gates have it, each with the name of a gate.
+    /// Returns `(lease, gate name)` pairs in which either name matches `name`.
     fn find_offices(&self, name: &[u8], limit: usize) -> Result<Vec<(Key, String)>> {
         let query = GateQuery::Offices { name: name.to_vec(), after: None, limit: limit as u64 };
         match self.0.context.engine.query(Query::Component(ComponentQuery::Gates(query)))? {

@@ -1,5 +1,4 @@
-//! Copies of the ledger's table of routes, and of the locks beside it: what has changed is read, not
-//! all of it.
+//! Incremental updates for local copies of the routing table and its related locks.
 
 use crate::base::change_feed::FeedReadyCallback;
 use crate::base::{Error, Result, Status};
@@ -9,16 +8,16 @@ use crate::ledger::{
     ComponentQuery, ComponentResult, HolderChange, KeyPattern, Query, QueryResult,
 };
 
-/// Pause before a watch that has ended is opened anew, us.
+/// Delay before a failed watch is reopened.
 const RETRY_US: u64 = 1_000_000;
 
-/// Changes of the locks with one name or prefix, from a watch that is opened anew when it ends.
+/// A feed of changes to one lock or prefix, backed by a watch that is reopened when it fails.
 pub(super) struct LockFeed {
     pattern: KeyPattern,
     /// Called when there are changes.
     ready: FeedReadyCallback,
     watch: Option<KeyWatch>,
-    /// Time from which a new watch may be opened, us.
+    /// Earliest time at which the watch may be reopened.
     retry_us: u64,
 }
 
@@ -27,15 +26,15 @@ impl LockFeed {
         LockFeed { pattern, ready, watch: None, retry_us: 0 }
     }
 
-    /// Makes a feed that learns of nothing.
+    /// Creates a feed that never reports a change.
     #[cfg(test)]
     pub(super) fn deaf() -> Result<LockFeed> {
         let nothing = crate::base::Key::new(b"nothing")?;
         Ok(LockFeed::new(KeyPattern::Key(nothing), std::sync::Arc::new(|| {})))
     }
 
-    /// Returns the changes since the last call; `None` if some may be missing, so that the locks
-    /// have to be read.
+    /// Returns the changes since the last call. Returns `None` if some may have been missed, in
+    /// which case the caller must reread the locks.
     pub(super) fn take(&mut self, engine: &Engine, now_us: u64) -> Option<Vec<HolderChange>> {
         let watch = match &self.watch {
             Some(watch) => watch,
@@ -75,10 +74,10 @@ impl LockFeed {
     }
 }
 
-/// Answers a query of the table.
+/// Queries the routing table.
 ///
 /// # Errors
-/// Those of the engine.
+/// Any engine error.
 pub(super) fn query_table(
     ledger: &impl LedgerReader,
     query: RouteQuery,
@@ -89,18 +88,18 @@ pub(super) fn query_table(
     }
 }
 
-/// Update of a copy of the table.
+/// An update to a copy of the routing table.
 pub(super) enum TableUpdate<C> {
     /// The rows that have changed.
     Changes(RoutePage),
-    /// A new copy, because the changes are too many. The page has its revision, and no rows.
+    /// A full copy, because there were too many changes. The page has the revision but no rows.
     Copy(C, RoutePage),
 }
 
-/// Reads the changes after the revision `rev`. `put` takes a row over into a new copy.
+/// Reads the changes after revision `rev`. If a full copy is needed, `put` inserts each row.
 ///
 /// # Errors
-/// Those of the engine; [`Status::Unavailable`] if the table changes faster than it is read.
+/// Any engine error; [`Status::Unavailable`] if the table changes faster than it can be read.
 pub(super) fn read_table<C: Default>(
     ledger: &impl LedgerReader,
     rev: u64,
@@ -109,7 +108,8 @@ pub(super) fn read_table<C: Default>(
     if let RouteQueryResult::Rows(page) = query_table(ledger, RouteQuery::Changes(rev))? {
         return Ok(TableUpdate::Changes(page));
     }
-    // The pages show different moments. The changes since the first one make them one.
+    // The pages are read at different revisions. Replaying the changes since the first page makes
+    // the copy consistent.
     let (mut copy, mut after, mut first) = (C::default(), None, None);
     loop {
         let RouteQueryResult::Rows(page) = query_table(ledger, RouteQuery::Page(after))? else {

@@ -21,19 +21,18 @@ struct WakeFlags {
 }
 
 impl WakeSignal {
-    /// Wakes the waiting thread at once.
     pub(super) fn raise(&self) {
         lock(&self.state).raised = true;
         self.bell.notify_all();
     }
 
-    /// Tells the waiting thread to end.
+    /// Signals the waiting thread to exit.
     pub(super) fn stop(&self) {
         lock(&self.state).stopped = true;
         self.bell.notify_all();
     }
 
-    /// Waits for the signal, at most `timeout`. Returns false when the thread has to end.
+    /// Waits up to `timeout` for the signal. Returns false if the thread must exit.
     pub(super) fn wait(&self, timeout: Duration) -> bool {
         let state = lock(&self.state);
         let quiet = |s: &mut WakeFlags| !s.raised && !s.stopped;
@@ -46,27 +45,25 @@ impl WakeSignal {
     }
 }
 
-/// Deadline of a wait that has several parts.
+/// A deadline shared by several consecutive waits. Uses the system clock even in simulations.
 pub(super) struct Deadline {
     clock: SystemClock,
     at_ns: u64,
 }
 
 impl Deadline {
-    /// Creates a deadline `timeout` from now.
     pub(super) fn after(timeout: Duration) -> Deadline {
         let now = SystemClock.monotonic_ns();
         let ns = u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX);
         Deadline { clock: SystemClock, at_ns: now.saturating_add(ns) }
     }
 
-    /// Remaining time.
     pub(super) fn left(&self) -> Duration {
         Duration::from_nanos(self.at_ns.saturating_sub(self.clock.monotonic_ns()))
     }
 
-    /// Waits until `thread` ends, the deadline passes or the caller is interrupted. A thread does
-    /// not wait for itself.
+    /// Waits until `thread` exits, the deadline passes or the caller is interrupted. Returns
+    /// immediately if `thread` is the current thread.
     pub(super) fn wait_for_thread(&self, thread: Option<JoinHandle<()>>) {
         let Some(thread) = thread.filter(|t| t.thread().id() != thread::current().id()) else {
             return;

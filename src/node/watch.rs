@@ -1,4 +1,4 @@
-//! Watches: the holders of locks, and other states that change.
+//! Watches on lock holders and peer states.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Weak};
@@ -11,19 +11,19 @@ use crate::base::{Error, Key, Result, SessionId, Status, Token};
 use crate::engine;
 use crate::ledger::HolderChange;
 
-/// Holder of a lock, at one point in the order of the lock's changes.
+/// The state of a lock after a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchEvent {
     /// Name of the lock.
     pub key: Key,
-    /// First holder by token; `None` if the lock is free or in its lock-delay.
+    /// The holder with the lowest token, or `None` if the lock is free or in its lock-delay.
     pub holder: Option<WatchedHolder>,
 }
 
-/// Holder of a lock, as a watch shows it.
+/// A lock's holder, as reported by a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchedHolder {
-    /// Name of the holder's session. For a node's own session this is the node id.
+    /// Name of the holder's session. For a node's default session, this is the node ID.
     pub node: String,
     /// The holder's session.
     pub session: SessionId,
@@ -48,18 +48,18 @@ impl From<HolderChange> for WatchEvent {
     }
 }
 
-/// Function of the host that receives the events of a watch.
+/// A host callback that receives a watch's events.
 pub type WatchListener<E = WatchEvent> = Box<dyn Fn(&E) + Send + Sync>;
 
-/// Source of the events of a watch.
+/// The event source behind a [`Watch`].
 pub(super) trait WatchSource<E>: Send + Sync {
-    /// As [`Watch::try_next`].
+    /// See [`Watch::try_next`].
     fn try_next(&self) -> Result<Option<E>>;
-    /// As [`Watch::next`].
+    /// See [`Watch::next`].
     fn next(&self, timeout: Option<Duration>) -> Result<Option<E>>;
-    /// As [`Watch::on_ready`].
+    /// See [`Watch::on_ready`].
     fn on_ready(&self, ready: FeedReadyCallback);
-    /// Ends the watch. Callers that wait in [`WatchSource::next`] receive [`Status::Closed`].
+    /// Closes the watch. Callers blocked in [`WatchSource::next`] receive [`Status::Closed`].
     fn close(&self);
 }
 
@@ -81,29 +81,29 @@ impl WatchSource<WatchEvent> for engine::KeyWatch {
     }
 }
 
-/// Watch of one lock, of all locks whose names have the same prefix, or of the peers of a node.
-/// Dropping the watch ends it, as does the end of its node. Any thread may use it.
+/// A watch on one lock, a lock name prefix, or a node's peers. Thread-safe. The watch closes when
+/// it is dropped or its node closes.
 ///
-/// For locks the first events show the present state: for a prefix, the locks that are held. Then come the
-/// changes, in order for each lock. A slow reader may miss some changes in between, but never
-/// the last: once 1024 events wait, a lock's newer state replaces its older one. The events come
-/// from this node's own copy of the ledger, or for a client from the member that it is connected
-/// to. Nothing is polled and nothing is written to the ledger.
+/// A lock watch first reports the current state (for a prefix, every held lock), then changes in
+/// per-lock order. A slow reader may miss intermediate states but never the latest: once 1024
+/// events are queued, a lock's newer state replaces its older one. Events come from the local
+/// ledger replica, or on a client from the connected member. Watches neither poll nor write to the
+/// ledger.
 pub struct Watch<E: 'static = WatchEvent> {
     context: Arc<NodeContext>,
     inner: Arc<dyn WatchSource<E>>,
     push: Option<Arc<WatchSubscription<E>>>,
 }
 
-/// Subscription of a listener to the events of a watch.
+/// Pushes a watch's events to a listener.
 struct WatchSubscription<E> {
     gate: ListenerGate,
-    /// Set while a turn is queued for delivery.
+    /// Set while a delivery batch is queued.
     queued: AtomicBool,
     listener: WatchListener<E>,
 }
 
-/// Calls its function when a panic drops it.
+/// Calls its function if dropped during a panic.
 struct RingOnPanic<F: Fn()>(F);
 
 impl<F: Fn()> Drop for RingOnPanic<F> {
@@ -114,7 +114,7 @@ impl<F: Fn()> Drop for RingOnPanic<F> {
     }
 }
 
-/// Most events that a watch delivers in one turn, before other callbacks have theirs.
+/// Maximum number of events per batch, so that one watch cannot starve other callbacks.
 const TURN: usize = 64;
 
 impl<E: 'static> WatchSubscription<E> {
@@ -136,9 +136,10 @@ impl<E: 'static> WatchSubscription<E> {
         context: &Weak<NodeContext>,
         watch: &Weak<dyn WatchSource<E>>,
     ) {
+        // Clear before reading, so that an event that arrives during this batch schedules another.
         self.queued.store(false, SeqCst);
         let Some(source) = watch.upgrade() else { return };
-        // The events behind the one at which a listener panics are delivered all the same.
+        // If the listener panics, schedule another batch for the remaining events.
         let _next = RingOnPanic(|| self.ring(context, watch));
         for _ in 0..TURN {
             let Some(run) = self.gate.enter() else { return };
@@ -158,8 +159,8 @@ impl<E: 'static> Watch<E> {
         Watch { context: context.clone(), inner: Arc::new(inner), push: None }
     }
 
-    /// Creates a watch whose events go to `listener`, on the thread that the setting `delivery`
-    /// selects. They begin with the present state.
+    /// Creates a watch that passes its events, starting with the current state, to `listener` on
+    /// the thread selected by the `delivery` setting.
     pub(super) fn to(
         context: &Arc<NodeContext>,
         inner: impl WatchSource<E> + 'static,
@@ -177,29 +178,29 @@ impl<E: 'static> Watch<E> {
         Watch { context: context.clone(), inner, push: Some(push) }
     }
 
-    /// Returns the next event, if there is one.
+    /// Returns the next event, if any, without blocking.
     ///
     /// # Errors
-    /// [`Status::Closed`] once the watch or its node has ended, [`Status::Poisoned`];
-    /// [`Status::Misuse`] for a watch with a listener.
+    /// [`Status::Closed`] if the watch or its node is closed; [`Status::Poisoned`];
+    /// [`Status::Misuse`] if the watch has a listener.
     pub fn try_next(&self) -> Result<Option<E>> {
         self.check()?;
         self.inner.try_next()
     }
 
-    /// Waits for the next event for at most `timeout` (`None`: without limit). Returns `None` if
-    /// there was none in time.
+    /// Waits up to `timeout` for the next event (`None` waits indefinitely). Returns `None` on
+    /// timeout.
     ///
     /// # Errors
-    /// As [`Watch::try_next`]; [`Status::WouldDeadlock`] inside a callback.
+    /// See [`Watch::try_next`]. [`Status::WouldDeadlock`] inside a callback.
     pub fn next(&self, timeout: Option<Duration>) -> Result<Option<E>> {
         self.check()?;
         check_may_block()?;
         self.inner.next(timeout)
     }
 
-    /// Calls `ready` whenever the first event arrives while none waits, and when the watch ends.
-    /// It is called on a thread of the library, which it must not block.
+    /// Calls `ready` whenever the event queue becomes non-empty, and when the watch closes. `ready`
+    /// runs on a library thread and must not block.
     pub fn on_ready(&self, ready: FeedReadyCallback) {
         self.inner.on_ready(ready);
     }
@@ -214,9 +215,9 @@ impl<E: 'static> Watch<E> {
         Ok(())
     }
 
-    /// Ends the watch. Callers that wait in [`Watch::next`] receive [`Status::Closed`]. Once the
-    /// call has returned, the listener is not running and will not run again, unless the listener
-    /// itself has made the call. Closing twice is no error.
+    /// Closes the watch. Callers blocked in [`Watch::next`] receive [`Status::Closed`]. After this
+    /// returns, the listener is never called again, and is not running unless it made this call
+    /// itself. Idempotent.
     pub fn close(&self) {
         if self.context.forked() {
             return;

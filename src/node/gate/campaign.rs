@@ -1,4 +1,19 @@
-//! Office of a gate: a lock of the node's own session whose token is the gate's epoch.
+//! A gate's campaign for its lease.
+//!
+//! Several nodes run the same gate, and at most one of them may admit writes. The lease is an
+//! exclusive lock held by the node's default session, and the lock's fencing token becomes the
+//! gate's epoch. This file holds the state machine, which `GateState` drives:
+//!
+//! 1. `Idle`: the keeper requests the lock once the retry time is reached.
+//! 2. `Waiting`: the request waits in the lock's queue, without a timeout.
+//! 3. `Held`: the epoch is persisted, then the gate opens. Each acknowledged renewal extends the
+//!    gate's deadline. Losing the lock closes the gate and returns to `Idle`.
+//!
+//! The gate's deadline is the holder's view of the lease, which expires before the ledger's (see
+//! `session::grants`). A partitioned holder therefore closes its gate before the lock is granted
+//! again. A voluntary release waits until in-flight writes have finished or that deadline has
+//! passed. Each request carries a [`CampaignId`], so a late grant for an abandoned campaign is
+//! released and cannot open the gate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,24 +23,24 @@ use crate::base::{Key, Moment, Result, Token};
 use crate::node::options::LockOptions;
 use crate::node::session::{AcquireId, Session};
 
-/// Callback for the grants of an office that does not open its gate by itself. Called on any
-/// thread, with no lock of the gate held.
+/// Receives the grants of a campaign that does not open its gate automatically. May run on any
+/// thread, with no gate mutex held.
 pub(in crate::node) type ElectedCallback = Arc<dyn Fn(Token) + Send + Sync>;
 
-/// Delay before a request that failed for a transient reason is retried, ns.
+/// Retry delay after a transient failure.
 const RETRY_NS: u64 = 100_000_000;
 
 enum CampaignPhase {
-    /// Not requested. The next request is due at `retry_ns`, BOOTTIME ns.
+    /// No request is pending. The next one is due at `retry_ns` (BOOTTIME).
     Idle { retry_ns: u64 },
-    /// Requested: the request waits in the lock's queue. Its number comes a moment later.
+    /// The request is queued for the lock. Its ID is `None` until the submitting call returns.
     Waiting(Option<AcquireId>),
-    /// Granted. The office is assumed once the gate has been opened under it.
+    /// The lock is granted. `assumed` is set once the gate has opened under this grant.
     Held { office: OfficeEntry, assumed: bool },
 }
 
-/// Identity of the campaign that a request belongs to: when the answer comes, the gate may
-/// campaign for another office.
+/// Identifies a campaign by pointer. When a response arrives, the gate may already be campaigning
+/// for a different lease.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CampaignId(Arc<()>);
 
@@ -34,7 +49,7 @@ pub(super) struct Office {
     candidacy: CampaignId,
     options: LockOptions,
     phase: CampaignPhase,
-    /// Receives the grants. `None`: a grant opens the gate at once.
+    /// If `None`, a grant opens the gate automatically.
     on_elected: Option<ElectedCallback>,
 }
 
@@ -67,33 +82,33 @@ impl Office {
         }
     }
 
-    /// Returns whether the request was made for this office.
+    /// Returns whether `candidacy` identifies the current campaign.
     pub(super) fn is_of(&self, candidacy: &CampaignId) -> bool {
         Arc::ptr_eq(&self.candidacy.0, &candidacy.0)
     }
 
-    /// Sets the number of the request. The answer may have come before it.
+    /// Records the request ID, unless the response has already arrived.
     pub(super) fn asked(&mut self, op: AcquireId) {
         if let CampaignPhase::Waiting(number) = &mut self.phase {
             *number = Some(op);
         }
     }
 
-    /// Takes a grant. Returns the callback that decides about it, or `None` if it opens the gate
-    /// as soon as its epoch is stored.
+    /// Records a grant. Returns the callback that must accept or decline it, or `None` if the gate
+    /// should open as soon as the epoch is durable.
     pub(super) fn won(&mut self, office: OfficeEntry) -> Option<ElectedCallback> {
         self.phase = CampaignPhase::Held { office, assumed: false };
         self.on_elected.clone()
     }
 
-    /// Notes that the gate has been opened under the grant.
+    /// Records that the gate has opened under the grant.
     pub(super) fn assume(&mut self) {
         if let CampaignPhase::Held { assumed, .. } = &mut self.phase {
             *assumed = true;
         }
     }
 
-    /// Plans the next request after one has failed: a third of the ttl later.
+    /// Backs off for a third of the TTL.
     pub(super) fn failed(&mut self, now: Moment) {
         self.phase = CampaignPhase::Idle {
             retry_ns: now.boottime_ns.saturating_add(self.options.ttl.as_nanos() as u64 / 3),
@@ -105,8 +120,8 @@ impl Office {
         self.phase = CampaignPhase::Idle { retry_ns: now.boottime_ns.saturating_add(RETRY_NS) };
     }
 
-    /// Moves the grant `token`, if it is held, into a separate value that the caller can release
-    /// later. The next request is due at once.
+    /// If `token` is the current grant, moves it into a separate value for the caller to release
+    /// later. The next request becomes due immediately.
     pub(super) fn detach(&mut self, token: Token) -> Option<Office> {
         (self.held() == Some(token)).then(|| Office {
             key: self.key.clone(),
@@ -117,7 +132,6 @@ impl Office {
         })
     }
 
-    /// Returns the token while the office is held.
     pub(super) fn held(&self) -> Option<Token> {
         match &self.phase {
             CampaignPhase::Held { office, .. } => Some(office.token),
@@ -125,7 +139,7 @@ impl Office {
         }
     }
 
-    /// Returns the token while the office is held and assumed.
+    /// Returns the grant's token if the gate has opened under it.
     pub(super) fn assumed(&self) -> Option<Token> {
         match &self.phase {
             CampaignPhase::Held { office, assumed: true } => Some(office.token),
@@ -133,25 +147,26 @@ impl Office {
         }
     }
 
-    /// Gives up the request for the office, if one waits, and plans the next one for at once. The
-    /// answer to the old one is not for this office any more. Returns its number, for the caller to
-    /// cancel; without a number yet it is cancelled when that comes.
+    /// Abandons the queued request, if any, and makes the next request due immediately. Returns the
+    /// request ID for the caller to cancel. A request that has no ID yet is cancelled by
+    /// `GateState::campaign`.
     pub(super) fn leave_queue(&mut self) -> Option<AcquireId> {
         let CampaignPhase::Waiting(number) = self.phase else { return None };
+        // With a new ID, the response to the abandoned request no longer matches this campaign.
         self.candidacy = CampaignId::default();
         self.phase = CampaignPhase::Idle { retry_ns: 0 };
         number
     }
 
-    /// Gives up the grant, and plans the next request for `retry_ns`, BOOTTIME ns. Returns the
-    /// grant, if there was one, for the caller to release.
+    /// Forgets the grant and schedules the next request for `retry_ns` (BOOTTIME). Returns the
+    /// grant, if any, for the caller to release.
     pub(super) fn give_up(&mut self, retry_ns: u64) -> Option<(Key, Token)> {
         let token = self.held()?;
         self.phase = CampaignPhase::Idle { retry_ns };
         Some((self.key.clone(), token))
     }
 
-    /// Takes the loss of a grant. Returns whether it was this office's.
+    /// Handles a lost grant. Returns whether it belonged to this campaign.
     pub(super) fn lost(&mut self, token: Token) -> bool {
         let mine = self.held() == Some(token);
         if mine {
@@ -160,7 +175,7 @@ impl Office {
         mine
     }
 
-    /// Releases the office, or cancels the request for it, without waiting.
+    /// Releases the lease or cancels the pending request, without blocking.
     pub(super) fn leave(self, session: &Session) {
         match self.phase {
             CampaignPhase::Held { office, .. } => {
@@ -171,7 +186,7 @@ impl Office {
         }
     }
 
-    /// Releases the office and waits for the answer.
+    /// Like [`Office::leave`], but waits for the response to a release.
     pub(super) fn give_back(self, session: &Session) -> Result<()> {
         match self.phase {
             CampaignPhase::Held { office, .. } => {

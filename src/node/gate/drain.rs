@@ -1,5 +1,4 @@
-//! Drain of all gates of a node, for a process that is about to end: each closes, and its office
-//! goes to the next candidate.
+//! Drains all gates of a node before shutdown, passing each lease to the next candidate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +10,11 @@ use crate::node::context::NodeContext;
 use crate::node::wake::Deadline;
 
 impl GateRegistry {
-    /// Drains the gates one after the other, and gives their offices back. Each has an equal share
-    /// of the time that is left, so that one long write does not keep the offices of all. Returns
-    /// the gates that still have writes in flight or an office, each with the reason.
+    /// Drains the gates sequentially and releases their leases. Each gate gets an equal part of the
+    /// remaining time, so one slow write cannot hold up every lease. Returns a message for each
+    /// gate that still has in-flight writes or a lease.
     ///
-    /// No gate campaigns meanwhile: the node's context says that it is drained.
+    /// The caller has set `NodeContext::draining`, so no gate starts a campaign meanwhile.
     pub(in crate::node) fn drain_all(
         self: &Arc<Self>,
         context: &Arc<NodeContext>,
@@ -35,7 +34,8 @@ impl GateRegistry {
         left
     }
 
-    /// Lets writes in again where [`GateRegistry::drain_all`] has not ended, and the lease holds.
+    /// Cancels the drains that [`GateRegistry::drain_all`] left unfinished. Those gates admit
+    /// writes again as long as their leases are valid.
     pub(in crate::node) fn cancel_drains(&self) {
         for gate in self.iter() {
             if gate.status().phase == GatePhase::Draining
@@ -48,8 +48,8 @@ impl GateRegistry {
 }
 
 impl Gate {
-    /// Drains the gate and gives its office back. Unlike after [`Gate::resign`] the gate still has
-    /// an office to campaign for. Does nothing to a gate that is closed and holds none.
+    /// Drains the gate and releases its lease. Unlike [`Gate::resign`], this keeps the campaign so
+    /// that it can resume. A closed gate without a lease needs no drain.
     fn hand_back(&self, timeout: Duration) -> Result<()> {
         if self.status().phase == GatePhase::Closed && self.office().is_none() {
             self.state.leave_offices();

@@ -1,4 +1,4 @@
-//! Turns of the callers that wait for the writes in flight at one gate.
+//! Coordinates concurrent callers of `Gate::grace`.
 
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
@@ -9,11 +9,11 @@ use crate::base::{Error, Result, Status};
 use crate::gate::GateRef;
 use crate::node::wake::Deadline;
 
-/// Longest time between two checks of a caller that waits for its turn.
+/// Interval at which a queued caller checks for timeout or interruption.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// Waits for the writes in flight at one gate, one after the other. A wait also serves every caller
-/// that came before it began.
+/// Runs a gate's grace periods one at a time. A grace period also satisfies every caller that
+/// arrived before it started.
 #[derive(Default)]
 pub(super) struct GracePeriods {
     count: Mutex<GraceCount>,
@@ -23,18 +23,18 @@ pub(super) struct GracePeriods {
 #[derive(Default)]
 struct GraceCount {
     running: bool,
-    /// Number of the wait that began last.
+    /// Sequence number of the last grace period started.
     begun: u64,
-    /// Number of the last wait that succeeded.
+    /// Sequence number of the last grace period completed.
     succeeded: u64,
 }
 
 impl GracePeriods {
-    /// Waits until every permit that is out at the call has ended, for at most `timeout`.
+    /// Waits up to `timeout` for all currently outstanding permits to finish.
     pub(super) fn wait(&self, cell: GateRef, timeout: Duration) -> Result<()> {
         let deadline = Deadline::after(timeout);
         let expired = || deadline.left().is_zero() || is_interrupted();
-        // The wait that is running may have overlooked a permit that is out now.
+        // A grace period already in progress does not cover permits issued after it started.
         let enough = lock(&self.count).begun + 1;
         let number = loop {
             let mut count = lock(&self.count);

@@ -1,5 +1,12 @@
-//! The host's interface to a gate. The publisher of `crate::gate` does the work. It is fed by a
-//! controller's heartbeats or by an office held under a lock.
+//! The host-facing gate API.
+//!
+//! A gate stops a deposed primary from acknowledging writes. The host obtains a permit before each
+//! write and acknowledges the write only if the gate confirms the permit afterwards. The state
+//! machine and the hot path are in `crate::gate`. This module feeds that state machine's
+//! `Publisher` with a lease from one of two sources:
+//!
+//! - heartbeats from an external controller ([`Gate::heartbeat`]), or
+//! - a lock that the gate campaigns for itself ([`Gate::hold`], implemented in `campaign`).
 
 mod campaign;
 mod drain;
@@ -34,8 +41,7 @@ use crate::gate::{
     Heartbeat, HeartbeatRefusal, HeartbeatReply, Permit, Publisher, WriteClass,
 };
 
-/// Gate: answers whether this process may acknowledge a write now. Clones are the same gate; any
-/// thread may use it.
+/// Decides whether this process may acknowledge a write. Thread-safe; clones share the gate.
 #[derive(Clone)]
 pub struct Gate {
     context: Arc<NodeContext>,
@@ -88,48 +94,47 @@ impl Gate {
         Ok(Gate { context, registry: registry.clone(), state })
     }
 
-    /// As [`super::Node::poison`], of the node that this gate belongs to.
+    /// Poisons the gate's node. See [`super::Node::poison`].
     pub fn poison_node(&self, why: &str) {
         self.state.session.poison_node(why);
     }
 
-    /// The gate's name.
+    /// Returns the gate's name.
     pub fn name(&self) -> &str {
         self.state.name()
     }
 
-    /// Memory that the inline hot path reads. It stays valid for the life of the process. Once
-    /// the gate is closed, it denies every write.
+    /// Returns the shared cell that the inline hot path reads. The cell remains valid for the
+    /// lifetime of the process, and denies all writes after [`Gate::close`].
     pub fn cell(&self) -> GateRef {
         self.state.cell
     }
 
-    /// Asks for a permit for a client's write. Pass the permit to [`Permit::finish`] when the
-    /// write's effect is complete, and acknowledge the write only on
-    /// [`crate::gate::Verdict::Held`].
+    /// Obtains a permit for a client write. Call [`Permit::finish`] once the write has taken
+    /// effect, and acknowledge the write only if that returns [`crate::gate::Verdict::Held`].
     ///
     /// # Errors
-    /// [`Status::Denied`] (or [`Status::Forked`], [`Status::Closed`], [`Status::Poisoned`]); the
-    /// message ends in the reason's name.
+    /// [`Status::Denied`], [`Status::Forked`], [`Status::Closed`] or [`Status::Poisoned`]. The
+    /// message ends with the denial reason.
     #[inline]
     pub fn enter(&self) -> Result<Permit> {
         self.enter_class(WriteClass::Client)
     }
 
-    /// Asks for a permit for a write of this class.
+    /// Obtains a permit for a write of the given class.
     ///
     /// # Errors
-    /// As [`Gate::enter`].
+    /// See [`Gate::enter`].
     #[inline]
     pub fn enter_class(&self, class: WriteClass) -> Result<Permit> {
         self.state.cell.enter_class(class).map_err(|reason| self.denied(reason))
     }
 
-    /// Returns the epoch under which a write would be let in now. No permit is counted, so a
-    /// drain does not wait for the write that follows.
+    /// Returns the epoch under which a write would currently be admitted. This takes no permit, so
+    /// a drain does not wait for a write that follows it.
     ///
     /// # Errors
-    /// As [`Gate::enter`].
+    /// See [`Gate::enter`].
     pub fn check(&self) -> Result<u64> {
         self.state.cell.check().map_err(|reason| self.denied(reason))
     }
@@ -145,11 +150,11 @@ impl Gate {
         Error::new(status, format!("gate {} is closed: {reason}", self.state.name()))
     }
 
-    /// Fails if `epoch` is below the highest epoch that this gate has seen. For receivers of
-    /// another node's records.
+    /// Fails if `epoch` is lower than the highest epoch this gate has seen. Use it to fence records
+    /// received from another node.
     ///
     /// # Errors
-    /// [`Status::Fenced`] with the highest epoch seen.
+    /// [`Status::Fenced`], with the highest epoch seen as the error's token.
     pub fn check_epoch(&self, epoch: u64) -> Result<()> {
         let seen = |seen| {
             Error::new(Status::Fenced, format!("epoch {epoch} is below {seen}")).with_token(seen)
@@ -165,33 +170,35 @@ impl Gate {
         self.state.step(step)
     }
 
-    /// The gate's present mode: the effect of a closed gate on writes.
+    /// Returns the gate's mode, which determines how a closed gate treats writes.
     pub fn mode(&self) -> GateMode {
         self.status().mode
     }
 
-    /// Changes the gate's mode: the effect of a closed gate on writes. [`GateMode::Disabled`]
-    /// opens the gate at once.
+    /// Sets the gate's mode, which determines how a closed gate treats writes.
+    /// [`GateMode::Disabled`] opens the gate immediately.
     ///
     /// # Errors
-    /// The errors common to all calls.
+    /// The common errors; see [`super::Node`].
     pub fn set_mode(&self, mode: GateMode) -> Result<()> {
         self.step(|p, _, _| p.set_mode(mode))
     }
 
-    /// Takes a controller's heartbeat. Its lease counts from when its nonce was issued. Invalid
-    /// content is an error. A valid heartbeat that does not renew the lease is none: the reply
-    /// has the reason.
+    /// Applies a controller's heartbeat. The lease starts at the time the heartbeat's nonce was
+    /// issued. A valid heartbeat that does not renew the lease is not an error: the reply gives
+    /// the reason.
     ///
     /// # Errors
-    /// [`Status::Fenced`] (with the epoch known here) for an epoch below the highest seen or one
-    /// that belongs to another node; [`Status::InvalidArgument`] for the ttl or for a step of
-    /// the epoch that is too large; errors of storing a higher epoch.
+    /// - [`Status::Fenced`] if the epoch is lower than the highest seen or belongs to another node.
+    ///   The error carries the locally known epoch.
+    /// - [`Status::InvalidArgument`] if the TTL is invalid or the epoch increases by too much.
+    /// - A storage error if a higher epoch cannot be persisted.
     pub fn heartbeat(&self, beat: &Heartbeat) -> Result<HeartbeatReply> {
         let (received, invalidations, needs_store) = self.step(|p, now, _| {
             let needs_store = !p.is_stored(beat.epoch) && p.accepts(beat, now.moment);
             Ok((now.moment, p.invalidations(), needs_store))
         })?;
+        // Persist between the two steps, so that the publisher is not locked during the fsync.
         if needs_store && !self.state.is_silent() {
             GateState::store_epochs(&self.context, [(&*self.state, beat.epoch)])?;
         }
@@ -208,33 +215,33 @@ impl Gate {
         })
     }
 
-    /// Reports that the host is alive: see the setting `gate.beat_timeout_ms`. Call it from code
-    /// that stops when the host hangs, such as its main loop. Cheap; never blocks.
+    /// Watchdog ping: reports that the host is alive (see the `gate.beat_timeout_ms` setting). Call
+    /// it from code that stops if the host hangs, such as the main loop. Cheap and non-blocking.
     pub fn beat(&self) {
         self.state.beat();
     }
 
-    /// Returns a nonce for the next heartbeat, whose lease will count from now. Send the nonce
-    /// to the controller, which returns it in the heartbeat.
+    /// Issues a nonce for the controller to echo in its next heartbeat. That heartbeat's lease
+    /// starts at the time of this call.
     ///
     /// # Errors
-    /// The errors common to all calls.
+    /// The common errors; see [`super::Node`].
     pub fn next_nonce(&self) -> Result<u64> {
         self.step(|p, now, _| Ok(self.context.with_rng(|rng| p.next_nonce(now.moment, rng))))
     }
 
-    /// Reports that `holder`, another node, has `epoch`. An epoch above the highest seen closes
-    /// the gate at once.
+    /// Reports that another node, `holder`, owns `epoch`. An epoch higher than any seen so far
+    /// closes the gate immediately.
     ///
     /// # Errors
-    /// As [`Gate::heartbeat`] for the epoch.
+    /// The epoch errors of [`Gate::heartbeat`].
     pub fn observe(&self, epoch: u64, holder: &str) -> Result<()> {
         NodeId::from_argument("holder", holder)?;
         let is_stored = self.step(|p, _, events| {
             p.observe(epoch, holder, events)?;
             Ok(p.is_stored(epoch))
         })?;
-        // The gate is closed even if the epoch cannot be stored.
+        // Persist after closing, so that a storage failure cannot leave the gate open.
         if is_stored {
             Ok(())
         } else {
@@ -242,12 +249,12 @@ impl Gate {
         }
     }
 
-    /// Resets the gate after a change of the node's role. The lease is dropped, and nonces issued so
-    /// far are void. An office held by [`Gate::hold`] is given back once no write is in flight. The
-    /// epochs seen stay known.
+    /// Resets the gate after the node changes role. Drops the lease and invalidates all outstanding
+    /// nonces, but remembers the epochs seen. A lease acquired with [`Gate::hold`] is released once
+    /// no write is in flight.
     ///
     /// # Errors
-    /// The errors common to all calls.
+    /// The common errors; see [`super::Node`].
     pub fn reset(&self) -> Result<()> {
         self.context.check()?;
         if self.state.is_closed() {
@@ -257,31 +264,32 @@ impl Gate {
         Ok(())
     }
 
-    /// Campaigns for an office: the lock `key` of the node's own session. The gate opens when
-    /// the lock is granted, with the lock's token as its epoch, and stays open while the session
-    /// is renewed. After a loss it campaigns again. Returns at once; the gate's events report
-    /// the outcome.
+    /// Campaigns for a lease: the lock `key`, held by the node's default session. The gate opens
+    /// when the lock is granted, uses the lock's token as its epoch, and stays open while the
+    /// session is renewed. If the lease is lost, the gate campaigns again. Returns immediately;
+    /// gate events report the outcome.
     ///
     /// # Errors
-    /// [`Status::Misuse`] when the gate campaigns for an office already,
-    /// [`Status::InvalidArgument`] for the key or the ttl (as that of a lock),
-    /// [`Status::Unsupported`] over a lock service without fencing tokens, unless
-    /// `service_unfenced_gates` allows it.
+    /// - [`Status::Misuse`] if the gate is already campaigning.
+    /// - [`Status::InvalidArgument`] if `key` or `ttl` is not valid for a lock.
+    /// - [`Status::Unsupported`] on a lock service without fencing tokens, unless
+    ///   `service_unfenced_gates` is set.
     pub fn hold(&self, key: &[u8], ttl: Duration) -> Result<()> {
         self.hold_as(key, ttl, b"")
     }
 
-    /// As [`Gate::hold`], with metadata of at most [`super::METADATA_MAX`] bytes, such as the
-    /// service's address. Other nodes read it by [`Gate::leader`] while this node is in office.
+    /// Like [`Gate::hold`], but attaches up to [`super::METADATA_MAX`] bytes of metadata, such as
+    /// the service address. Other nodes read it with [`Gate::leader`] while this node holds the
+    /// lease.
     ///
     /// # Errors
-    /// As [`Gate::hold`]; [`Status::Unsupported`] over a lock service, which keeps no metadata.
+    /// See [`Gate::hold`]. [`Status::Unsupported`] on a lock service, which cannot store metadata.
     pub fn hold_as(&self, key: &[u8], ttl: Duration, metadata: &[u8]) -> Result<()> {
         self.context.check()?;
         self.start_campaign(Key::of_host(key)?, ttl, metadata, None)
     }
 
-    /// Campaigns for an office. A grant opens the gate, or is passed to `on_elected`.
+    /// Starts a campaign. A grant is passed to `on_elected` if set, and otherwise opens the gate.
     fn start_campaign(
         &self,
         key: Key,
@@ -303,7 +311,7 @@ impl Gate {
                 "gate.hold: the lock service keeps no metadata",
             ));
         }
-        // Owners that assume their offices themselves know the leaders by other means.
+        // Callers that pass `on_elected` track the lease holder themselves.
         let is_watched = on_elected.is_none();
         let office = Office::new(key, ttl, metadata, on_elected)?;
         let view = if is_watched {
@@ -326,28 +334,25 @@ impl Gate {
         Ok(())
     }
 
-    /// Returns the holder of the office that this gate campaigns for by [`Gate::hold`], or
-    /// campaigned for last: this node or another, with its metadata. `None` while nobody holds
-    /// the office or the holder is not known, and over a lock service. The answer is this node's
-    /// view, which may be old: use it for redirects, not for decisions.
+    /// Returns the holder (possibly this node) and metadata of the lease most recently passed to
+    /// [`Gate::hold`]. Returns `None` if the lease is free or its holder is unknown, and always on
+    /// a lock service. This is a local view that may be stale: use it only to redirect clients.
     pub fn leader(&self) -> Option<Leader> {
         self.state.leader()
     }
 
-    /// Closes the gate to new writes and waits until those in flight have finished. After
-    /// success no permit of the old epoch exists or will be given, and the same epoch does not
-    /// open the gate again. The lease is still renewed meanwhile, so that writes in flight can
-    /// be acknowledged.
+    /// Stops admitting writes and waits for in-flight writes to finish. On success, no permit of
+    /// the old epoch exists or will be issued, and that epoch cannot reopen the gate. The lease is
+    /// renewed during the drain, so that in-flight writes can still be acknowledged.
     ///
     /// # Errors
-    /// [`Status::Timeout`] when writes are still in flight: the gate goes on draining, and the
-    /// caller can repeat the call or use [`Gate::cancel_drain`]. [`Status::WouldDeadlock`]
-    /// inside a callback.
+    /// [`Status::Timeout`] if writes are still in flight. The gate keeps draining: call this again
+    /// or call [`Gate::cancel_drain`]. [`Status::WouldDeadlock`] inside a callback.
     pub fn drain(&self, timeout: Duration) -> Result<()> {
         self.drain_then(timeout, |_| ())
     }
 
-    /// Drains the gate, then calls `take` with its office, before a grant can open the gate again.
+    /// Drains the gate, then calls `take` on its campaign before a grant can reopen the gate.
     fn drain_then<R>(
         &self,
         timeout: Duration,
@@ -357,47 +362,47 @@ impl Gate {
         check_may_block()?;
         self.step(|p, now, events| p.begin_drain(now.moment, events))?;
         let deadline = Deadline::after(timeout);
-        // `end_drain` finds and reports the writes that are still in flight at the deadline.
+        // A timeout needs no handling here: `end_drain` fails if writes are still in flight.
         self.state.cell.wait_idle(|| deadline.left().is_zero() || is_interrupted());
         let mut office = lock(&self.state.office);
         self.step(|p, now, events| p.end_drain(now.moment, events))?;
         Ok(take(&mut office))
     }
 
-    /// Cancels a drain that has timed out. Writes are let in again while the lease holds.
+    /// Cancels a drain that timed out. The gate admits writes again as long as its lease is valid.
     ///
     /// # Errors
-    /// [`Status::Misuse`] when no drain is under way.
+    /// [`Status::Misuse`] if no drain is in progress.
     pub fn cancel_drain(&self) -> Result<()> {
         self.step(|p, now, events| p.cancel_drain(now, events))
     }
 
-    /// Waits until every write that was in flight at the call has ended, while new writes are let
-    /// in. Takes as long as the longest of those writes. Call it after a change that new writes
-    /// take notice of, such as a key range that is closed to them: then no write that overlooked
-    /// the change is left.
+    /// Waits for a grace period, as in RCU: blocks until all writes in flight at the time of the
+    /// call have finished, while still admitting new writes. Call it after publishing a change that
+    /// new writes check, such as a blocked key range. On return, no write that missed the change is
+    /// still running.
     ///
-    /// Not waited for: writes of the classes [`WriteClass::Replication`] and
-    /// [`WriteClass::Bootstrap`], and those that a weaker mode let in before the mode was changed.
-    /// They are not counted. Of two callers at once, one may wait for the other.
+    /// Uncounted writes are not waited for: [`WriteClass::Replication`], [`WriteClass::Bootstrap`],
+    /// and writes admitted in an unsafe mode before the mode changed. Concurrent callers may have
+    /// to wait for each other.
     ///
     /// # Errors
-    /// [`Status::Timeout`] when such a write is still in flight. The next call begins anew, so the
-    /// timeout has to be longer than the longest write. [`Status::Unsafe`] in the modes
-    /// [`GateMode::Disabled`] and [`GateMode::LogOnly`]. [`Status::WouldDeadlock`] inside a
-    /// callback.
+    /// - [`Status::Timeout`] if an earlier write is still in flight. Each call starts a new grace
+    ///   period, so the timeout must exceed the duration of the longest write.
+    /// - [`Status::Unsafe`] in [`GateMode::Disabled`] and [`GateMode::LogOnly`].
+    /// - [`Status::WouldDeadlock`] inside a callback.
     pub fn grace(&self, timeout: Duration) -> Result<()> {
         self.context.check()?;
         check_may_block()?;
         self.state.grace.wait(self.state.cell, timeout)
     }
 
-    /// Drains the gate, then gives the office back: a successor is granted it at once, with no
-    /// lease to wait out. The gate does not campaign again.
+    /// Drains the gate and releases its lease, so that a successor can acquire the lease without
+    /// waiting for it to expire. The gate does not campaign again.
     ///
     /// # Errors
-    /// As [`Gate::drain`]; the office is not given back then. [`Status::Misuse`] without
-    /// [`Gate::hold`].
+    /// See [`Gate::drain`]; the lease is kept if the drain fails. [`Status::Misuse`] without a
+    /// prior [`Gate::hold`].
     pub fn resign(&self, timeout: Duration) -> Result<()> {
         if lock(&self.state.office).is_none() {
             return Err(Error::new(
@@ -411,25 +416,25 @@ impl Gate {
         }
     }
 
-    /// As [`Gate::resign`], but the successor is the node (or session) named `to`, which must be
-    /// campaigning for the same office. Candidates that came before it go on waiting.
+    /// Like [`Gate::resign`], but transfers the lease to the node or session `to`, which must be
+    /// campaigning for it. Candidates ahead of `to` in the queue keep waiting.
     ///
     /// # Errors
-    /// [`Status::Unavailable`] when no candidate has that name: nothing was drained. The same
-    /// when that candidate has left during the drain: the office was given back then, and goes
-    /// to the next candidate. Otherwise as [`Gate::resign`].
+    /// [`Status::Unavailable`] if `to` is not a candidate; the gate is not drained. The same status
+    /// is returned if `to` withdraws during the drain, in which case the lease is released to the
+    /// next candidate. Otherwise see [`Gate::resign`].
     pub fn resign_to(&self, to: &str, timeout: Duration) -> Result<()> {
         self.check_successor(to)?;
         let mut office = self.drain_then(timeout, Option::take)?;
         let grant = office.as_mut().and_then(|office| office.give_up(0));
         if let Some(office) = office {
-            // The office may have been lost during the drain, and be campaigned for again.
+            // If the lease was lost during the drain, a new request may be queued. Cancel it.
             office.leave(&self.state.session);
         }
         self.hand_over(grant, to)
     }
 
-    /// Fails unless this gate holds its office and the node named `to` waits for it.
+    /// Fails unless this gate holds its lease and `to` is queued for it.
     fn check_successor(&self, to: &str) -> Result<()> {
         NodeId::from_argument("to", to)?;
         self.context.check()?;
@@ -453,8 +458,7 @@ impl Gate {
         Ok(())
     }
 
-    /// Hands the grant of a drained office to the node named `to`, or releases it if that node does
-    /// not wait for it any more.
+    /// Transfers a drained gate's lease to `to`, or releases it if `to` is no longer queued.
     fn hand_over(&self, grant: Option<(Key, Token)>, to: &str) -> Result<()> {
         if let Some((key, token)) = grant {
             let (session, key) = (&self.state.session, key.as_bytes());
@@ -470,14 +474,13 @@ impl Gate {
         ))
     }
 
-    /// Returns the gate's state and counts. Works in every state.
+    /// Returns the gate's state and counters. Works in any node state.
     pub fn status(&self) -> GateStatus {
         self.state.status()
     }
 
-    /// Closes the gate for good: it denies every write from now on. Its office is given back
-    /// when no write is in flight any more, at the latest when the lease ends. Closing twice is
-    /// no error.
+    /// Closes the gate permanently: it denies all further writes. Its lease is released when the
+    /// last in-flight write finishes or the lease expires, whichever comes first. Idempotent.
     ///
     /// # Errors
     /// [`Status::Forked`].
@@ -490,8 +493,8 @@ impl Gate {
     }
 }
 
-/// Returns whether the kernel itself keeps time by the TSC. It stops doing so when it finds the
-/// TSC unstable.
+/// Returns whether the kernel's clocksource is the TSC. The kernel switches to another clocksource
+/// if it finds the TSC unstable.
 fn kernel_clock_is_tsc() -> bool {
     let path = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
     std::fs::read_to_string(path).is_ok_and(|name| name.trim() == "tsc")

@@ -1,5 +1,5 @@
-//! Offices that do not open their gate by themselves. Their owner is told of each grant. It assumes
-//! the office when it is ready to serve, or declines it.
+//! Campaigns that do not open the gate automatically. The owner is notified of each grant, and
+//! either activates the lease when it is ready to serve or declines it.
 
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ use super::state::GateState;
 use super::{Gate, GateRegistry};
 use crate::base::{Key, Result, Token};
 impl Gate {
-    /// As [`Gate::hold_as`], but for a reserved name too, and the gate stays closed when the lock
-    /// is granted. `on_elected` is called for each grant, on any thread, with no lock of the gate
-    /// held. After a loss the gate closes and campaigns again.
+    /// Like [`Gate::hold_as`], but accepts reserved names and leaves the gate closed when the lock
+    /// is granted. `on_elected` receives each grant, on any thread, with no gate mutex held. If the
+    /// lease is lost, the gate closes and campaigns again.
     ///
     /// # Errors
-    /// As [`Gate::hold_as`].
+    /// See [`Gate::hold_as`].
     pub(in crate::node) fn campaign(
         &self,
         key: Key,
@@ -24,47 +24,46 @@ impl Gate {
         self.start_campaign(key, ttl, metadata, Some(on_elected))
     }
 
-    /// Opens the gate under the office that was granted with this token. The epoch is durable
-    /// before the gate opens.
+    /// Activates the lease granted under `token`: persists the epoch, then opens the gate.
     ///
     /// # Errors
-    /// [`crate::base::Status::NotHolder`] when the office is lost, [`crate::base::Status::Denied`]
-    /// while the gate is drained, [`crate::base::Status::Fenced`] when a higher epoch has been
-    /// seen, errors of storing the epoch. The office stays as it was.
+    /// [`crate::base::Status::NotHolder`] if the lease is lost; [`crate::base::Status::Denied`]
+    /// during a drain; [`crate::base::Status::Fenced`] if a higher epoch has been seen; a storage
+    /// error if the epoch cannot be persisted. An error does not release the lease.
     pub(in crate::node) fn assume_office(&self, token: Token) -> Result<()> {
         self.context.check()?;
         self.state.assume(token)
     }
 
-    /// Gives back an office that was not assumed, and campaigns again after `pause`. Does nothing
-    /// if the office is lost already.
+    /// Releases a lease that was never activated, and campaigns again after `pause`. Does nothing
+    /// if the lease is already lost.
     pub(in crate::node) fn decline_office(&self, token: Token, pause: Duration) {
         if self.context.check().is_ok() {
             self.state.decline(token, pause);
         }
     }
 
-    /// Closes the gate and ends its campaign. The office is given back when no write is in flight
-    /// any more, at the latest when the lease ends. The gate may campaign again at once.
+    /// Closes the gate and stops its campaign. The lease is released when the last in-flight write
+    /// finishes or the lease expires. A new campaign can start immediately.
     pub(in crate::node) fn withdraw(&self) {
         if self.context.check().is_ok() {
             self.registry.withdraw(&self.state);
         }
     }
 
-    /// As [`Gate::resign_to`], but the gate then campaigns for the same office again.
+    /// Like [`Gate::resign_to`], but the gate remains a candidate for the lease.
     ///
     /// # Errors
-    /// As [`Gate::resign_to`].
+    /// See [`Gate::resign_to`].
     pub(in crate::node) fn hand_office_to(&self, to: &str, timeout: Duration) -> Result<()> {
         self.switch_office_to(to, timeout).map(drop)
     }
 
-    /// As [`Gate::hand_office_to`]. Returns the time from the beginning of the drain until the
-    /// successor had the office.
+    /// Like [`Gate::hand_office_to`], but returns the write downtime: the time from the start of
+    /// the drain until the successor held the lease.
     ///
     /// # Errors
-    /// As [`Gate::resign_to`].
+    /// See [`Gate::resign_to`].
     pub(super) fn switch_office_to(&self, to: &str, timeout: Duration) -> Result<Duration> {
         self.check_successor(to)?;
         let begun = self.context.now();
@@ -75,14 +74,14 @@ impl Gate {
         handed.map(|()| Duration::from_nanos(refused_ns))
     }
 
-    /// Returns the token of the office that the gate holds, assumed or not.
+    /// Returns the token of the gate's lease, whether or not the lease has been activated.
     pub(in crate::node) fn office(&self) -> Option<Token> {
         self.state.office_token()
     }
 }
 
 impl GateRegistry {
-    /// As [`Gate::assume_office`] for many gates of one node, whose epochs are stored in one
+    /// Batch form of [`Gate::assume_office`] for gates of one node: persists all epochs in one
     /// commit. The results are in the order of `offices`.
     pub(in crate::node) fn assume_offices(offices: &[(Gate, Token)]) -> Vec<Result<()>> {
         let held = offices.iter().filter(|(gate, token)| gate.office() == Some(*token));

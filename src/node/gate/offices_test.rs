@@ -1,4 +1,4 @@
-//! Offices that their owner assumes or declines, on virtual time.
+//! Virtual-time tests of leases that their owner activates or declines.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::sync::mpsc::{self, Receiver};
@@ -57,7 +57,7 @@ fn env(clock: &VirtualClock) -> Env {
     Env { clock: Arc::new(clock.clone()), rng: Box::new(SeededRng::new(7)), manual: true }
 }
 
-/// Key of the gate's office, which a host cannot take.
+/// Returns the gate's lease key, a reserved name that hosts cannot lock.
 fn key(gate: &Gate) -> Key {
     Key::new(format!("tenure/test/{}", gate.name()).as_bytes()).unwrap()
 }

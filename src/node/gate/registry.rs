@@ -1,4 +1,4 @@
-//! Registry of a node's gates: the open ones by name, and all gates by the offices that they hold.
+//! Registry of a node's gates, indexed by name and by lease token.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Bound;
@@ -11,18 +11,17 @@ use crate::base::sync::lock;
 use crate::base::{Error, Result, SessionId, Status, Token};
 use crate::gate::DenialReason;
 
-/// Gates of a node. All of them belong to the node's own session.
+/// All gates of a node. They share the node's default session.
 pub(in crate::node) struct GateRegistry {
     /// Open gates by name.
     open: RwLock<BTreeMap<String, Arc<GateState>>>,
     pub(super) offices: Arc<OfficeIndex>,
     pub(super) epoch_writer: Arc<EpochWriter>,
-    /// Orders to hand offices over.
     pub(super) orders: SwitchoverInbox,
-    /// Gates, closed ones too, with an office that is given back once no write is in flight.
+    /// Gates, including closed ones, whose lease release is waiting for in-flight writes.
     unfinished: Mutex<Vec<Arc<GateState>>>,
     /// Set if the machine was restored or cloned since the data directory was last open. Another
-    /// copy of it may hold the epochs stored there.
+    /// copy of the machine may hold the epochs stored there.
     pub(super) restored: bool,
 }
 
@@ -38,10 +37,10 @@ impl GateRegistry {
         }
     }
 
-    /// Adds an open gate.
+    /// Registers a gate.
     ///
     /// # Errors
-    /// [`Status::Misuse`] when a gate of that name is open.
+    /// [`Status::Misuse`] if a gate with this name is already open.
     pub(super) fn add(&self, gate: &Arc<GateState>) -> Result<()> {
         let mut open = self.open.write().unwrap_or_else(PoisonError::into_inner);
         if open.contains_key(gate.name()) {
@@ -54,8 +53,8 @@ impl GateRegistry {
         Ok(())
     }
 
-    /// Iterates over the open gates by name. No lock is held between two gates, so that gates can
-    /// be opened and closed meanwhile.
+    /// Iterates over the open gates in name order. The registry is unlocked between items, so gates
+    /// can be opened and closed during the iteration.
     pub(in crate::node) fn iter(&self) -> impl Iterator<Item = Arc<GateState>> + '_ {
         let next = |after: Bound<&str>| {
             let open = self.open.read().unwrap_or_else(PoisonError::into_inner);
@@ -66,30 +65,29 @@ impl GateRegistry {
         })
     }
 
-    /// Returns the open gate of this name.
     pub(in crate::node) fn named(&self, name: &str) -> Option<Arc<GateState>> {
         self.open.read().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
     }
 
-    /// Closes a gate. Its office is given back once its last write has finished.
+    /// Closes a gate. Its lease is released after its last write finishes.
     pub(super) fn close(&self, gate: &Arc<GateState>) {
-        // Closed before it is removed: the node, which may be closing on another thread, must not
-        // overlook it and end its session while it is open.
+        // Close before removing. Otherwise a concurrent node shutdown could miss this gate and
+        // close the session while the gate still admits writes.
         gate.close();
         self.leave_when_idle(gate);
         let mut open = self.open.write().unwrap_or_else(PoisonError::into_inner);
-        // A gate that is closed again may have a successor of the same name.
+        // On a repeated close, the name may already belong to a newer gate.
         if open.get(gate.name()).is_some_and(|named| Arc::ptr_eq(named, gate)) {
             open.remove(gate.name());
         }
     }
 
-    /// Closes all gates: they deny every write from now on and campaign for no office.
+    /// Closes all gates permanently, which also stops their campaigns.
     pub(in crate::node) fn close_all(&self) {
         self.iter().for_each(|gate| self.close(&gate));
     }
 
-    /// Ends a gate's campaign. Its office is given back once its last write has finished.
+    /// Stops a gate's campaign. Its lease is released after its last write finishes.
     pub(super) fn withdraw(&self, gate: &Arc<GateState>) {
         gate.withdraw();
         self.leave_when_idle(gate);
@@ -103,11 +101,11 @@ impl GateRegistry {
         }
     }
 
-    /// Gives back the offices of closed and withdrawn gates whose writes have finished. Returns
-    /// whether none is left.
+    /// Releases the leases of closed and withdrawn gates whose writes have finished. Returns true
+    /// if no such lease remains.
     pub(in crate::node) fn leave_offices(&self) -> bool {
-        // Not locked while a gate gives its office back: the next holder may be in this process,
-        // and close a gate in its callback.
+        // Do not hold the mutex while releasing: the next holder may be in this process and close a
+        // gate from its callback.
         let gates = lock(&self.unfinished).clone();
         gates.iter().for_each(|gate| gate.leave_offices());
         let mut unfinished = lock(&self.unfinished);
@@ -120,33 +118,33 @@ impl GateRegistry {
         self.iter().next().is_some_and(|gate| gate.is_of(session))
     }
 
-    /// Drops the leases of all gates, or of one session's gates.
+    /// Invalidates the leases of all gates. If `session` is given, only if it owns the gates.
     pub(in crate::node) fn distrust(&self, reason: DenialReason, session: Option<SessionId>) {
         if session.is_none_or(|id| self.are_of(id)) {
             self.iter().for_each(|gate| gate.distrust(reason));
         }
     }
 
-    /// Returns the offices of this session's gates, also of closed ones with writes in flight.
-    /// `None` if the session has no gate.
+    /// Returns the tokens of the session's gate leases, including those of closed gates with
+    /// in-flight writes. Returns `None` if the session has no gate.
     pub(in crate::node) fn offices(&self, session: SessionId) -> Option<HashSet<Token>> {
         let gate = self.iter().next().or_else(|| lock(&self.unfinished).first().cloned())?;
         gate.is_of(session).then(|| lock(&self.offices.0).keys().copied().collect())
     }
 
-    /// Returns whether a gate of this session has missed the host's beat.
+    /// Returns whether any gate of this session has missed the host's watchdog ping.
     pub(in crate::node) fn host_silent(&self, session: SessionId) -> bool {
         self.are_of(session) && self.iter().any(|gate| gate.is_silent())
     }
 
-    /// Extends the offices held under a session, whose renewal has been acknowledged.
+    /// Extends the gates' deadlines after an acknowledged renewal of their session.
     pub(in crate::node) fn session_renewed(&self, session: SessionId) {
         if self.are_of(session) {
             self.iter().for_each(|gate| gate.session_renewed(session));
         }
     }
 
-    /// Extends the office whose own grant was renewed, if `token` is one's.
+    /// Extends the deadline of the gate, if any, whose lease is the renewed grant.
     pub(in crate::node) fn office_renewed(&self, token: Token) {
         if let Some(gate) = self.offices.holder(token) {
             gate.office_renewed(token);
@@ -158,7 +156,7 @@ impl GateRegistry {
         self.offices.holder(token).is_some()
     }
 
-    /// Closes the gate whose lease this is, and releases the lease once no write is in flight.
+    /// Closes the gate that holds this lease, and releases the lease once no write is in flight.
     pub(in crate::node) fn close_and_release(&self, token: Token) {
         if let Some(gate) = self.offices.holder(token) {
             gate.close_revoked(token);
@@ -166,7 +164,7 @@ impl GateRegistry {
         }
     }
 
-    /// Closes the gate whose office was the lost grant, if there is one.
+    /// Closes the gate, if any, whose lease was the lost grant.
     pub(in crate::node) fn office_lost(&self, token: Token) {
         if let Some(gate) = self.offices.holder(token) {
             gate.office_lost(token);
@@ -174,36 +172,34 @@ impl GateRegistry {
     }
 }
 
-/// Gates by the tokens of the offices that they hold.
+/// Maps lease tokens to the gates that hold them.
 #[derive(Default)]
 pub(super) struct OfficeIndex(Mutex<HashMap<Token, Weak<GateState>>>);
 
 impl OfficeIndex {
-    /// Adds an office, until the entry is dropped.
+    /// Indexes a lease until the returned entry is dropped.
     pub(super) fn add(self: &Arc<Self>, token: Token, gate: &Arc<GateState>) -> OfficeEntry {
         lock(&self.0).insert(token, Arc::downgrade(gate));
         OfficeEntry { index: self.clone(), token }
     }
 
-    /// Returns whether a gate holds an office.
     pub(super) fn has_any(&self) -> bool {
         !lock(&self.0).is_empty()
     }
 
-    /// Returns the gate that holds its office under this token.
     pub(super) fn holder(&self, token: Token) -> Option<Arc<GateState>> {
         lock(&self.0).get(&token).and_then(Weak::upgrade)
     }
 }
 
-/// Office in an [`OfficeIndex`].
+/// Guard that removes its lease from the [`OfficeIndex`] on drop.
 pub(super) struct OfficeEntry {
     index: Arc<OfficeIndex>,
     pub(super) token: Token,
 }
 
 impl OfficeEntry {
-    /// Removes the entry from the index, which makes its grant an ordinary lock again.
+    /// Removes the entry from the index, so that the grant can be released like an ordinary lock.
     pub(super) fn into_token(self) -> Token {
         self.token
     }

@@ -1,5 +1,8 @@
-//! State of a gate on its node: the steps of its publisher, its office, and its hard fences (a
-//! watchdog, and the end of the process).
+//! Per-gate state: drives the publisher and the campaign, and applies hard fencing (a watchdog
+//! device or a process abort).
+//!
+//! Lock order: `office`, then `publisher`. Opening the gate under a grant and giving that grant up
+//! both hold `office`, so a late response cannot reopen the gate after its lease was released.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -23,7 +26,7 @@ use crate::node::event::Event;
 use crate::node::options::LockOptions;
 use crate::node::session::{Leader, LeaderView, Session};
 
-/// Interval after which the keeper thread tries again a gate whose publisher is busy, ns.
+/// Delay before the keeper retries a gate whose publisher is locked.
 const BUSY_NS: u64 = 2_000_000;
 
 pub(in crate::node) struct GateState {
@@ -32,27 +35,27 @@ pub(in crate::node) struct GateState {
     pub(super) cell: GateRef,
     publisher: Mutex<Publisher>,
     pub(super) office: Mutex<Option<Office>>,
-    /// Index of the offices that the node's gates hold.
+    /// Shared by all gates of the node.
     offices: Arc<OfficeIndex>,
     epoch_writer: Arc<EpochWriter>,
     pub(super) session: Session,
-    /// View of the office that was campaigned for last.
+    /// Tracks the holder of the lease most recently campaigned for.
     pub(super) leader_view: Mutex<Option<LeaderView>>,
     /// Lease whose announcement failed. The keeper retries it.
     unannounced: Mutex<Option<Key>>,
     on_expiry: OnExpiry,
     beat_timeout_ns: u64,
-    /// Time of the host's last beat, BOOTTIME ns.
+    /// Time of the host's last watchdog ping (BOOTTIME).
     beat_ns: AtomicU64,
     silent: AtomicBool,
-    /// Time at which the clocks were in doubt last, BOOTTIME ns. Leases from before do not count.
+    /// Time of the last clock anomaly (BOOTTIME). Leases that started earlier are ignored.
     doubted_ns: AtomicU64,
-    /// Set after a loss without a hand-over, until the next grant.
+    /// Set from an involuntary loss of the lease until the next grant.
     lost: AtomicBool,
-    /// Set once the gate is closed: it takes no office from then on.
+    /// Set once the gate is permanently closed. Later grants are released.
     closed: AtomicBool,
-    /// Offices that are given back once no write is in flight, each with the end of the gate's
-    /// last lease under it, BOOTTIME ns.
+    /// Leases to release once no write is in flight, each with the gate's last deadline under that
+    /// lease (BOOTTIME ns).
     leaving: Mutex<Vec<(Office, u64)>>,
     watchdog: Option<Mutex<Watchdog>>,
     pub(super) grace: GracePeriods,
@@ -92,8 +95,7 @@ impl GateState {
         }
     }
 
-    /// Runs one step of the publisher at the present time. Its events are queued in order, for
-    /// delivery to the host.
+    /// Runs `step` on the publisher at the current time and queues its events for the host.
     pub(super) fn step<R>(
         &self,
         step: impl FnOnce(&mut Publisher, &ClockReading, &mut Vec<GateEvent>) -> R,
@@ -111,13 +113,15 @@ impl GateState {
         let now = ClockReading::now(&*self.context.clock, publisher.wants_tsc());
         let result = step(&mut publisher, &now, &mut events);
         self.fence(&events);
+        // Queue the events with the publisher still locked, to preserve their order.
         for event in &events {
             self.context.tell(Event::Gate { name: self.name.clone(), event: event.clone() });
         }
         drop(publisher);
         for event in events {
             if matches!(event, GateEvent::Granted { .. }) {
-                // The keeper's next round was planned for a closed gate.
+                // The keeper scheduled its next round while the gate was closed, and may sleep too
+                // long.
                 self.context.wake.raise();
             }
             if event.is_warning() {
@@ -129,7 +133,7 @@ impl GateState {
         result
     }
 
-    /// Applies the hard fences that the events ask for, before the host is told of the events.
+    /// Applies hard fencing. Runs before the events are delivered to the host.
     fn fence(&self, events: &[GateEvent]) {
         for event in events {
             match event {
@@ -164,7 +168,7 @@ impl GateState {
         }
     }
 
-    /// Records a beat of the host.
+    /// Records a watchdog ping from the host.
     pub(in crate::node) fn beat(&self) {
         self.beat_ns.store(self.context.clock.boottime_ns(), SeqCst);
         if self.silent.swap(false, SeqCst) {
@@ -181,10 +185,10 @@ impl GateState {
         self.session.id() == session
     }
 
-    /// Drops the lease for a reason other than its end. With [`DenialReason::Clock`] another
-    /// node may have the office by now: it is given back and campaigned for anew.
+    /// Invalidates the gate's lease before it expires. After [`DenialReason::Clock`] another node
+    /// may already hold the lock, so the gate also releases it and campaigns again.
     pub(in crate::node) fn distrust(&self, reason: DenialReason) {
-        // Locked to the end: an answer that is under way must not open the gate in between.
+        // Hold the mutex across the step, so that a concurrent response cannot reopen the gate.
         let mut office = (reason == DenialReason::Clock).then(|| lock(&self.office));
         if office.is_some() {
             self.doubted_ns.store(self.context.clock.boottime_ns(), SeqCst);
@@ -200,7 +204,7 @@ impl GateState {
         }
     }
 
-    /// Drops the lease if the host has fallen silent.
+    /// Invalidates the lease if the host has missed its watchdog ping.
     fn listen(&self) {
         let silence = self.context.clock.boottime_ns().saturating_sub(self.beat_ns.load(SeqCst));
         if self.beat_timeout_ns != 0
@@ -220,12 +224,13 @@ impl GateState {
     /// Runs the gate's part of a keeper round. Returns the time until the next one is due, ns.
     pub(in crate::node) fn keep(self: &Arc<GateState>) -> u64 {
         self.listen();
+        // One busy gate must not stall the keeper, which also serves all other gates.
         let next = match self.publisher.try_lock() {
             Ok(publisher) => {
                 let next = self.step_locked(publisher, |p, now, events| {
                     let next = p.tick(now, events);
-                    // Fed with the publisher locked: a drain on another thread disarms the
-                    // watchdog for good, and a later feed would arm it again.
+                    // Feed with the publisher locked. Otherwise a concurrent drain could disarm the
+                    // watchdog just before this call rearms it.
                     if let Some(watchdog) = self.watchdog.as_ref().filter(|_| p.is_open()) {
                         lock(watchdog).feed();
                     }
@@ -242,12 +247,12 @@ impl GateState {
         if self.context.check().is_err() {
             return next;
         }
-        // Without an open session there is nothing to campaign with. Its opening wakes the
-        // keeper.
+        // A campaign needs an open session. The keeper is woken when the session opens.
         if self.is_silent() || !self.session.state.clock_trusted() || self.session.id().0 == 0 {
             return next;
         }
-        // Whether the node is drained is read under the lock, see `GateState::leave_queue`.
+        // Read `draining` under the mutex: either this sees the flag, or a concurrent
+        // `GateState::leave_queue` sees the new request.
         let campaign = lock(&self.office)
             .as_mut()
             .filter(|_| !self.context.draining.load(SeqCst))
@@ -262,8 +267,8 @@ impl GateState {
         next
     }
 
-    /// Tells the ledger that a lock is the office of this gate, so that operators find it. The
-    /// names of the offices of groups say so themselves.
+    /// Records in the ledger that a lock is this gate's lease, so that operators can find it. Shard
+    /// group leases need no record, because their reserved names identify them.
     fn announce(self: &Arc<GateState>, office: &Key) {
         if office.is_reserved() || self.context.engine.lock_service().is_some() {
             return;
@@ -287,7 +292,7 @@ impl GateState {
         self.context.engine.submit(&request, Box::new(told));
     }
 
-    /// Requests the office. [`GateState::elected`] receives the answer.
+    /// Requests the lock. [`GateState::elected`] handles the response.
     fn campaign(self: &Arc<GateState>, candidacy: &CampaignId, key: &Key, options: &LockOptions) {
         self.announce(key);
         let (weak, session) = (Arc::downgrade(self), self.session.clone());
@@ -296,7 +301,7 @@ impl GateState {
             let gate = weak.upgrade().filter(|gate| !gate.closed.load(SeqCst));
             let taken = gate.is_some_and(|gate| gate.elected(&of, &result));
             if let (Ok(token), false) = (result, taken) {
-                // The gate was closed, or gave the office up, while the request waited.
+                // The gate was closed or no longer wants the lease.
                 session.release_later(asked.as_bytes(), token);
             }
         });
@@ -307,7 +312,7 @@ impl GateState {
                     .filter(|office| office.is_of(candidacy))
                     .map(|office| office.asked(op));
                 if wanted.is_none() {
-                    // The office was given up before the request had its number.
+                    // The campaign was abandoned before the request ID was known.
                     self.session.cancel(op);
                 }
             }
@@ -315,11 +320,11 @@ impl GateState {
         }
     }
 
-    /// Takes the answer to a campaign. Returns false if the gate does not want that office any
-    /// more.
+    /// Handles the response to a campaign request. Returns false if the gate does not want the
+    /// grant, which the caller must then release.
     fn elected(self: &Arc<GateState>, candidacy: &CampaignId, result: &Result<Token>) -> bool {
-        // Locked to the end. A thread that gives the office up then finds the gate open, or
-        // knows that this answer will not open it.
+        // Hold the mutex until the grant is recorded. A thread that abandons the campaign then
+        // either finds the grant, or makes the ID check below fail.
         let mut slot = lock(&self.office);
         let Some(office) = slot.as_mut().filter(|office| office.is_of(candidacy)) else {
             return false;
@@ -337,12 +342,12 @@ impl GateState {
             }
         };
         if self.is_silent() || !self.session.state.clock_trusted() {
-            // A host that hangs, or whose clocks are in doubt, must not keep the others from the
-            // office.
+            // A hung host, or one with an untrusted clock, must not block the other candidates.
             office.failed(self.context.now());
             return false;
         }
-        // Indexed first: a later loss finds this gate, and an earlier one shows in the lease.
+        // Index before checking the lease: a later loss then finds this gate, and the check catches
+        // an earlier loss.
         let entry = self.offices.add(token, self);
         if self.lease_of(token).is_none() {
             office.failed(self.context.now());
@@ -365,7 +370,7 @@ impl GateState {
         true
     }
 
-    /// Stores epochs in one commit. No lock of a gate is held during the sync.
+    /// Persists epochs in one commit. No gate mutex is held during the fsync.
     pub(super) fn store_epochs<'a>(
         context: &NodeContext,
         epochs: impl IntoIterator<Item = (&'a GateState, u64)>,
@@ -383,10 +388,10 @@ impl GateState {
         Ok(())
     }
 
-    /// Opens the gate under the grant `token`, unless the grant has ended in the meantime. If the
-    /// gate cannot open, the grant is released so that another node can take it.
+    /// Opens the gate under the grant `token`, unless the grant was lost meanwhile. If the gate
+    /// cannot open, releases the grant so that another node can acquire it.
     pub(super) fn open_with_stored_epoch(&self, token: Token, stored: &Result<()>) {
-        // Locked to the end, as in `elected`.
+        // Hold the mutex while opening, so that the lease cannot be released concurrently.
         let mut slot = lock(&self.office);
         let Some(office) = slot.as_mut().filter(|office| office.held() == Some(token)) else {
             return;
@@ -403,18 +408,17 @@ impl GateState {
         self.session.release_later(key.as_bytes(), token);
     }
 
-    /// Returns the lease of the office's grant as the session sees it: its length in ns, and the
-    /// time from which it counts. `None` if the grant is lost.
+    /// Returns the duration (ns) and start of the lease in the holder's view, or `None` if the
+    /// grant is lost.
     fn lease_of(&self, token: Token) -> Option<(u64, Moment)> {
         self.session.state.grants.lease(token, self.context.now())
     }
 
-    /// Sets the gate's lease to that of the office's grant. Returns false if the gate cannot have
-    /// the epoch.
+    /// Copies the grant's lease to the gate. Returns false only if the publisher rejects the epoch.
     fn extend(&self, token: Token) -> bool {
         let Some((ttl_ns, sent)) = self.lease_of(token) else { return true };
         if sent.boottime_ns < self.doubted_ns.load(SeqCst) {
-            // What was asked before the clocks were in doubt proves nothing.
+            // A lease that started before the clock anomaly may already have expired in the ledger.
             return true;
         }
         let granted = self.step(|p, now, events| p.grant(token.0, ttl_ns, sent, now, events));
@@ -424,8 +428,7 @@ impl GateState {
         granted.is_ok()
     }
 
-    /// Cancels the request for the office, if one waits. For a node that is drained: the gate
-    /// campaigns again once the node is not.
+    /// Cancels the queued lease request during a node drain. The campaign resumes after undrain.
     pub(super) fn leave_queue(&self) {
         let waiting = lock(&self.office).as_mut().and_then(Office::leave_queue);
         if let Some(op) = waiting {
@@ -433,13 +436,13 @@ impl GateState {
         }
     }
 
-    /// Opens the gate under an office that it holds and has not assumed yet.
+    /// Opens the gate under a lease that it holds but has not yet activated.
     pub(super) fn assume(&self, token: Token) -> Result<()> {
         let not_held = || {
             let text = format!("gate {} does not hold its office under token {token}", self.name);
             Error::new(Status::NotHolder, text)
         };
-        // Locked to the end, as in `elected`.
+        // Hold the mutex while opening, so that the lease cannot be released concurrently.
         let mut slot = lock(&self.office);
         let office = slot.as_mut().filter(|o| o.held() == Some(token)).ok_or_else(not_held)?;
         let (ttl_ns, sent) = self.lease_of(token).ok_or_else(not_held)?;
@@ -461,7 +464,7 @@ impl GateState {
         Ok(())
     }
 
-    /// Gives back an office that was not assumed, and plans the next campaign for `pause` later.
+    /// Releases a lease that was never activated, and campaigns again after `pause`.
     pub(super) fn decline(&self, token: Token, pause: Duration) {
         let pause_ns = u64::try_from(pause.as_nanos()).unwrap_or(u64::MAX);
         let retry_ns = self.context.now().boottime_ns.saturating_add(pause_ns);
@@ -474,7 +477,7 @@ impl GateState {
         }
     }
 
-    /// Extends the gate's lease after a renewal of the session that holds its office.
+    /// Extends the gate's deadline after a renewal of its session.
     pub(in crate::node) fn session_renewed(&self, session: SessionId) {
         if self.session.id() != session || self.is_silent() {
             return;
@@ -485,7 +488,7 @@ impl GateState {
         }
     }
 
-    /// Extends the gate's lease after a renewal of the office's own grant.
+    /// Extends the gate's deadline after a renewal of the individual grant.
     pub(in crate::node) fn office_renewed(&self, token: Token) {
         let office = lock(&self.office);
         if office.as_ref().and_then(Office::assumed) == Some(token) {
@@ -493,7 +496,7 @@ impl GateState {
         }
     }
 
-    /// Closes the gate if the lost grant was its office.
+    /// Closes the gate if the lost grant was its lease.
     pub(in crate::node) fn office_lost(&self, token: Token) {
         let mine = lock(&self.office).as_mut().is_some_and(|office| office.lost(token));
         if mine
@@ -521,7 +524,6 @@ impl GateState {
         self.step(|p, _, events| p.poison(events));
     }
 
-    /// Returns the token of the office that the gate holds.
     pub(super) fn office_token(&self) -> Option<Token> {
         lock(&self.office).as_ref().and_then(Office::held)
     }
@@ -530,15 +532,15 @@ impl GateState {
         self.closed.load(SeqCst)
     }
 
-    /// Closes the gate for good. Its office is given back by [`GateState::leave_offices`].
+    /// Closes the gate permanently. [`GateState::leave_offices`] releases its lease.
     pub(super) fn close(&self) {
         self.closed.store(true, SeqCst);
         self.end_office(|p, events| p.close(events));
         self.disarm();
     }
 
-    /// Closes the gate until the next campaign or heartbeat. Its office is given back by
-    /// [`GateState::leave_offices`].
+    /// Closes the gate until the next campaign or heartbeat. [`GateState::leave_offices`] releases
+    /// its lease.
     pub(super) fn withdraw(&self) {
         self.end_office(|p, events| {
             if let Err(error) = p.reset(events) {
@@ -548,7 +550,7 @@ impl GateState {
     }
 
     fn end_office(&self, end: impl FnOnce(&mut Publisher, &mut Vec<GateEvent>)) {
-        // Locked until the gate is closed, so that a second caller does not go on before that.
+        // Hold the mutex, so that a concurrent caller cannot return before the gate is closed.
         let mut office = lock(&self.office);
         let until_ns = self.step(|p, now, events| {
             let left_ns = p.remaining_ns(now.moment);
@@ -558,13 +560,13 @@ impl GateState {
         lock(&self.leaving).extend(office.take().map(|office| (office, until_ns)));
     }
 
-    /// Gives back the offices of [`GateState::close`] and [`GateState::withdraw`] if no write is in
-    /// flight, or if the lease that the gate had is over.
+    /// Releases the leases in `leaving` once no write is in flight or their deadline has passed.
     pub(super) fn leave_offices(&self) {
         let now_ns = self.context.clock.boottime_ns();
         let over: Vec<_> = {
             let mut leaving = lock(&self.leaving);
-            // Asked with the list locked: the gate was closed before an office came into it.
+            // Check with the list locked: every listed lease was added after the gate closed, so an
+            // idle gate has no write left under any of them.
             let idle = leaving.is_empty() || self.cell.is_idle() || mutant!("close-leaves-writes");
             leaving.extract_if(.., |(_, until_ns)| idle || now_ns >= *until_ns).collect()
         };
@@ -573,7 +575,7 @@ impl GateState {
         }
     }
 
-    /// Returns whether an office is left that [`GateState::leave_offices`] has to give back.
+    /// Returns whether a lease is still waiting for [`GateState::leave_offices`].
     pub(super) fn is_leaving(&self) -> bool {
         !lock(&self.leaving).is_empty()
     }
@@ -591,8 +593,7 @@ impl GateState {
         status
     }
 
-    /// Returns the holder of the office that this gate campaigns for, or campaigned for last, as
-    /// far as this node knows. Asks no other node.
+    /// Returns the locally known holder of the lease most recently campaigned for.
     pub(super) fn leader(&self) -> Option<Leader> {
         lock(&self.leader_view).as_mut().and_then(|sight| sight.look(&self.context.engine))
     }

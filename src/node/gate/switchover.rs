@@ -1,8 +1,9 @@
-//! Orders of operators to hand an office over, at the process whose gate holds the office.
+//! The lease holder's side of a switchover. `node::switchover` describes the protocol.
 //!
-//! The ledger has the orders. A process with a copy of the ledger learns of them by its events, and
-//! a client by a watch. One thread reads the orders for this node, and carries them out one after
-//! the other. The ledger refuses an order whose time is over, however late this process reads it.
+//! Switchover commands are stored in the ledger. A process with a ledger replica learns of them
+//! from ledger events, and a client from a watch. One worker reads this node's commands and
+//! executes them sequentially. It first accepts each command through the ledger, which rejects
+//! expired ones, so a holder that wakes up late does not start a stale switchover.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -23,19 +24,19 @@ use crate::node::convert::unexpected;
 use crate::node::session::Session;
 use crate::node::table_feed::LockFeed;
 
-/// Orders that may wait for this node.
+/// Tracks whether switchover commands are pending for this node.
 #[derive(Default)]
 pub(super) struct SwitchoverInbox {
-    /// Set while there may be an order that was not read.
+    /// Set while there may be unread commands.
     is_unread: AtomicBool,
-    /// Set while a thread reads orders and carries them out.
+    /// Set while a worker is reading and executing commands.
     is_busy: AtomicBool,
-    /// Changes of the orders, as a client learns of them.
+    /// Watch on the commands. Only clients use it.
     feed: Mutex<Option<LockFeed>>,
 }
 
 impl GateRegistry {
-    /// Notes that an order for a session was given. Returns whether it is the session of these
+    /// Records that a command was issued for `session`. Returns whether that session owns these
     /// gates.
     pub(in crate::node) fn note_order(&self, session: SessionId) -> bool {
         let is_own = self.are_of(session);
@@ -45,7 +46,7 @@ impl GateRegistry {
         is_own
     }
 
-    /// Lets a thread carry out new orders, if there are any. Does not block.
+    /// Starts a worker if there are unread commands and none is running. Does not block.
     pub(in crate::node) fn follow_orders(self: &Arc<Self>, context: &Arc<NodeContext>) {
         if self.hears_of_orders(context) {
             self.orders.is_unread.store(true, SeqCst);
@@ -60,7 +61,7 @@ impl GateRegistry {
         }
     }
 
-    /// Returns whether a client has heard of a change of the orders.
+    /// On a client, returns whether the watch has reported a change to the commands.
     fn hears_of_orders(&self, context: &NodeContext) -> bool {
         if !context.engine.is_client() || !self.offices.has_any() {
             return false;
@@ -72,12 +73,12 @@ impl GateRegistry {
             LockFeed::new(KeyPattern::Key(key), Arc::new(move || wake.raise()))
         });
         let now_us = context.clock.monotonic_ns() / 1_000;
-        // A new watch begins with the present state, so that no change is overlooked.
+        // A new watch starts with the current state, so reconnecting cannot miss a command.
         let changes = feed.take(&context.engine, now_us).unwrap_or_default();
         changes.iter().any(|change| change.holding.as_ref().is_some_and(|now| now.token.0 != 0))
     }
 
-    /// The job that reads orders and carries them out.
+    /// Body of the worker job.
     fn read_orders(self: &Arc<Self>, context: &Arc<NodeContext>) {
         while self.orders.is_unread.swap(false, SeqCst) {
             if let Err(error) = self.carry_out_orders(context) {
@@ -85,6 +86,7 @@ impl GateRegistry {
             }
         }
         self.orders.is_busy.store(false, SeqCst);
+        // A command that arrived since the last check may have found `is_busy` still set.
         if self.orders.is_unread.load(SeqCst) {
             context.wake.raise();
         }
@@ -102,7 +104,7 @@ impl GateRegistry {
                 tracing::info!(%office, "an order to hand the office over is void");
                 continue;
             };
-            // This process may have been stopped since it asked.
+            // The process may have been paused since it sent the request.
             let spent = Duration::from_nanos(sent.elapsed_ns(context.now()));
             let left = Duration::from_millis(remaining_ms).saturating_sub(spent);
             let end = match self.carry_out(context, &order, left) {
@@ -120,7 +122,7 @@ impl GateRegistry {
         Ok(())
     }
 
-    /// Hands an office over. Returns the successor, and the time for which writes were refused.
+    /// Drains the gate and transfers its lease. Returns the successor and the write downtime.
     fn carry_out(
         self: &Arc<Self>,
         context: &Arc<NodeContext>,
@@ -138,6 +140,7 @@ impl GateRegistry {
             to => to.to_owned(),
         };
         let handed = gate.switch_office_to(&to, timeout);
+        // The lease is still held after a drain times out, so resume serving writes.
         if handed.as_ref().is_err_and(|error| error.status() == Status::Timeout)
             && let Err(error) = gate.cancel_drain()
         {
@@ -147,17 +150,17 @@ impl GateRegistry {
     }
 }
 
-/// Returns the name of the first session other than `session` that waits for an office.
+/// Returns the name of the first waiter for the lease, excluding `session` itself.
 fn next_candidate(session: &Session, office: &Key) -> Result<String> {
     let waiters = session.contenders(office.as_bytes())?.waiters.into_iter();
     let next = waiters.map(|waiter| waiter.node).find(|node| node != session.name());
     next.ok_or_else(|| Error::new(Status::Unsafe, "nobody waits for the office"))
 }
 
-/// Returns the orders that a query finds.
+/// Queries the ledger for switchover commands.
 ///
 /// # Errors
-/// Those of the engine.
+/// Any engine error.
 pub(in crate::node) fn orders(engine: &Engine, query: GateQuery) -> Result<Vec<SwitchoverOrder>> {
     match engine.query(Query::Component(ComponentQuery::Gates(query)))? {
         QueryResult::Component(ComponentResult::Gates(GateQueryResult::Orders(orders))) => {
@@ -167,10 +170,10 @@ pub(in crate::node) fn orders(engine: &Engine, query: GateQuery) -> Result<Vec<S
     }
 }
 
-/// Runs an operation on the offices of gates for a session.
+/// Executes a gate operation in the ledger on behalf of `session`.
 ///
 /// # Errors
-/// Those of the engine, and the refusal of the ledger.
+/// Any engine error, or the ledger's rejection.
 pub(in crate::node) fn ask_of_gates(session: &Session, op: GateOp) -> Result<GateOutcome> {
     match session.context.engine.execute_op(session.id(), op)? {
         Outcome::Component(ComponentOutcome::Gates(outcome)) => Ok(outcome),

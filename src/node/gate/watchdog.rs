@@ -1,5 +1,5 @@
-//! Watchdog device, which resets the machine when it is not fed in time. A write feeds it, and
-//! writing `V` before it is closed disarms it (Linux, Documentation/watchdog/watchdog-api.rst).
+//! Linux watchdog device, which resets the machine unless it is fed in time. Any write feeds it.
+//! Writing `V` before closing disarms it (Documentation/watchdog/watchdog-api.rst).
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -8,7 +8,7 @@ use std::os::unix::fs::OpenOptionsExt;
 
 use crate::base::descriptor::Descriptor;
 
-/// Watchdog of a gate. Opening the device arms it, so it is opened at the first feeding.
+/// A gate's watchdog. Opening the device arms it, so it is opened lazily on the first feed.
 #[derive(Debug)]
 pub(super) struct Watchdog {
     path: String,
@@ -24,12 +24,11 @@ impl Watchdog {
     fn open(&self) -> io::Result<Descriptor> {
         let device =
             OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK).open(&self.path)?;
-        // The descriptors 0 to 2 are the host's. `try_clone` never returns one of them.
+        // Descriptors 0 to 2 are reserved for the host. `try_clone` never returns one of them.
         Descriptor::new(if device.as_raw_fd() > 2 { device } else { device.try_clone()? })
     }
 
-    /// Feeds the watchdog, because the gate is open. A failure is logged once, until a feeding
-    /// succeeds again.
+    /// Called while the gate is open. Logs only the first of consecutive failures.
     pub(super) fn feed(&mut self) {
         let fed = match &mut self.device {
             Some(device) => device.get().and_then(|mut device| device.write_all(b"\0")),
@@ -48,7 +47,7 @@ impl Watchdog {
         }
     }
 
-    /// Disarms the watchdog and closes it, because nothing is left to be fenced.
+    /// Disarms and closes the device. Called when no write is left to fence.
     pub(super) fn disarm(&mut self) {
         if let Some(device) = self.device.take()
             && let Err(error) = device.get().and_then(|mut device| device.write_all(b"V"))

@@ -1,4 +1,4 @@
-//! Gossip of a node, as its host uses it: the peers, watches of them, and the status.
+//! The host-facing gossip API: the peer list, peer watches and status.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, Weak};
@@ -18,26 +18,26 @@ use crate::node::Node;
 use crate::node::session::Session;
 use crate::node::watch::{Watch, WatchListener, WatchSource};
 
-/// Peer of a node.
+/// A gossip peer, as seen by this node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct NodePeer {
     /// Name of the peer's node.
     pub node: String,
-    /// Address for its datagrams.
+    /// The peer's gossip address.
     pub address: String,
     /// State: `alive`, `suspect`, `dead` or `left`.
     pub state: &'static str,
-    /// Number that grows with each life of the peer, and whenever it refutes a suspicion.
+    /// Incarnation number. Increases whenever the peer restarts or refutes a suspicion.
     pub incarnation: u64,
-    /// Time for which this node has known the state, ms.
+    /// Time since this node learned of the current state, in ms.
     pub since_ms: u64,
-    /// Circuit breaker for this node's requests to the peer: `closed`, or `open` while the peer does
-    /// not answer, so that they fail at once.
+    /// State of this node's circuit breaker for the peer: `closed`, or `open` while the peer is
+    /// unreachable and requests to it fail immediately.
     pub breaker: &'static str,
 }
 
 impl PeerState {
-    /// Returns the name of the state, as [`NodePeer::state`] has it.
+    /// Returns the name used in [`NodePeer::state`].
     pub fn as_str(self) -> &'static str {
         match self {
             PeerState::Alive => "alive",
@@ -56,12 +56,12 @@ impl FeedItem for PeerChange {
     }
 
     fn merge(&mut self, newer: PeerChange) {
-        // The reader was told the older state before this one.
+        // Keep the original `old`, which is the last state that the reader saw.
         *self = PeerChange { old: self.old, ..newer };
     }
 }
 
-/// Changes that the gossip service puts in until it drops its end.
+/// The producer end of a peer feed. The feed closes when the gossip service drops it.
 struct PeerFeedWriter(Arc<ChangeFeed<PeerChange>>);
 
 impl Drop for PeerFeedWriter {
@@ -70,11 +70,11 @@ impl Drop for PeerFeedWriter {
     }
 }
 
-/// Changes of the peers, for one watch.
+/// The consumer end of a peer feed, for one watch.
 struct PeerFeed {
     changes: Arc<ChangeFeed<PeerChange>>,
     peers: Weak<NodePeers>,
-    /// Number of the watch.
+    /// Subscriber ID in the [`PeerService`].
     id: u64,
 }
 
@@ -99,19 +99,19 @@ impl WatchSource<PeerChange> for PeerFeed {
     }
 }
 
-/// Gossip of one node.
+/// A node's gossip subsystem.
 pub(in crate::node) struct NodePeers {
     service: PeerService,
     directory: Arc<DirectoryFollower>,
-    /// Nodes that lead groups of shards, to which this process sends requests.
+    /// Shard group primaries, to which this process sends requests.
     leaders: Mutex<HashSet<String>>,
 }
 
 impl NodePeers {
-    /// Opens the socket for datagrams, and starts gossip.
+    /// Binds the UDP socket and starts gossip.
     ///
     /// # Errors
-    /// [`Status::Io`] when the address cannot be used.
+    /// [`Status::Io`] if the address cannot be bound.
     pub(in crate::node) fn open(
         session: &Session,
         settings: GossipSettings,
@@ -158,13 +158,13 @@ impl NodePeers {
         Ok(peers)
     }
 
-    /// Returns whether this process sends requests to a peer, so that it has to know by itself
-    /// whether the peer answers.
+    /// Returns whether this process sends requests to `peer`. If so, it probes the peer directly
+    /// instead of relying on other nodes' suspicions.
     fn needs(&self, peer: &str) -> bool {
         lock(&self.leaders).contains(peer) || self.directory.uses_member(peer)
     }
 
-    /// Takes the nodes that lead groups of shards.
+    /// Updates the set of shard group primaries, and probes new ones that are already suspect.
     pub(in crate::node) fn set_leaders(&self, leaders: HashSet<String>) {
         let former = std::mem::replace(&mut *lock(&self.leaders), leaders.clone());
         let suspects = self.service.peers().into_iter().filter(|p| p.state == PeerState::Suspect);
@@ -173,43 +173,43 @@ impl NodePeers {
         }
     }
 
-    /// As [`PeerService::doubt`].
+    /// See [`PeerService::doubt`].
     pub(in crate::node) fn doubt(&self, peer: &str) {
         self.service.doubt(peer);
     }
 
-    /// As [`PeerService::silent_since_ms`].
+    /// See [`PeerService::silent_since_ms`].
     pub(in crate::node) fn silent_since_ms(&self, peer: &str) -> Option<u64> {
         self.service.silent_since_ms(peer)
     }
 
-    /// As [`PeerService::now_ms`].
+    /// See [`PeerService::now_ms`].
     pub(in crate::node) fn now_ms(&self) -> u64 {
         self.service.now_ms()
     }
 
-    /// Returns the revision of the ledger's table that gossip knows of.
+    /// Returns the latest routing table revision known to gossip.
     pub(in crate::node) fn rev(&self) -> u64 {
         self.directory.routes_rev()
     }
 
-    /// Loses all news of the ledger's table from now on.
+    /// Fault injection: drops all further change notifications from the ledger.
     #[cfg(test)]
     pub(in crate::node) fn lose_news(&self) -> Result<()> {
         self.directory.lose_news()
     }
 
-    /// Returns the state of gossip, for people and monitoring.
+    /// See [`PeerService::status`].
     pub(in crate::node) fn status(&self) -> serde_json::Value {
         self.service.status()
     }
 
-    /// As [`PeerService::renew_key`].
+    /// See [`PeerService::renew_key`].
     pub(in crate::node) fn renew_key(&self) {
         self.service.renew_key();
     }
 
-    /// Tells the peers that this process leaves, and ends gossip.
+    /// Announces this process's departure and stops gossip.
     pub(in crate::node) fn close(&self) {
         self.directory.close();
         self.service.close();
@@ -229,22 +229,20 @@ fn gossip_is_off() -> Error {
     Error::new(Status::Misuse, "gossip is off: open the node with the setting gossip_listen")
 }
 
-/// Peers: the other processes of the cluster that take part in gossip, and which of them answer. This
-/// is a hint. A peer that counts as dead may hold locks, and one that counts as alive may have lost
-/// them.
+/// Gossip: the cluster's other participating processes and their health. Health is only a hint. A
+/// peer reported dead may still hold locks, and a peer reported alive may have lost them.
 ///
-/// Errors common to these calls: [`Status::Misuse`] while gossip is off, see the setting
-/// `gossip_listen`.
+/// Common gossip errors: [`Status::Misuse`] if gossip is disabled. See the `gossip_listen` setting.
 impl Node {
     fn gossip(&self) -> Result<&Arc<NodePeers>> {
         self.0.context.check()?;
         self.0.core.peers.get().ok_or_else(gossip_is_off)
     }
 
-    /// Returns the peers, sorted by name. Nobody is asked.
+    /// Returns the peers, sorted by name. Contacts no other node.
     ///
     /// # Errors
-    /// The errors common to these calls.
+    /// The common gossip errors.
     pub fn peers(&self) -> Result<Vec<NodePeer>> {
         let silent = self.silent_members();
         let peer = |peer: PeerRecord| NodePeer {
@@ -258,27 +256,27 @@ impl Node {
         Ok(self.gossip()?.service.peers().into_iter().map(peer).collect())
     }
 
-    /// Returns the names of the members to which requests of this node fail at once, because they do
-    /// not answer. Works without gossip, too.
+    /// Returns the names of the unreachable members, to which this node's requests fail
+    /// immediately. Does not require gossip.
     pub fn silent_members(&self) -> Vec<String> {
         let cluster = self.0.context.engine.as_cluster();
         cluster.map_or_else(Vec::new, |cluster| cluster.unreachable_members())
     }
 
-    /// Watches the peers. The first changes give their present states, then each change follows, in
-    /// order for each peer.
+    /// Watches the peers. The watch first reports each peer's current state, then its changes in
+    /// order.
     ///
     /// # Errors
-    /// The errors common to these calls.
+    /// The common gossip errors.
     pub fn watch_peers(&self) -> Result<Watch<PeerChange>> {
         Ok(Watch::new(&self.0.context, self.gossip()?.watch()))
     }
 
-    /// As [`Node::watch_peers`]. The changes go to `listener`, on the thread that the setting
-    /// `delivery` selects. A listener that panics misses that change only.
+    /// Like [`Node::watch_peers`], but passes the changes to `listener` on the thread selected by
+    /// the `delivery` setting. If the listener panics, only that change is lost.
     ///
     /// # Errors
-    /// The errors common to these calls; [`Status::Io`] when the system gives no thread.
+    /// The common gossip errors; [`Status::Io`] if the delivery thread cannot be started.
     pub fn watch_peers_with(
         &self,
         listener: WatchListener<PeerChange>,

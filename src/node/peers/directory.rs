@@ -1,8 +1,8 @@
-//! Follows the ledger's list of the processes that take part in gossip, and lists this one.
+//! Mirrors the ledger's directory of gossip participants, and registers this process in it.
 //!
-//! Datagrams carry the revision of the sender's directory, so that a process that has missed a
-//! notification learns of it from its peers. That revision is the sum of the revisions of the list
-//! and of the routing table: both only grow, so a higher sum means that one of them is newer.
+//! Datagrams carry the sender's directory revision, so a process that missed a notification learns
+//! from its peers that it is behind. That revision is the sum of the participant list's revision
+//! and the routing table's. Both only increase, so a higher sum means that one of them is newer.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -29,13 +29,14 @@ use crate::node::convert::unexpected;
 use crate::node::session::Session;
 use crate::node::table_feed::{LockFeed, query_table};
 
-/// Shortest time between two reads of the list. Changes of that time are read together.
+/// Minimum interval between directory reads, which batches changes.
 const BATCH: Duration = Duration::from_millis(100);
-/// Interval at which the task looks for a new session of this process.
+/// Interval at which the task checks whether this process has a new session.
 const LOOK: Duration = Duration::from_millis(500);
-/// Pause after a refusal, which is not over soon, us.
+/// Backoff after a registration is rejected for a limit or permission, which is unlikely to clear
+/// soon.
 const REFUSED_US: u64 = 10_000_000;
-/// Time for which the end of a session is told, us.
+/// How long a departed session remains in the published directory.
 const DEPARTED_US: u64 = 3_600_000_000;
 
 /// A copy of the ledger's gossip participants and keys.
@@ -110,39 +111,38 @@ impl HostList {
     }
 }
 
-/// State of a [`DirectoryFollower`].
 struct FollowerState {
-    /// Watches of the list and of the routing table.
+    /// Watches on the participant list and the routing table.
     changes: [LockFeed; 2],
     list: HostList,
-    /// Ends of sessions, the latest last, with the times at which this process learnt of them, us.
+    /// Departed sessions, oldest first, each with the time this process learned of it (µs).
     departed: VecDeque<(u64, (String, u64, Departure))>,
-    /// Session under which this process was listed last.
+    /// The session under which this process last registered.
     listed: SessionId,
-    /// Time from which this process tries again to be listed, us.
+    /// Earliest time of the next registration attempt.
     retry_us: u64,
-    /// Time at which the list was last read, us.
+    /// Time of the last directory read.
     read_us: u64,
 }
 
-/// Copy of the ledger's list, kept up to date by a task.
+/// A copy of the directory, kept current by a background task.
 pub(in crate::node) struct DirectoryFollower {
     session: Session,
-    /// Address at which the datagrams of others reach this process.
+    /// This process's advertised gossip address.
     address: String,
     state: Mutex<FollowerState>,
     directory: watch::Sender<Arc<Directory>>,
     /// The revision of the routing table at the last read.
     routes_rev: AtomicU64,
-    /// True while the table has changed since it was read.
+    /// Set if the directory must be reread even without a change notification.
     is_stale: AtomicBool,
-    /// Rung when the table has changed.
+    /// Wakes the task.
     bell: Arc<Notify>,
     closed: AtomicBool,
 }
 
 impl DirectoryFollower {
-    /// Starts the task on `runtime`. It ends with the follower.
+    /// Starts the task on `runtime`. The task exits when the follower is dropped.
     pub(super) fn start(
         session: &Session,
         address: String,
@@ -175,28 +175,27 @@ impl DirectoryFollower {
         Ok(follower)
     }
 
-    /// Returns the list, as it changes.
     pub(super) fn subscribe(&self) -> watch::Receiver<Arc<Directory>> {
         self.directory.subscribe()
     }
 
-    /// Returns the latest revision of the routing table that this process knows of.
+    /// Returns the latest routing table revision known to this process.
     pub(super) fn routes_rev(&self) -> u64 {
         self.routes_rev.load(SeqCst)
     }
 
-    /// Reads the list soon, for instance because a peer has a newer one.
+    /// Schedules a directory read, for example because a peer has a newer revision.
     pub(super) fn refresh(&self) {
         self.is_stale.store(true, SeqCst);
         self.bell.notify_one();
     }
 
-    /// Returns whether this process is connected to the cluster by this member.
+    /// Returns whether this process is a client connected to the member `name`.
     pub(super) fn uses_member(&self, name: &str) -> bool {
         self.client().and_then(ClientEngine::member_in_use).is_some_and(|member| member == name)
     }
 
-    /// As [`ClientEngine::leave_member`].
+    /// See [`ClientEngine::leave_member`].
     pub(super) fn leave_member(&self, name: &str) {
         if let Some(client) = self.client() {
             client.leave_member(name);
@@ -207,14 +206,14 @@ impl DirectoryFollower {
         self.session.context.engine.as_cluster()?.client()
     }
 
-    /// Loses all news of the table from now on.
+    /// Fault injection: drops all further change notifications from the ledger.
     #[cfg(test)]
     pub(super) fn lose_news(&self) -> Result<()> {
         lock(&self.state).changes = [LockFeed::deaf()?, LockFeed::deaf()?];
         Ok(())
     }
 
-    /// Ends the task.
+    /// Stops the task.
     pub(super) fn close(&self) {
         self.closed.store(true, SeqCst);
         self.bell.notify_one();
@@ -224,13 +223,13 @@ impl DirectoryFollower {
         self.session.context.clock.monotonic_ns() / 1_000
     }
 
-    /// Returns whether there is something to do although the table has not changed.
+    /// Returns whether a round is needed even without a change notification.
     fn is_due(&self) -> bool {
         self.is_stale.load(SeqCst) || self.is_registration_due(&lock(&self.state))
     }
 
-    /// Returns whether this process has to be listed under its present session, or has to bring the
-    /// next key. The first process of the list does the latter.
+    /// Returns whether this process must register its current session or supply the next gossip
+    /// key. The first process in the directory is responsible for supplying keys.
     fn is_registration_due(&self, state: &FollowerState) -> bool {
         let (session, now_us) = (self.session.id(), self.now_us());
         let (clock_ms, read_us) = (state.list.clock_ms, state.read_us);
@@ -242,7 +241,7 @@ impl DirectoryFollower {
         session.0 != 0 && now_us >= state.retry_us && (session != state.listed || is_key_due())
     }
 
-    /// Brings the list up to date, and this process into it. Blocks.
+    /// Refreshes the directory and registers this process if necessary. Blocks.
     fn round(&self) {
         let mut state = lock(&self.state);
         let read = self.read(&mut state);
@@ -291,7 +290,7 @@ impl DirectoryFollower {
         }));
     }
 
-    /// Lists this process under its present session, and brings a key in case one is due.
+    /// Registers the current session, and offers a new key in case a rotation is due.
     fn register(&self, state: &mut FollowerState) -> Result<()> {
         let session = self.session.id();
         let (address, secret) = (self.address.clone(), self.session.context.gossip_secret());
@@ -319,7 +318,7 @@ impl DirectoryFollower {
     }
 }
 
-/// Notes which sessions have ended, and forgets those that ended long ago.
+/// Records departures and prunes old ones.
 fn note_departures(state: &mut FollowerState, hosts: Vec<(ListedHost, Departure)>, now_us: u64) {
     for (host, departure) in hosts {
         state.departed.push_back((now_us, (host.name, host.session, departure)));
@@ -330,7 +329,7 @@ fn note_departures(state: &mut FollowerState, hosts: Vec<(ListedHost, Departure)
     }
 }
 
-/// Body of the task. It holds the follower only while it works.
+/// Body of the task. It holds a strong reference to the follower only during a round.
 async fn follow(follower: Weak<DirectoryFollower>, bell: Arc<Notify>) {
     let mut rung = true;
     loop {
@@ -339,7 +338,7 @@ async fn follow(follower: Weak<DirectoryFollower>, bell: Arc<Notify>) {
             return;
         }
         if rung || strong.is_due() {
-            // Calls of the engine block, and may wait for this runtime.
+            // Engine calls block and may depend on this runtime, so run them off its threads.
             let _ = tokio::task::spawn_blocking(move || strong.round()).await;
             tokio::time::sleep(BATCH).await;
         } else {

@@ -1,4 +1,4 @@
-//! Gossip of a node: which other processes of the cluster answer, as a hint.
+//! Gossip-based failure detection between the cluster's processes. Its results are only hints.
 
 mod access;
 mod directory;

@@ -1,7 +1,7 @@
 //! [`PeerService`]: the task that drives the failure detector.
 //!
-//! It runs on a runtime of the engine. It reads the socket before it looks at deadlines, so that an
-//! answer that has arrived counts, however late the task runs.
+//! The task runs on the engine's runtime. It reads the socket before checking deadlines, so a
+//! response that has already arrived still counts if the task is scheduled late.
 
 use std::sync::{Arc, Mutex, mpsc as channel};
 use std::time::Duration;
@@ -22,35 +22,35 @@ use crate::net::{DATAGRAM_MAX, DatagramSealer, Datagrams, DropCounts, DropReason
 
 const _: () = assert!(MESSAGE_MAX + ENVELOPE == DATAGRAM_MAX);
 
-/// Most datagrams that are read before deadlines have their turn.
+/// Maximum number of datagrams read between deadline checks.
 const TURN: usize = 256;
-/// Rest after that many datagrams. Whoever floods the socket must not keep the engine from the
-/// runtime's thread.
+/// Pause after a full batch, so that a datagram flood cannot starve the engine of its runtime
+/// thread.
 const REST: Duration = Duration::from_millis(10);
-/// Most doubts that wait for the task.
+/// Capacity of the queue of probe requests.
 const DOUBTS_MAX: usize = 256;
-/// Shortest time between two requests for a newer directory, ms.
+/// Minimum interval between directory refresh requests.
 const ASK_EVERY_MS: u64 = 1_000;
-/// Longest time for which closing waits until the socket is closed.
+/// Maximum time that `close` waits for the socket to close.
 const CLOSE_WAIT: Duration = Duration::from_secs(1);
 
 /// Settings of a [`PeerService`].
 pub struct PeerSettings {
     /// Name of the cluster, the same on all processes. Datagrams of other clusters are dropped.
     pub cluster: String,
-    /// Settings of the failure detector.
+    /// Failure detector settings.
     pub detector: DetectorOptions,
-    /// Clock that measures deadlines.
+    /// Clock used for deadlines.
     pub clock: Arc<dyn Clock>,
-    /// Called when peers have a newer directory or another key, at most once a second. Must not
+    /// Called at most once per second when peers have a newer directory or an unknown key. Must not
     /// block.
     pub ask_for_directory: Box<dyn Fn() + Send + Sync>,
-    /// Called with the name of a peer that has stopped answering. Must not block.
+    /// Called with the name of a peer that has become unreachable. Must not block.
     pub on_silence: Box<dyn Fn(&str) + Send + Sync>,
 }
 
-/// Receives the present state of each peer, then every change, in order. It is called on a thread
-/// of the library, which it must not block. It must not add or remove subscribers.
+/// Receives each peer's current state, then every change in order. Runs on a library thread, and
+/// must not block or add or remove subscribers.
 pub type PeerSubscriber = Box<dyn Fn(&PeerChange) + Send + Sync>;
 
 struct PeerServiceState {
@@ -59,7 +59,7 @@ struct PeerServiceState {
     drops: DropCounts,
     sent: u64,
     received: u64,
-    /// Time of the latest request for a newer directory, ms.
+    /// Time of the last directory refresh request.
     asked_ms: Option<u64>,
 }
 
@@ -67,35 +67,35 @@ struct PeerServiceState {
 struct PeerSubscribers {
     list: Vec<(u64, PeerSubscriber)>,
     last_id: u64,
-    /// The task has ended, so that nothing will change any more.
+    /// Set once the task has exited.
     is_closed: bool,
 }
 
 /// State that the service shares with its task.
 struct PeerServiceCore {
     state: Mutex<PeerServiceState>,
-    /// Locked before `state`, and while subscribers are called: each of them sees one order.
+    /// Locked before `state`, and held while calling subscribers so that all see the same order.
     subscribers: Mutex<PeerSubscribers>,
     clock: Arc<dyn Clock>,
     ask_for_directory: Box<dyn Fn() + Send + Sync>,
     on_silence: Box<dyn Fn(&str) + Send + Sync>,
 }
 
-/// Gossip of one process. Any thread may use it. Dropping it ends gossip.
+/// A process's gossip service. Thread-safe. Dropping it stops gossip.
 pub struct PeerService {
     core: Arc<PeerServiceCore>,
-    /// Brings the names of peers that may be gone to the task. Dropped to end the task.
+    /// Sends the task the names of peers to probe. Dropping the sender stops the task.
     doubts: Mutex<Option<mpsc::Sender<String>>>,
-    /// Disconnected once the task has ended.
+    /// Disconnects when the task exits.
     ended: Mutex<channel::Receiver<()>>,
 }
 
 impl PeerService {
-    /// Starts the task on `runtime`, for the process that the ledger lists as `own`. The sender of
-    /// `directory` publishes every change of the ledger's list.
+    /// Starts the task on `runtime`. `own` is this process's directory entry, and `directory` must
+    /// receive every directory update from the ledger.
     ///
     /// # Errors
-    /// [`crate::base::Status::Io`] when the system gives no random numbers.
+    /// [`crate::base::Status::Io`] if the system's random number generator is unavailable.
     pub fn start(
         settings: PeerSettings,
         own: ListedHost,
@@ -127,13 +127,13 @@ impl PeerService {
         Ok(PeerService { core, doubts: Mutex::new(Some(doubts)), ended: Mutex::new(ended) })
     }
 
-    /// Returns the peers, by name.
+    /// Returns the peers, sorted by name.
     pub fn peers(&self) -> Vec<PeerRecord> {
         lock(&self.core.state).detector.peers(self.core.now_ms())
     }
 
-    /// Adds a subscriber, and returns its number. It is told the present before the call returns,
-    /// and dropped when gossip ends.
+    /// Adds a subscriber and returns its ID. The subscriber receives the current state before this
+    /// returns, and is dropped when gossip stops.
     pub fn watch(&self, subscriber: PeerSubscriber) -> u64 {
         let mut subscribers = lock(&self.core.subscribers);
         for PeerRecord { name, state, incarnation, .. } in self.peers() {
@@ -150,7 +150,7 @@ impl PeerService {
         id
     }
 
-    /// Removes a subscriber. It is not called any more once this has returned.
+    /// Removes a subscriber. It is never called after this returns.
     pub fn unwatch(&self, id: u64) {
         let mut subscribers = lock(&self.core.subscribers);
         let at = subscribers.list.iter().position(|(known, _)| *known == id);
@@ -159,29 +159,29 @@ impl PeerService {
         drop(removed);
     }
 
-    /// Returns the time since which a peer has not answered this process, or has been dead or gone, by
-    /// the clock of [`PeerService::now_ms`]. `None` while it answers, and while only others suspect
-    /// it.
+    /// Returns when a peer became unreachable from this process, was declared dead or left, on the
+    /// clock of [`PeerService::now_ms`]. Returns `None` if it is healthy or only suspected by other
+    /// nodes.
     pub fn silent_since_ms(&self, name: &str) -> Option<u64> {
         lock(&self.core.state).detector.silent_since_ms(name)
     }
 
-    /// Returns the time, ms.
+    /// Returns the service's current time (BOOTTIME), in ms.
     pub fn now_ms(&self) -> u64 {
         self.core.now_ms()
     }
 
-    /// Pings a peer, because it may be gone: a connection to it has ended, or others suspect it and
-    /// this process needs it.
+    /// Probes a peer that may have failed, for example because its connection closed, or because
+    /// others suspect it and this process depends on it.
     pub fn doubt(&self, name: &str) {
         if let Some(doubts) = &*lock(&self.doubts) {
-            // While the task is that far behind, a doubt more or less changes nothing.
+            // If the queue is full, the task is so far behind that one more probe would not help.
             let _ = doubts.try_send(name.to_owned());
         }
     }
 
-    /// Changes the key of this process's datagrams. Call this when the machine was restored from an
-    /// image or cloned: two processes must not seal with the same key.
+    /// Rekeys this process's outgoing datagrams. Call it after the machine is restored or cloned,
+    /// because two processes must never encrypt with the same key.
     pub fn renew_key(&self) {
         match SystemRng::new() {
             Ok(mut rng) => lock(&self.core.state).sealer.renew(rng.next_u64()),
@@ -189,8 +189,8 @@ impl PeerService {
         }
     }
 
-    /// Returns the state of gossip, for people and monitoring: revision of the directory, ids of
-    /// the keys, listing, local health (0 is best), datagrams sent, received and dropped by reason.
+    /// Returns the gossip status for monitoring: directory revision, key IDs, registration state,
+    /// local health (0 is best), and counts of datagrams sent, received and dropped (by reason).
     pub fn status(&self) -> Value {
         let state = lock(&self.core.state);
         let listing = match state.detector.listing() {
@@ -211,12 +211,11 @@ impl PeerService {
         })
     }
 
-    /// Tells some peers that this process leaves, and closes the socket. Call this before the
-    /// session is closed. Waits for at most a second. Subscribers are dropped. Closing twice is no
-    /// error.
+    /// Announces this process's departure to some peers, closes the socket and drops the
+    /// subscribers. Call it before closing the session. Blocks for at most one second. Idempotent.
     pub fn close(&self) {
         drop(lock(&self.doubts).take());
-        // Nothing is ever sent: the wait ends with the task.
+        // Nothing is sent on this channel. It disconnects when the task exits.
         let _ = lock(&self.ended).recv_timeout(CLOSE_WAIT);
     }
 }
@@ -226,7 +225,7 @@ impl PeerServiceCore {
         self.clock.boottime_ns() / NS_PER_MS
     }
 
-    /// Drops the subscribers, those that are added later included.
+    /// Drops all current and future subscribers.
     fn close_subscribers(&self) {
         let mut subscribers = lock(&self.subscribers);
         subscribers.is_closed = true;
@@ -237,7 +236,7 @@ impl PeerServiceCore {
 }
 
 impl PeerServiceState {
-    /// Opens a datagram and passes its message on.
+    /// Decrypts a datagram and passes its message to the detector.
     fn receive(&mut self, now_ms: u64, datagram: &mut [u8]) -> GossipOutputs {
         self.received += 1;
         match self.sealer.open(datagram) {
@@ -255,7 +254,7 @@ impl PeerServiceState {
     }
 }
 
-/// Task of a service. Dropping it, also with its runtime, closes the socket.
+/// The service's task. Dropping it, directly or with its runtime, closes the socket.
 struct PeerTask {
     core: Arc<PeerServiceCore>,
     datagrams: Arc<dyn Datagrams>,
@@ -301,7 +300,7 @@ impl PeerTask {
         }
     }
 
-    /// Reads what has arrived. Returns the number of datagrams, at most [`TURN`].
+    /// Processes up to [`TURN`] pending datagrams and returns their count.
     fn receive(&self) -> usize {
         let mut buffer = [0; DATAGRAM_MAX + 1];
         for count in 0..TURN {
@@ -311,7 +310,7 @@ impl PeerTask {
         TURN
     }
 
-    /// Handles what is due. Returns the time until the next deadline.
+    /// Fires any expired deadline and returns the time until the next one.
     fn reach_deadline(&self) -> Duration {
         self.step(|state, now_ms| match state.detector.next_deadline_ms() {
             Some(due_ms) if due_ms <= now_ms => state.detector.on(now_ms, GossipInput::Deadline),
@@ -322,7 +321,7 @@ impl PeerTask {
         Duration::from_nanos(due_ns.saturating_sub(self.core.clock.boottime_ns()))
     }
 
-    /// Lets `input` change the state, and carries out what follows from it.
+    /// Applies `input` to the state, then sends the resulting messages and notifications.
     fn step(&self, input: impl FnOnce(&mut PeerServiceState, u64) -> GossipOutputs) {
         let core = &*self.core;
         let subscribers = lock(&core.subscribers);

@@ -1,4 +1,4 @@
-//! Gossip between services that have a thread and a UDP socket each.
+//! Tests gossip between services that each have their own thread and UDP socket.
 
 use std::collections::BTreeMap;
 use std::net::UdpSocket;
@@ -34,7 +34,7 @@ fn detector_options() -> DetectorOptions {
     }
 }
 
-/// UDP that loses a fifth of what is sent.
+/// UDP transport that drops 20% of outgoing datagrams.
 struct LossyDatagrams(UdpDatagrams, Mutex<SeededRng>);
 
 impl Datagrams for LossyDatagrams {
@@ -67,7 +67,7 @@ struct TestPeer {
 }
 
 impl TestPeer {
-    /// Starts a process that listens at `address`, with a runtime of its own.
+    /// Starts a peer on `address`, with its own runtime.
     fn start(name: &str, address: &str, session: u64) -> TestPeer {
         TestPeer::start_with(name, address, session, |datagrams| Arc::new(datagrams))
     }
@@ -103,7 +103,7 @@ impl TestPeer {
         TestPeer { service, directory, address, asked, stop: Some(stop), thread: Some(thread) }
     }
 
-    /// Ends the process without a farewell.
+    /// Stops the peer without announcing its departure.
     fn kill(&mut self) {
         drop(self.stop.take());
         self.thread.take().into_iter().for_each(|thread| thread.join().unwrap());
@@ -128,7 +128,7 @@ impl Drop for TestPeer {
     }
 }
 
-/// The ledger's list: addresses and sessions, by name.
+/// Stands in for the ledger's directory: addresses and sessions by name.
 struct TestList {
     rev: u64,
     hosts: BTreeMap<String, (String, u64)>,
@@ -207,7 +207,7 @@ fn what_no_peer_has_sent_is_counted_and_has_no_effect() {
 
     let mut a = DatagramSealer::new("c", "a", 1);
     a.set_keys(&[(1, KEY)], 1);
-    // A ping of `a`, which also claims that `b` has left.
+    // A ping from `a` that also claims that `b` has left.
     let ping = sample_messages().swap_remove(0);
     let send = |datagram: &[u8]| assert!(socket.send_to(datagram, &b.address).is_ok());
     let good = a.seal("b", &ping).unwrap();
@@ -219,7 +219,7 @@ fn what_no_peer_has_sent_is_counted_and_has_no_effect() {
 
     let expect = |reason: &str, datagram: &[u8]| {
         let count = b.dropped(reason);
-        // A datagram may be lost even here.
+        // Even loopback can drop a datagram.
         wait_until(reason, || {
             send(datagram);
             std::thread::sleep(Duration::from_millis(10));
@@ -268,7 +268,7 @@ fn who_misses_a_change_of_keys_under_losses_asks_for_them_and_returns() {
     list.publish(&peers);
     wait_until("all answer", || peers.iter().all(|peer| peer.number("received") > 5));
 
-    // The list does not reach `c`: first a new key is used, then the old one is removed.
+    // `c` misses both directory updates: the switch to a new key, then the removal of the old one.
     list.keys = KeyRing { keys: vec![(1, KEY), (2, [6; 32])], in_use: 2 };
     list.publish(&peers[..2]);
     wait_until("asking for the keys", || peers[2].asked.load(SeqCst) > 0);

@@ -1,4 +1,4 @@
-//! Reads the settings of gossip, and refuses those that contradict each other.
+//! Parses and validates the gossip settings.
 
 use std::net::IpAddr;
 
@@ -6,22 +6,19 @@ use super::super::member::{dialled, split};
 use crate::base::{Config, Error, Result};
 use crate::membership::DetectorOptions;
 
-/// Settings of gossip.
 #[derive(Clone, Debug)]
 pub(in crate::node) struct GossipSettings {
-    /// Address at which datagrams are received.
     pub(super) listen: String,
-    /// Address at which others reach this process; empty for the one where it listens.
+    /// Empty to advertise the listen address.
     pub(super) advertise: String,
-    /// Settings of the failure detector.
     pub(super) detector: DetectorOptions,
 }
 
 impl GossipSettings {
-    /// Reads the settings; `None` while gossip is off.
+    /// Parses the settings. Returns `None` if gossip is disabled.
     ///
     /// # Errors
-    /// [`crate::base::Status::InvalidArgument`] with the name of the setting.
+    /// [`crate::base::Status::InvalidArgument`], naming the invalid setting.
     pub(in crate::node) fn read(config: &Config) -> Result<Option<GossipSettings>> {
         let (listen, advertise) = (config.get("gossip_listen")?, config.get("gossip_advertise")?);
         if listen.is_empty() {

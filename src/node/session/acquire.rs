@@ -1,9 +1,9 @@
-//! Requests for locks, from the call to the result. A grant is handed to its caller only while
-//! it has enough time left to be used.
+//! Lock acquisition. A grant is returned to the caller only if it has enough time left to be
+//! useful.
 //!
-//! The lease of a grant counts from the sending of the last request that extended it (I-03).
-//! After a long wait that may be so long ago that the lease is nearly over in the holder's view.
-//! The grant is then renewed first, and handed out when the renewal is answered (I-37).
+//! A lease starts at the send time of the last request that extended it (I-03). After a long wait
+//! in the queue, a new grant may therefore be close to expiry in the holder's view. Such a grant is
+//! renewed first, and returned once the renewal is acknowledged (I-37).
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, mpsc};
@@ -23,35 +23,35 @@ use crate::node::convert::{TokenSlot, granted, several, spec, tracked, unexpecte
 use crate::node::delivery::check_may_block;
 use crate::node::options::{LockOptions, LockTerms, Renew};
 
-/// Number of a request for locks, for [`Session::cancel`].
+/// Identifies an asynchronous lock request for [`Session::cancel`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct AcquireId(pub u64);
 
 /// Receives the result of a request, exactly once.
 type AcquireCallback = Box<dyn FnOnce(Result<Token>) + Send>;
 
-/// Most renewals of a new grant before it is given up. Answers that take longer than half of its
-/// ttl make a grant useless.
+/// Maximum number of attempts to refresh a new grant before releasing it. A grant is useless if
+/// responses take longer than half its TTL.
 const RENEWALS: u32 = 5;
 
 /// Lower bound of [`Session::shortest_wait`], which covers scheduling delays on a fast network.
 const RESPONSE_WAIT_MIN: Duration = Duration::from_secs(1);
 
-/// Request for locks whose result is not known yet.
+/// A lock request in progress.
 pub(super) struct AcquireRequest {
     pub(super) session: SessionId,
-    /// Number by which the caller knows the request.
+    /// Request ID known to the caller.
     pub(super) number: u64,
-    /// Number by which the ledger knows the request.
+    /// Request ID known to the ledger. Differs from `number` during a probe for inherited locks.
     pub(super) req: u64,
     pub(super) options: LockOptions,
     /// The request is for the lease of a gate.
     for_gate: bool,
-    /// Time from which the leases of its grants count, unless their session was renewed later.
+    /// Start of the grants' leases, unless the session was renewed later.
     sent: Moment,
-    /// Time at which the caller asked.
+    /// Time of the original call, for latency metrics.
     began: Moment,
-    /// Number of times that its grants were renewed before they were handed out.
+    /// Number of attempts to refresh the grants so far.
     renewals: u32,
     done: AcquireCallback,
 }
@@ -69,7 +69,8 @@ impl AcquireRequest {
     }
 }
 
-/// Renewals of new grants that had too little time left. The last answer continues the request.
+/// Collects the responses to renewals of nearly expired new grants. The last response resumes the
+/// request.
 struct LateGrantRenewal {
     left: usize,
     failed: Option<Error>,
@@ -85,20 +86,20 @@ fn lost_early() -> Error {
 }
 
 impl Session {
-    /// Takes the lock if it is free.
+    /// Acquires the lock if it is available, and returns its fencing token.
     ///
     /// # Errors
     /// [`Status::Held`] (with the holder's token), [`Status::LockDelay`], [`Status::Limit`], and
-    /// the errors common to all calls.
+    /// the common errors.
     #[inline]
     pub fn try_acquire_token(&self, key: &[u8], options: &LockOptions) -> Result<Token> {
         self.try_acquire_on(key, &options.terms())
     }
 
-    /// As [`Session::try_acquire_token`], on terms that need no memory.
+    /// Like [`Session::try_acquire_token`], but takes borrowed options that need no allocation.
     ///
     /// # Errors
-    /// As [`Session::try_acquire_token`].
+    /// See [`Session::try_acquire_token`].
     #[inline(always)]
     pub fn try_acquire_on(&self, key: &[u8], terms: &LockTerms<'_>) -> Result<Token> {
         let session = self.ready()?;
@@ -107,8 +108,8 @@ impl Session {
             return self.try_acquire_slow(session, key.to_key(), &(*terms).into());
         };
         let tracked = tracked(terms)?;
-        // The clock is read only for a grant whose lease counts from this request. One with the
-        // session's ttl or a longer one counts from the session's last renewal.
+        // Avoid reading the clock if possible. An automatically renewed grant whose TTL is at least
+        // the session's can count from the last session renewal instead of from this request.
         let shorter = terms.ttl_ms < u64::from(self.state.ttl_ms());
         let sent = if tracked && (shorter || terms.renew == Renew::Manual) {
             self.context.now()
@@ -132,7 +133,7 @@ impl Session {
         Ok(token)
     }
 
-    /// Answers a request for a lock that was not free.
+    /// Handles a non-waiting request that was not granted.
     #[cold]
     fn not_granted(
         &self,
@@ -147,8 +148,7 @@ impl Session {
         granted(outcome)
     }
 
-    /// Takes a lock from a ledger that may answer slowly: on disk, in a cluster or at a lock
-    /// service.
+    /// Acquire path for durable, cluster and lock service engines.
     fn try_acquire_slow(
         &self,
         session: SessionId,
@@ -198,8 +198,8 @@ impl Session {
         self.receive_token(AcquireId(req), &key, &told)
     }
 
-    /// Waits for the answer to a request for a lock. If the caller is told to stop meanwhile, the
-    /// request is cancelled, and the lock is released if it was granted.
+    /// Waits for the result of a lock request. If the caller is interrupted, cancels the request
+    /// and releases the lock if it was granted.
     pub(super) fn receive_token(
         &self,
         request: AcquireId,
@@ -207,7 +207,7 @@ impl Session {
         told: &mpsc::Receiver<Result<Token>>,
     ) -> Result<Token> {
         receive(told).unwrap_or_else(|interrupted| {
-            // The answer to a request that has ended is there, or is just being sent.
+            // If it is too late to cancel, the result is already in the channel or about to be.
             if !self.cancel(request)
                 && let Ok(Ok(token)) = told.recv()
             {
@@ -217,15 +217,15 @@ impl Session {
         })
     }
 
-    /// Returns whether the session's view tracks the grant. A grant that the caller renews is
-    /// not tracked where the ledger can be asked about it at any time.
+    /// Returns whether the grant is tracked in the holder's view. A manually renewed grant needs no
+    /// tracking if the ledger can always be queried.
     fn tracks(&self, options: &LockOptions) -> Result<bool> {
         Ok(tracked(&options.terms())?
             || self.context.engine.counts_each_grant()
             || self.context.engine.answers_may_be_lost())
     }
 
-    /// Start of the lease of a grant that was asked for at `sent`.
+    /// Returns the lease start for a grant requested at `sent`.
     fn counts_from(&self, key: &Key, token: Token, renew: Renew, sent: Moment) -> LeaseStart {
         match self.context.engine.since(self.id(), key, token) {
             Some(renewed) => LeaseStart::Own(renewed),
@@ -234,8 +234,8 @@ impl Session {
         }
     }
 
-    /// Adds a grant of the ledger session `session` to the session's view. Returns false if the
-    /// grant was lost before its answer came.
+    /// Adds a grant of the ledger session `session` to the holder's view. Returns false if the
+    /// grant was lost before the response arrived.
     fn track(
         &self,
         session: SessionId,
@@ -250,7 +250,7 @@ impl Session {
         if !self.state.grants.add(key, token, ttl_ns, from, terms.renew == Renew::Auto) {
             return false;
         }
-        // Checked after the grant was added: a session that ends from here on removes it.
+        // Check after adding: if the session ends after this check, it removes the grant itself.
         if self.state.id() != session {
             self.state.grants.remove(token);
             return false;
@@ -261,8 +261,8 @@ impl Session {
         true
     }
 
-    /// Returns whether a new grant has enough time left to be handed out. Always true for a lock
-    /// service, whose grants the engine renews.
+    /// Returns whether a new grant has enough time left to be returned to the caller. Always true
+    /// on a lock service, whose grants the engine renews.
     fn is_fresh(&self, key: &Key, token: Token, options: &LockOptions, sent: Moment) -> bool {
         let from = self.counts_from(key, token, options.renew, sent);
         self.context.engine.counts_each_grant()
@@ -275,11 +275,13 @@ impl Session {
             )
     }
 
-    /// Takes the lock, and waits in its queue for at most `timeout` (`None`: without limit).
+    /// Acquires the lock and returns its fencing token, waiting in the queue for up to `timeout`
+    /// (`None` waits indefinitely).
     ///
     /// # Errors
-    /// [`Status::Timeout`], [`Status::WouldDeadlock`] inside a callback, and what
-    /// [`Session::try_acquire_token`] answers except `Held` and `LockDelay`, which are waited for.
+    /// [`Status::Timeout`]; [`Status::WouldDeadlock`] inside a callback; the errors of
+    /// [`Session::try_acquire_token`], except that it waits instead of returning `Held` or
+    /// `LockDelay`.
     pub fn acquire_token(
         &self,
         key: &[u8],
@@ -291,11 +293,11 @@ impl Session {
         tokens.first().copied().ok_or_else(|| Status::Internal.into())
     }
 
-    /// Takes all the locks in one step, or none of them. Waits until all are free, for at most
-    /// `timeout`. The tokens are in the order of the keys.
+    /// Acquires all the locks atomically, waiting up to `timeout` until all are available. Returns
+    /// the tokens in the order of `keys`.
     ///
     /// # Errors
-    /// As [`Session::acquire_token`]; [`Status::Held`] for a timeout of zero.
+    /// See [`Session::acquire_token`]. [`Status::Held`] if `timeout` is zero and a lock is held.
     pub fn acquire_all_tokens(
         &self,
         keys: &[&[u8]],
@@ -319,10 +321,9 @@ impl Session {
         let req = self.ask(keys.clone(), options, timeout, done)?;
         let result = match slot.wait(timeout.map(|timeout| timeout.max(self.shortest_wait()))) {
             Some(result) => result,
-            // The ledger ends the wait by its own clock as well; this bound holds even when the
-            // ledger cannot answer.
+            // The ledger also times the wait out, but this bound holds even if it is unreachable.
             None if self.cancel(req) => Err(Status::Timeout.into()),
-            // Too late to cancel: the request has just ended, and its answer is on its way.
+            // Too late to cancel: the request has just completed and its result is imminent.
             None => interrupt::patiently(|| slot.wait(None))
                 .unwrap_or_else(|| Err(Status::Internal.into())),
         };
@@ -339,7 +340,7 @@ impl Session {
         }
     }
 
-    /// Returns the shortest time that a blocking request waits for the ledger's response. The
+    /// Returns the minimum time that a blocking request waits for the ledger's response. The
     /// caller's timeout limits the wait in the lock's queue; a timeout below the round-trip time
     /// must not fail a request for a free lock.
     pub fn shortest_wait(&self) -> Duration {
@@ -349,7 +350,7 @@ impl Session {
         (self.state.latency() * 4).max(RESPONSE_WAIT_MIN).min(self.request_timeout())
     }
 
-    /// Sends a request for locks. `done` receives the first token, on whatever thread ends the
+    /// Sends a lock request. `done` receives the first token, on whichever thread completes the
     /// request.
     pub(in crate::node) fn ask(
         &self,
@@ -409,8 +410,8 @@ impl Session {
         Ok(AcquireId(number))
     }
 
-    /// Numbers a reentrant acquisition. A grant records only its latest request, so the ledger needs
-    /// the cached response of an earlier one in order to cancel it.
+    /// Builds the request, with a sequence number if it is reentrant. A grant records only its
+    /// latest request, so the ledger needs the cached response to cancel an earlier one.
     pub(super) fn acquire_request(
         &self,
         session: SessionId,
@@ -429,7 +430,7 @@ impl Session {
         );
     }
 
-    /// Returns the keys of a request, and whether the request has ended or was cancelled.
+    /// Returns a request's keys, and whether it has completed or been cancelled.
     pub(super) fn asked_keys(&self, number: u64) -> (Vec<Key>, bool) {
         self.state
             .pending()
@@ -437,7 +438,7 @@ impl Session {
             .map_or((Vec::new(), true), |p| (p.keys.clone(), p.cancelled.is_some()))
     }
 
-    /// Takes the ledger's answer to a request.
+    /// Handles the ledger's response to a request.
     pub(super) fn answered(&self, asked: AcquireRequest, result: Result<Token>) {
         if let Ok(first) = result
             && self.tracks(&asked.options).unwrap_or(false)
@@ -466,7 +467,7 @@ impl Session {
         let (session, sent) = (asked.session, asked.sent);
         let (keys, _) = self.asked_keys(asked.number);
         let renewal = |(key, token)| {
-            // A grant that was taken again keeps its ttl.
+            // Reentrant acquisition does not change a grant's TTL.
             let ttl_ms = self
                 .state
                 .grants
@@ -508,7 +509,7 @@ impl Session {
             Ok(other) => Some(unexpected(other)),
             Err(error) => Some(error),
         };
-        // A lock that a panic has poisoned is safe to use: the data is consistent at every step.
+        // Mutex poisoning is harmless: no update leaves the data inconsistent.
         let mut all = lock(renewing);
         all.left -= 1;
         all.failed = all.failed.take().or(failed);
@@ -524,8 +525,8 @@ impl Session {
         }
     }
 
-    /// Adds the request's grants to the session's view. Returns false, and adds none, if any of
-    /// them is lost already.
+    /// Adds the request's grants to the holder's view. Adds none and returns false if any of them
+    /// is already lost.
     fn take_on(&self, asked: &AcquireRequest, keys: &[Key], first: Token) -> bool {
         if !self.tracks(&asked.options).unwrap_or(false) {
             return true;
@@ -542,7 +543,7 @@ impl Session {
         all
     }
 
-    /// Ends a request and gives its result to the caller.
+    /// Completes a request and passes the result to the caller.
     pub(super) fn end(&self, asked: AcquireRequest, result: Result<Token>) {
         let pending = self.state.pending().remove(&asked.number);
         let (keys, cancelled) = pending.map_or_else(Default::default, |p| (p.keys, p.cancelled));
@@ -560,21 +561,20 @@ impl Session {
             let took_ns = asked.began.elapsed_ns(self.context.now());
             self.context.acquire_times.add(took_ns / 1_000);
         }
-        // Given back by the request's number, because a lock that is held more than once must be
-        // given back only once. A cancellation that is on its way does the same; the second of
-        // the two has no effect.
+        // Undo a possible grant by cancelling the request ID. Unlike a release, that is idempotent,
+        // so a concurrent cancellation cannot decrement a reentrant lock twice.
         if may_hold && result.is_err() {
             self.state.cancel_in_doubt(keys, asked.req);
         }
         (asked.done)(result);
     }
 
-    /// As [`Session::acquire_token`], without blocking. `done` is called exactly once, never
-    /// inside this call, on the thread that the setting `delivery` selects. It owns the grant
-    /// that it receives, and has to see to its release.
+    /// Asynchronous form of [`Session::acquire_token`]. `done` is called exactly once, never from
+    /// within this call, on the thread selected by the `delivery` setting. It takes ownership of
+    /// the grant and is responsible for releasing it.
     ///
     /// # Errors
-    /// Errors of the arguments. All others go to `done`.
+    /// Invalid arguments, and a session that is not open. Later errors are passed to `done`.
     pub fn submit_acquire(
         &self,
         key: &[u8],
@@ -585,12 +585,12 @@ impl Session {
         self.submit_keys(vec![Key::of_host(key)?], options, timeout, done)
     }
 
-    /// As [`Session::acquire_all_tokens`], without blocking. `done` is called as in
-    /// [`Session::submit_acquire`] and receives the token of the first key. The token of each
-    /// further key is one larger.
+    /// Asynchronous form of [`Session::acquire_all_tokens`]. `done` is called as in
+    /// [`Session::submit_acquire`] and receives the first key's token. The remaining keys have
+    /// consecutive tokens.
     ///
     /// # Errors
-    /// As [`Session::submit_acquire`].
+    /// See [`Session::submit_acquire`].
     pub fn submit_acquire_all(
         &self,
         keys: &[&[u8]],
@@ -618,9 +618,9 @@ impl Session {
         )
     }
 
-    /// Cancels a request. Returns true if it had not ended: its `done` receives
-    /// [`Status::Cancelled`], and a lock that was granted in the meantime is released. Returns
-    /// false if it had ended: its `done` has received the result or soon will.
+    /// Cancels a request. Returns true if it was still pending: its callback receives
+    /// [`Status::Cancelled`], and any lock granted meanwhile is released. Returns false if it has
+    /// already completed: its callback has received the result or soon will.
     pub fn cancel(&self, op: AcquireId) -> bool {
         let keys = match self.state.pending().get_mut(&op.0) {
             Some(pending) => {

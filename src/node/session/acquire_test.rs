@@ -1,4 +1,4 @@
-//! Answers that arrive after the grant in them has been lost or cancelled.
+//! Tests of responses that arrive after their grant was lost or cancelled.
 #![allow(clippy::unwrap_used)]
 
 use std::cell::Cell;
@@ -15,7 +15,7 @@ fn node() -> Node {
     Node::open_with(&config, Env { clock, rng: Box::new(SeededRng::new(7)), manual: true }).unwrap()
 }
 
-/// Lets the ledger grant `keys`, runs `meanwhile`, and then passes the answer to the session.
+/// Acquires `keys` in the ledger, runs `meanwhile`, then delivers the response to the session.
 fn late(session: &Session, keys: &[&[u8]], meanwhile: impl FnOnce(AcquireId)) -> Result<Token> {
     let options = LockOptions { reentrant: keys.len() == 1, ..LockOptions::default() };
     let (id, number) = (session.id(), session.state.next_req.fetch_add(1, SeqCst));
@@ -107,7 +107,7 @@ fn a_cancelled_request_gives_back_no_more_than_it_was_granted() {
 }
 
 thread_local! {
-    /// Answer that arrives while the caller is being told to stop.
+    /// A response that arrives while the caller is being interrupted.
     static LATE: Cell<Option<(mpsc::SyncSender<Result<Token>>, Token)>> = const { Cell::new(None) };
 }
 
@@ -132,7 +132,7 @@ fn a_caller_that_is_told_to_stop_leaves_no_lock_held() {
     let ended = AcquireId(u64::MAX);
     assert_eq!(stopped(ended, &told).unwrap_err().status(), Status::Unavailable);
     assert!(mine.holder(b"a").unwrap().is_none());
-    // A request that has not ended.
+    // Now interrupt a request that is still pending.
     let answer = late(&mine, &[b"a"], |request| {
         let (_tell, told) = mpsc::sync_channel(1);
         assert!(stopped(request, &told).is_err());

@@ -1,5 +1,5 @@
-//! Leader election: a lock whose holder leads and whose metadata is the value that the leader
-//! proclaims.
+//! Leader election on top of a lock. The holder is the leader, and the grant's metadata is the
+//! leader's proclaimed value.
 
 use std::time::Duration;
 
@@ -11,9 +11,8 @@ use crate::ledger::KeyPattern;
 use crate::node::options::{LockOptions, METADATA_MAX, ttl_ms};
 use crate::node::watch::Watch;
 
-/// Election, as one session takes part in it. An election is the lock of the same name:
-/// `holder`, `contenders` and `watch` of that lock describe the election. The leader's term is
-/// the grant's fencing token.
+/// A session's handle to an election. An election is a lock of the same name, so `holder`,
+/// `contenders` and `watch` work on it. The leader's term is the grant's fencing token.
 #[derive(Clone)]
 pub struct Election {
     session: Session,
@@ -24,21 +23,20 @@ pub struct Election {
 /// Leader of an election.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
-    /// Name of the leader's session. For a node's own session this is the node id.
+    /// Name of the leader's session. For a node's default session, this is the node ID.
     pub node: String,
     /// The leader's session.
     pub session: SessionId,
-    /// The leader's term: larger than that of every leader before it.
+    /// The leader's term, which is higher than that of any earlier leader.
     pub token: Token,
     /// Value that the leader has proclaimed.
     pub value: Vec<u8>,
 }
 
-/// View of an election that is read without asking other nodes.
+/// A local, possibly stale view of an election. Reading it involves no other node.
 pub(in crate::node) struct LeaderView {
     key: Key,
-    /// Watch of the election's lock. `None` if this process has a copy of the ledger, which is
-    /// read instead.
+    /// Watch on the election's lock. `None` if this process reads its own ledger replica instead.
     watch: Option<engine::KeyWatch>,
     seen: Option<Leader>,
 }
@@ -84,17 +82,16 @@ impl Election {
         Ok(Election { session, key: Key::of_host(name)?, ttl })
     }
 
-    /// The election's name.
+    /// Returns the election's name.
     pub fn name(&self) -> &Key {
         &self.key
     }
 
-    /// Stands for election with `value` (at most [`METADATA_MAX`] bytes) and waits until
-    /// elected, for at most `timeout` (`None`: without limit). Candidates are elected in the
-    /// order in which they came.
+    /// Campaigns with `value` (at most [`METADATA_MAX`] bytes) and waits up to `timeout` to be
+    /// elected (`None` waits indefinitely). Candidates are elected in FIFO order.
     ///
     /// # Errors
-    /// As [`Session::acquire`].
+    /// See [`Session::acquire`].
     pub fn campaign(&self, value: &[u8], timeout: Option<Duration>) -> Result<Leadership> {
         let options =
             LockOptions { ttl: self.ttl, metadata: value.to_vec(), ..LockOptions::default() };
@@ -102,10 +99,10 @@ impl Election {
         Ok(Leadership { grant })
     }
 
-    /// Returns the present leader; `None` if nobody leads. Linearizable.
+    /// Returns the current leader, if any. Linearizable.
     ///
     /// # Errors
-    /// The errors common to all calls.
+    /// The common errors; see [`crate::node::Node`].
     pub fn leader(&self) -> Result<Option<Leader>> {
         let holder = self.session.holder(self.key.as_bytes())?;
         Ok(holder.map(|h| Leader {
@@ -116,40 +113,40 @@ impl Election {
         }))
     }
 
-    /// Watches the leader and the proclaimed value, beginning with the present state. Each event
-    /// shows the leader as a [`crate::node::WatchedHolder`], with the value as its metadata.
+    /// Watches the leader and its proclaimed value, starting with the current state. Each event
+    /// reports the leader as a [`crate::node::WatchedHolder`] whose metadata is the value.
     ///
     /// # Errors
-    /// The errors common to all calls.
+    /// The common errors; see [`crate::node::Node`].
     pub fn observe(&self) -> Result<Watch> {
         self.session.watch(self.key.as_bytes())
     }
 }
 
-/// The office of a leader. Dropping it resigns without waiting.
+/// Guard held by the elected leader. Dropping it resigns without blocking.
 #[must_use = "dropping a leadership resigns"]
 pub struct Leadership {
     grant: Grant,
 }
 
 impl Leadership {
-    /// The leader's term: larger than that of every leader before it. Send it with every write,
-    /// so that receivers can refuse a former leader.
+    /// Returns the leader's term, which is higher than that of any earlier leader. Send it with
+    /// every write, so that receivers can fence a deposed leader.
     pub fn token(&self) -> Token {
         self.grant.token()
     }
 
-    /// The grant of the election's lock, which has the remaining time and the reason of a loss.
+    /// Returns the underlying grant, which provides the remaining time and the loss reason.
     pub fn grant(&self) -> &Grant {
         &self.grant
     }
 
-    /// Proclaims a new value of at most [`METADATA_MAX`] bytes. All nodes see the values in the
-    /// order in which they were proclaimed.
+    /// Publishes a new value of at most [`METADATA_MAX`] bytes. All nodes observe values in the
+    /// order in which they were published.
     ///
     /// # Errors
-    /// [`crate::base::Status::NotHolder`] when this session does not lead any more: nothing was
-    /// proclaimed.
+    /// [`crate::base::Status::NotHolder`] if this session is no longer the leader. Nothing is
+    /// published.
     pub fn proclaim(&self, value: &[u8]) -> Result<()> {
         if value.len() > METADATA_MAX {
             return Err(Error::invalid(
@@ -160,10 +157,10 @@ impl Leadership {
         self.grant.annotate(value)
     }
 
-    /// Gives the leadership up: the next candidate in the queue leads at once.
+    /// Resigns. The next candidate in the queue becomes leader immediately.
     ///
     /// # Errors
-    /// As [`Grant::release`].
+    /// See [`Grant::release`].
     pub fn resign(self) -> Result<()> {
         self.grant.release()
     }

@@ -1,4 +1,4 @@
-//! Guard for a held lock, which gives the lock back when it goes out of scope.
+//! RAII guard for a held lock.
 
 use std::time::Duration;
 
@@ -6,8 +6,8 @@ use super::Session;
 use crate::base::{Key, Result, Token};
 use crate::node::event::LossReason;
 
-/// A held lock. Dropping it gives the lock back without blocking; [`Grant::release`] waits for the
-/// answer. It may be used and dropped on any thread: ownership is the value, not the thread.
+/// A held lock. Dropping it releases the lock without blocking; [`Grant::release`] waits for the
+/// response. The lock is not tied to a thread, so any thread may use or drop the guard.
 #[must_use = "dropping a grant gives the lock back"]
 pub struct Grant {
     session: Session,
@@ -21,22 +21,22 @@ impl Grant {
         Grant { session, key, token, given_back: false }
     }
 
-    /// The lock's name.
+    /// Returns the lock's name.
     pub fn key(&self) -> &Key {
         &self.key
     }
 
-    /// The fencing token: larger than that of every grant before it.
+    /// Returns the fencing token, which is higher than that of any earlier grant.
     pub fn token(&self) -> Token {
         self.token
     }
 
-    /// Remaining time of the grant in the holder's own view; zero if the lock is lost.
+    /// Returns the remaining time in the holder's view, or zero if the lock is lost.
     pub fn remaining(&self) -> Duration {
         self.session.remaining(self.key.as_bytes(), self.token)
     }
 
-    /// Returns whether the lock is held, in the holder's own view.
+    /// Returns whether the lock is held in the holder's view.
     pub fn is_held(&self) -> bool {
         !self.remaining().is_zero()
     }
@@ -49,15 +49,15 @@ impl Grant {
         self.session.renew(self.key.as_bytes(), self.token, ttl)
     }
 
-    /// Fails unless at least `left` of the grant is left; see [`Session::ensure`].
+    /// Fails unless the grant has at least `left` remaining. See [`Session::ensure`].
     ///
     /// # Errors
-    /// As [`Session::ensure`].
+    /// See [`Session::ensure`].
     pub fn ensure(&self, left: Duration) -> Result<Duration> {
         self.session.ensure(self.key.as_bytes(), self.token, left)
     }
 
-    /// Reason of the loss; `None` while the lock is held.
+    /// Returns why the lock was lost, or `None` while it is held.
     pub fn loss(&self) -> Option<LossReason> {
         self.session.loss(self.token)
     }
@@ -70,10 +70,10 @@ impl Grant {
         self.session.annotate(self.key.as_bytes(), self.token, metadata)
     }
 
-    /// Gives the lock back and waits for the answer.
+    /// Releases the lock and waits for the response.
     ///
     /// # Errors
-    /// As [`Session::release`].
+    /// See [`Session::release`].
     pub fn release(mut self) -> Result<()> {
         self.given_back = true;
         self.session.release(self.key.as_bytes(), self.token)

@@ -1,8 +1,19 @@
-//! A session's own view of its grants: the locks that it holds, and until when it may rely on
+//! The holder's view of its leases: which locks a session holds, and until when it may rely on
 //! them.
 //!
-//! In this view a grant ends before it ends in the ledger (see `base::clock::holder_ttl`), and
-//! without an answer from anybody. Each end is reported exactly once.
+//! A holder that is cut off from the ledger must stop using a lock before the ledger grants it to
+//! another session. It therefore computes each deadline from local clocks alone:
+//!
+//! - A lease starts when the last acknowledged request or renewal was *sent*. The ledger starts
+//!   counting later, when it applies the request, so network delay only shortens the holder's view.
+//! - The holder uses 99/101 of the TTL (`base::clock::holder_ttl`), which tolerates 1% drift of
+//!   both its own clock and the ledger's.
+//! - Elapsed time is the larger of BOOTTIME and MONOTONIC_RAW, so neither a suspend nor slewing can
+//!   lengthen a lease.
+//! - A grant never outlives its session, and a late session renewal never revives an expired grant.
+//!
+//! As a result, a grant expires in this view no later than in the ledger (I-03). Each loss is
+//! reported to the host exactly once, whichever side detects it first.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -16,35 +27,33 @@ use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Key, Moment, Token, work};
 
-/// Grant in its session's view.
 #[derive(Clone, Debug)]
 struct TrackedGrant {
     key: Key,
     ttl_ns: u64,
-    /// Number of acquisitions that were not given back.
+    /// Reentrancy count.
     times: u32,
     warned: bool,
     from: LeaseStart,
-    /// Set once the grant has ended in this view: no renewal revives it.
+    /// Set once the grant has expired in this view. No renewal can revive it.
     over: bool,
 }
 
 /// Start of a grant's lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LeaseStart {
-    /// The last acknowledged renewal of the session, or the request for the grant if that was
-    /// sent later.
+    /// The later of the last acknowledged session renewal and the request for the grant.
     Session {
-        /// Time at which the request for the grant was sent.
+        /// Send time of the request for the grant.
         asked: Moment,
     },
-    /// The last acknowledged renewal of the grant itself, sent at this time.
+    /// The send time of the last acknowledged renewal of this individual grant.
     Own(Moment),
 }
 
-/// Percentage of its ttl that a new grant must have left when its caller gets it. More than one
-/// half, because the way to the caller takes time too. Only a little more, so that a lock with a
-/// ttl of 10 s can be had from disks that take 4 s.
+/// Percentage of its TTL that a new grant must have left when it is returned. I-37 promises half,
+/// and the excess covers delivery to the caller. The excess is small so that a lock with a 10 s TTL
+/// can still be acquired when the disk takes 4 s.
 const FRESH_PERCENT: u64 = 55;
 
 impl LeaseStart {
@@ -57,7 +66,7 @@ impl LeaseStart {
     }
 }
 
-/// Change of a grant that the host has to be told.
+/// A change to a grant that must be reported to the host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum GrantAlert {
     AtRisk {
@@ -65,8 +74,8 @@ pub(super) enum GrantAlert {
         token: Token,
         remaining_ns: u64,
     },
-    /// `clocks_disagree`: the grant has expired by only one of the two clocks that holders go
-    /// by. `session_renews`: renewals of the session may keep the grant in the ledger.
+    /// `clocks_disagree`: the grant has expired on only one of the holder's two clocks.
+    /// `session_renews`: session renewals may still be keeping the grant alive in the ledger.
     Lost {
         key: Key,
         token: Token,
@@ -78,12 +87,12 @@ pub(super) enum GrantAlert {
 #[derive(Default)]
 struct GrantTable {
     grants: HashMap<Token, TrackedGrant>,
-    /// Losses that the host was told before the ledger reported them.
+    /// Losses reported to the host before the ledger reported them. Prevents duplicate events.
     told: HashSet<Token>,
-    /// Latest losses that the ledger reported for grants not in `grants`. The answers that would
-    /// add those grants may still be on their way.
+    /// Recent losses that the ledger reported for untracked grants. The responses that would add
+    /// those grants may still be in flight.
     early: VecDeque<Token>,
-    /// Lets scans skip this table while none of its grants can be at risk. `None`: scan.
+    /// Lets scans skip this table while none of its grants can be at risk. `None` forces a scan.
     quiet: Option<QuietPeriod>,
 }
 
@@ -110,31 +119,30 @@ impl GrantTable {
     }
 }
 
-/// Part of a session's grants, on cache lines of its own: threads that take different locks of
-/// one session do not contend for it.
+/// One stripe of the grant table. Cache-line aligned, so that threads acquiring different locks in
+/// the same session do not contend.
 #[derive(Default)]
 #[repr(align(128))]
 struct GrantPart(Mutex<GrantTable>);
 
 const PARTS: usize = 32;
-/// Number of early losses that a part remembers.
+/// Capacity of `GrantTable::early`.
 const EARLY_MAX: usize = 32;
 
 pub(in crate::node) struct Grants {
-    /// Grants by token. Tokens are consecutive, and so spread evenly over the parts.
+    /// Striped by token. Tokens are consecutive, so they spread evenly.
     parts: [GrantPart; PARTS],
-    /// Time at which the last acknowledged renewal of the session was sent.
+    /// Send time of the last acknowledged session renewal.
     renewed: Mutex<Moment>,
-    /// The same time, BOOTTIME and MONOTONIC_RAW, for readers that take no lock.
+    /// Copy of `renewed` (BOOTTIME, MONOTONIC_RAW) for lock-free readers.
     last_renewal: [AtomicU64; 2],
-    /// Set while there may be grants. A session that never had one is checked by this alone. Set
-    /// with the grant's part locked, cleared with all parts locked.
+    /// False only if there are no grants, which lets callers skip locking. Set with the grant's
+    /// stripe locked, and cleared with all stripes locked.
     any: AtomicBool,
-    /// Shortest ttl of the grants that the node renews, ns; 0 without a grant. It only ever
-    /// shrinks while grants live. Changed under the same locks as `any`.
+    /// Shortest TTL of the automatically renewed grants, or 0 if there are none. Only decreases
+    /// until all grants are gone. Same locking rules as `any`.
     shortest_ns: AtomicU64,
-    /// Ttl of the session, ns: no grant outlives it. `u64::MAX` where grants do not depend on a
-    /// session.
+    /// The session TTL, which bounds every grant. `u64::MAX` if grants do not depend on a session.
     session_ns: u64,
 }
 
@@ -155,12 +163,12 @@ impl Grants {
         lock(&self.parts[token.0 as usize % PARTS].0)
     }
 
-    /// Locks all parts, in order, and after them the renewal's time.
+    /// Locks all stripes in index order, then `renewed`. This is the lock order.
     fn all(&self) -> (Vec<MutexGuard<'_, GrantTable>>, MutexGuard<'_, Moment>) {
         (self.parts.iter().map(|p| lock(&p.0)).collect(), lock(&self.renewed))
     }
 
-    /// Clears `any` and `shortest_ns` if there are no grants. The caller has locked all parts.
+    /// Clears `any` and `shortest_ns` if there are no grants. The caller has locked all stripes.
     fn reset_if_empty(&self, parts: &[MutexGuard<'_, GrantTable>]) {
         if parts.iter().all(|p| p.grants.is_empty()) {
             self.any.store(false, SeqCst);
@@ -168,9 +176,9 @@ impl Grants {
         }
     }
 
-    /// Adds a grant. `warn`: the node renews the grant, and its holder is told when it is at
-    /// risk. A second acquisition of the same grant does not extend its lease in this view.
-    /// Returns false, and does nothing, if the grant is already lost.
+    /// Starts tracking a grant. `warn` means that the node renews it and warns the host if it is at
+    /// risk. A reentrant acquisition does not extend the lease in this view. Returns false and
+    /// changes nothing if the grant is already lost.
     pub(super) fn add(
         &self,
         key: Key,
@@ -197,7 +205,7 @@ impl Grants {
             self.any.store(true, SeqCst);
         }
         if !warn {
-            // The node does not renew this grant, so its ttl does not set the pace of renewals.
+            // Manually renewed grants do not affect the session's renewal interval.
             return true;
         }
         let mut shortest = self.shortest_ns.load(SeqCst);
@@ -210,7 +218,7 @@ impl Grants {
         true
     }
 
-    /// Removes a grant, however often it was taken. Returns false if it was not tracked.
+    /// Removes a grant regardless of its reentrancy count. Returns false if it was not tracked.
     #[inline]
     pub(super) fn remove(&self, token: Token) -> bool {
         self.any.load(SeqCst) && self.remove_tracked(token)
@@ -220,8 +228,8 @@ impl Grants {
         self.part(token).grants.remove(&token).is_some()
     }
 
-    /// Gives one acquisition of a grant back. The grant stays if it was taken more often, or if
-    /// the ledger says that it is still held `left` times.
+    /// Decrements a grant's reentrancy count. The grant is removed at zero, unless `left`, the
+    /// count reported by the ledger, shows that it is still held.
     pub(super) fn give_back(&self, token: Token, left: u32) {
         if self.any.load(SeqCst)
             && let Entry::Occupied(mut grant) = self.part(token).grants.entry(token)
@@ -239,7 +247,7 @@ impl Grants {
         self.part(token).grants.get(&token).is_some_and(|g| g.times > 1)
     }
 
-    /// Records a loss that the ledger reports. Returns whether the host still has to be told.
+    /// Records a loss reported by the ledger. Returns whether the host still has to be notified.
     pub(in crate::node) fn lost(&self, token: Token) -> bool {
         let mut part = self.part(token);
         if part.grants.remove(&token).is_none() {
@@ -251,9 +259,9 @@ impl Grants {
         !part.told.remove(&token)
     }
 
-    /// Records that the session's renewal sent at `sent` was acknowledged at `now`. A late
-    /// acknowledgement never shortens a lease. It revives no grant that has ended in this view
-    /// either: the lock may have been another session's before the renewal reached the ledger.
+    /// Records that the session renewal sent at `sent` was acknowledged at `now`. An out-of-order
+    /// acknowledgement never shortens a lease. Grants that have expired in this view stay expired:
+    /// another session may have acquired the lock before the renewal reached the ledger.
     pub(super) fn renewed(&self, sent: Moment, now: Moment) {
         let (mut parts, mut renewed) = self.all();
         let before = *renewed;
@@ -274,30 +282,29 @@ impl Grants {
         }
     }
 
-    /// Returns the time at which the last acknowledged renewal of the session was sent. While that
-    /// changes, one of the clocks may show the time before, which only makes the session end earlier.
+    /// Returns the send time of the last acknowledged session renewal. A torn read may return the
+    /// previous value for one clock, which is safe because it only shortens the session.
     #[inline]
     pub(super) fn last_renewal(&self) -> Moment {
         let [boottime_ns, raw_ns] = [0, 1].map(|at: usize| self.last_renewal[at].load(SeqCst));
         Moment { boottime_ns, raw_ns }
     }
 
-    /// Returns whether a session that was renewed at this time lives at `now`, in its holder's view.
+    /// Returns whether a session last renewed at `renewed` is alive at `now` in the holder's view.
     #[inline]
     pub(super) fn session_lives(&self, renewed: Moment, now: Moment) -> bool {
         renewed.elapsed_ns(now) < holder_ttl(self.session_ns)
     }
 
-    /// Returns the remaining time of a grant in the holder's view, ns; `None` if it is not
-    /// tracked (any more).
+    /// Returns a grant's remaining time in the holder's view, or `None` if it is not tracked.
     pub(super) fn remaining_ns(&self, token: Token, now: Moment) -> Option<u64> {
         let part = self.part(token);
         let renewed = *lock(&self.renewed);
         part.grants.get(&token).map(|g| self.remaining(g, renewed, now))
     }
 
-    /// Returns whether a new grant, whose lease would count from `from`, has enough time left to
-    /// be handed to its caller (I-37).
+    /// Returns whether a new grant whose lease starts at `from` has enough time left to be returned
+    /// to the caller (I-37).
     pub(super) fn is_fresh(
         &self,
         token: Token,
@@ -308,7 +315,7 @@ impl Grants {
         let part = self.part(token);
         let renewed = *lock(&self.renewed);
         let (left, ttl_ns) = match part.grants.get(&token) {
-            // A grant that is taken again keeps its ttl.
+            // Reentrant acquisition does not change a grant's TTL.
             Some(g) => (self.remaining(g, renewed, now), g.ttl_ns),
             None => {
                 // The grant may have expired before the session's last renewal, while its
@@ -328,16 +335,14 @@ impl Grants {
         left >= ttl_ns.min(self.session_ns) / 100 * FRESH_PERCENT
     }
 
-    /// Returns whether the session has too little time left, so that a new grant would be too
-    /// short.
+    /// Returns whether the session has too little time left for any new grant to count as fresh.
     pub(super) fn session_is_old(&self, now: Moment) -> bool {
         let renewed = *lock(&self.renewed);
         holder_ttl(self.session_ns).saturating_sub(renewed.elapsed_ns(now))
             < self.session_ns / 100 * FRESH_PERCENT
     }
 
-    /// Records that the renewal, sent at `sent`, of a grant with a deadline of its own was
-    /// acknowledged.
+    /// Records the acknowledgement of an individual grant's renewal, sent at `sent`.
     pub(in crate::node) fn grant_renewed(&self, token: Token, ttl_ns: u64, sent: Moment) {
         let mut part = self.part(token);
         if let Some(g) = part.grants.get_mut(&token)
@@ -348,9 +353,9 @@ impl Grants {
         }
     }
 
-    /// Prepares for a renewal, sent at `sent` with the ttl `ttl_ns`, of a grant with a deadline
-    /// of its own. If its answer is lost, it is unknown whether the old or the new ttl counts.
-    /// So from now on the grant ends in this view at the earlier of the two deadlines.
+    /// Must be called before sending an individual renewal with the TTL `ttl_ns`. If the response
+    /// is lost, the ledger may be using either the old or the new TTL, so this view adopts the
+    /// earlier of the two deadlines.
     pub(super) fn renewing(&self, token: Token, ttl_ns: u64, sent: Moment) {
         let mut part = self.part(token);
         let renewed = *lock(&self.renewed);
@@ -363,12 +368,12 @@ impl Grants {
         }
     }
 
-    /// Returns the ttl of a grant, whether the node or the caller renews it, ns.
+    /// Returns the TTL of a tracked grant, regardless of its renewal mode.
     pub(in crate::node) fn any_ttl_ns(&self, token: Token) -> Option<u64> {
         self.part(token).grants.get(&token).map(|g| g.ttl_ns)
     }
 
-    /// Returns the ttl of a grant that its session renews, ns.
+    /// Returns the TTL of a grant if session renewals extend it.
     pub(super) fn ttl_ns(&self, token: Token) -> Option<u64> {
         self.part(token)
             .grants
@@ -377,8 +382,7 @@ impl Grants {
             .map(|g| g.ttl_ns)
     }
 
-    /// Records that the ledger has confirmed a grant, in answer to a request sent at `sent`. The
-    /// lease counts from then.
+    /// Restarts the lease at `sent`, the send time of a request whose response confirmed the grant.
     pub(super) fn confirmed(&self, token: Token, sent: Moment) {
         if let Some(g) = self.part(token).grants.get_mut(&token)
             && matches!(g.from, LeaseStart::Session { asked } if sent.boottime_ns > asked.boottime_ns)
@@ -387,9 +391,8 @@ impl Grants {
         }
     }
 
-    /// Returns the lease that a grant gives at `now`: its length in ns, and the time from which
-    /// it counts. Of the grant's own lease and its session's, this is the one that ends first.
-    /// `None` if it is over, or the grant is not tracked (any more).
+    /// Returns the duration (ns) and start of the grant's lease or the session's, whichever expires
+    /// first. Returns `None` if the grant has expired at `now` or is not tracked.
     pub(in crate::node) fn lease(&self, token: Token, now: Moment) -> Option<(u64, Moment)> {
         let part = self.part(token);
         let renewed = *lock(&self.renewed);
@@ -400,13 +403,13 @@ impl Grants {
         Some(if own <= sessions { (g.ttl_ns, since) } else { (self.session_ns, renewed) })
     }
 
-    /// Returns the shortest ttl that the session's renewals must serve, ns; 0 for none.
+    /// Returns the shortest TTL that session renewals must keep alive, or 0 if there is none.
     pub(super) fn shortest_ns(&self) -> u64 {
         self.shortest_ns.load(SeqCst)
     }
 
-    /// Checks all grants at `now`, and returns what the host has to be told. Grants that have
-    /// expired are removed. Those with less than a third of their ttl left are reported once.
+    /// Removes the grants that have expired at `now` and returns the alerts for the host. A grant
+    /// with less than a third of its TTL left is reported once as at risk.
     pub(super) fn take_alerts(&self, now: Moment) -> Vec<GrantAlert> {
         if !self.any.load(SeqCst) {
             return Vec::new();
@@ -447,7 +450,7 @@ impl Grants {
                 remaining_ns != 0
             });
         }
-        // Sorted, so that the order does not depend on the hash tables.
+        // Sort, so that the event order does not depend on hash table order.
         risky.sort_unstable_by_key(|(token, ..)| *token);
         lost.sort_unstable_by_key(|(token, ..)| *token);
         self.reset_if_empty(&parts);
@@ -466,7 +469,6 @@ impl Grants {
             .collect()
     }
 
-    /// Returns the number of grants.
     pub(in crate::node) fn len(&self) -> usize {
         let (parts, _renewed) = self.all();
         parts.iter().map(|part| part.grants.len()).sum()
@@ -489,7 +491,7 @@ impl Grants {
             .flat_map(|p| p.grants.drain().map(|(token, g)| (g.key, token)))
             .collect();
         for part in &mut parts {
-            // The ledger does not report these losses any more.
+            // The ledger will not report these losses, so there are no duplicates to suppress.
             part.told.clear();
         }
         self.reset_if_empty(&parts);
@@ -497,8 +499,8 @@ impl Grants {
         all
     }
 
-    /// Returns what is left of a ttl that counts from `from`, and of the session under it, ns.
-    /// `elapsed` gives the time since a moment.
+    /// Returns the remaining time of the lease or of its session, whichever is less, in ns.
+    /// `elapsed` returns the time since a given moment.
     fn left(
         &self,
         ttl_ns: u64,
@@ -515,7 +517,7 @@ impl Grants {
         if g.over { 0 } else { self.left(g.ttl_ns, g.from, renewed, |since| since.elapsed_ns(now)) }
     }
 
-    /// Returns the remaining time by the clock on which less time has passed, ns.
+    /// Returns the remaining time in ns according to the clock that has advanced less.
     fn remaining_by_slower_clock(&self, g: &TrackedGrant, renewed: Moment, now: Moment) -> u64 {
         self.left(g.ttl_ns, g.from, renewed, |since| {
             now.boottime_ns
@@ -536,7 +538,7 @@ mod tests {
         Moment { boottime_ns: ns, raw_ns: ns }
     }
 
-    /// Lease start of a grant that was asked for before every renewal.
+    /// Lease start of a grant requested before any renewal.
     const OLD: LeaseStart = LeaseStart::Session { asked: Moment { boottime_ns: 0, raw_ns: 0 } };
 
     fn key() -> Key {
@@ -585,7 +587,7 @@ mod tests {
         g.add(key(), Token(1), 10 * S, OLD, true);
         assert_eq!(g.remaining_ns(Token(1), at(5 * S)), Some(10 * S * 99 / 101));
         assert_eq!(g.remaining_ns(Token(1), at(15 * S)), Some(0));
-        // A renewal that was sent earlier but answered later takes nothing away and adds nothing.
+        // An out-of-order acknowledgement neither shortens nor extends the lease.
         g.renewed(at(2 * S), at(2 * S));
         assert_eq!(g.lease(Token(1), at(6 * S)), Some((10 * S, at(5 * S))));
     }
@@ -647,7 +649,7 @@ mod tests {
     fn changes_are_told_in_the_order_of_their_tokens() {
         let g = Grants::new(u64::MAX);
         g.renewed(at(0), at(0));
-        // All in one table.
+        // All tokens map to the same stripe.
         let tokens: Vec<_> = (0..40).map(|i| Token(7 + i * PARTS as u64)).collect();
         for token in &tokens {
             assert!(g.add(key(), *token, 9 * S, OLD, true));
@@ -667,7 +669,7 @@ mod tests {
         let g = Grants::new(u64::MAX);
         g.renewed(at(0), at(0));
         g.add(key(), Token(7), 9 * S, OLD, true);
-        // As after a suspend.
+        // Simulates a suspend.
         let now = Moment { boottime_ns: 30 * S, raw_ns: S };
         assert_eq!(
             g.take_alerts(now),

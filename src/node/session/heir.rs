@@ -1,9 +1,17 @@
-//! Requests for inherited locks: locks that a session holds because it has taken over another
-//! session.
+//! Session takeover, and the acquisition of inherited locks.
 //!
-//! The session already holds such a lock, so its own request for the lock would wait for ever.
-//! The lock is therefore handed over to that request under a new token. No other waiter can get
-//! the lock in between.
+//! Without takeover, a restarted process must wait for its predecessor's session to expire. Instead
+//! it can present that session's secret (see `node::stores`). In one operation, the ledger then
+//! terminates the old session, opens a new one and optionally transfers the locks to it.
+//!
+//! The old process may still be running, so transferred locks get new, higher fencing tokens. Gate
+//! leases remain unavailable for one TTL, unless the old process is known to have exited.
+//!
+//! The host can collect inherited locks with `Session::inherited`, or simply request them again.
+//! Such a request would wait forever behind the session's own grant. This module therefore queues
+//! the request and hands an exclusive lock over to it under a new token, so no other waiter can
+//! acquire the lock in between. Non-exclusive locks, and locks in a multi-key request, are released
+//! and acquired normally.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc;
@@ -17,12 +25,11 @@ use crate::node::convert::granted;
 use crate::node::delivery::in_callback;
 use crate::node::options::LockOptions;
 
-/// Longest wait for an inherited lock, for a request that does not wait for other sessions.
+/// Timeout for obtaining an inherited lock when the caller made a non-waiting request.
 const OWN: Duration = Duration::from_secs(3);
 
 impl Session {
-    /// Returns the token of the grant that blocks a request, if this session has inherited that
-    /// grant.
+    /// Returns the token of the grant that blocked a request, if this session inherited that grant.
     #[inline]
     pub(super) fn inherited_token(&self, outcome: &Outcome) -> Option<Token> {
         match outcome {
@@ -48,8 +55,8 @@ impl Session {
         self.receive_token(request, &key, &told)
     }
 
-    /// Sends a request for locks, some of which the session may have inherited. A first request
-    /// that does not wait shows whether an inherited grant is in the way.
+    /// Sends a request that may include inherited locks. A non-waiting probe first determines
+    /// whether an inherited grant is blocking it.
     pub(super) fn send_as_heir(
         &self,
         keys: Vec<Key>,
@@ -78,8 +85,8 @@ impl Session {
                     this.hand_to_itself(session, key, token, number);
                 }
                 (Some(token), _) => {
-                    // The outcome does not say which of the keys has this token. For the others
-                    // the release has no effect.
+                    // The outcome does not identify the key that has this token. Releasing the
+                    // other keys with it is a no-op.
                     for key in &keys {
                         this.state.release_lost(key.clone(), token);
                     }
@@ -94,16 +101,16 @@ impl Session {
         self.context.engine.submit(&request, Box::new(seen));
     }
 
-    /// Hands an inherited lock to this session's own request, which waits for it or is about to.
+    /// Transfers an inherited lock to this session's own request, which is queued or in flight.
     fn hand_to_itself(&self, session: crate::base::SessionId, key: Key, token: Token, number: u64) {
         let op = Op::HandOver { key: key.clone(), token, to: self.name().to_owned() };
         let this = self.clone();
         let done = move |outcome: Result<Outcome>| match outcome {
-            // The hand-over has overtaken the request: try again.
+            // The transfer overtook the request, so retry.
             Ok(Outcome::NoSuccessor) if !this.asked_keys(number).1 => {
                 this.hand_to_itself(session, key, token, number)
             }
-            // Only an exclusive lock can be handed over.
+            // Only exclusive locks can be transferred. Release the lock to unblock the request.
             Ok(Outcome::Refused(_)) => this.state.release_lost(key, token),
             _ => {}
         };

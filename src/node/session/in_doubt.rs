@@ -1,13 +1,14 @@
-//! Retries of requests whose effect is unknown. Engines never retry a release themselves.
+//! Retries of requests whose outcome is unknown. Engines never retry a release themselves.
 //!
-//! A request is in doubt if its response was lost with a leader, a quorum or the connection. The
-//! caller has received an error and holds nothing, but the session's renewals would keep a lock that
-//! was granted all the same. So an acquisition is cancelled and a release is resent, after each
-//! successful renewal until the ledger responds. A numbered release is applied only once.
+//! A request is in doubt if its response was lost to a leader failure, quorum loss or disconnect.
+//! The caller sees an error and assumes that it holds nothing, but session renewals would keep any
+//! lock that the ledger still records. After each successful renewal, the session therefore cancels
+//! in-doubt acquisitions and resends in-doubt releases, until the ledger responds. A release with a
+//! sequence number is applied at most once.
 //!
-//! A leader also acknowledges a release before it commits, and loses it if it then fails. The
-//! session therefore checks later that the grant has ended, and releases it again otherwise. That is
-//! idempotent, because a release of a reentrant lock is never acknowledged early.
+//! A leader may also acknowledge a release before committing it, then fail and lose it. The session
+//! therefore verifies later that the grant has ended, and otherwise releases it again. This is
+//! idempotent, because the release of a reentrant lock is never acknowledged early.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -20,7 +21,7 @@ use crate::base::{Error, Key, Moment, Result, Status, Token};
 use crate::engine::{Completion, GRANTS_PER_QUERY};
 use crate::ledger::{GrantId, GrantStatus, Op, Outcome, Refusal, Request};
 
-/// Age by which every replica has applied a release, unless a leader has failed, ns.
+/// Time within which every replica applies a release, unless the leader fails.
 const CONFIRM_AFTER_NS: u64 = 400 * NS_PER_MS;
 
 /// Acknowledged releases that are not known to have committed. Two generations let one query cover
@@ -39,13 +40,14 @@ pub(super) fn in_doubt(error: &Error) -> bool {
 }
 
 impl SessionState {
-    /// Queues a request for a retry after the next successful renewal, and advances that renewal.
+    /// Queues a request for retry after the next successful renewal, and schedules that renewal
+    /// early.
     pub(super) fn retry_later(&self, request: InDoubtRequest) {
         self.doubts().push(request);
         self.renew_soon();
     }
 
-    /// Sends the requests in doubt again, because the cluster answers again.
+    /// Retries the in-doubt requests. Called when a renewal shows that the cluster is reachable.
     pub(super) fn resolve_doubts(self: &Arc<SessionState>) {
         let doubts = std::mem::take(&mut *self.doubts());
         for doubt in doubts {
@@ -54,7 +56,7 @@ impl SessionState {
                 InDoubtRequest::Release(request) if request.session == self.id() => {
                     self.release_with_retry(request, Box::new(|_| {}))
                 }
-                // The session has ended, and the lock with it.
+                // The lock was released when its session ended.
                 InDoubtRequest::Release(_) => {}
                 InDoubtRequest::ForgottenRelease(key, token) => self.release_anew(key, token),
                 InDoubtRequest::LostGrant(key, token) => self.release_lost(key, token),
@@ -62,8 +64,8 @@ impl SessionState {
         }
     }
 
-    /// Releases a grant, and repeats the release until it is answered. `told` receives the first
-    /// answer.
+    /// Releases a grant, retrying until the ledger responds. `told` receives the result of the
+    /// first attempt.
     pub(super) fn release_with_retry(self: &Arc<SessionState>, request: Request, told: Completion) {
         let state = self.clone();
         let done = Box::new(move |request: Request, answer: Result<Outcome>| {
@@ -93,9 +95,9 @@ impl SessionState {
         self.context.engine.submit_numbered(request, done);
     }
 
-    /// Repeats a release whose answer a busy session has forgotten, once and under a new number. If
-    /// the first one was carried out, the token is that of no grant any more. That is not so for a
-    /// lock that was taken several times: nothing is done while somebody here has it.
+    /// Resends a release under a new sequence number, after the ledger discarded the original's
+    /// cached response. If the original was applied, the token is stale and the retry is a no-op.
+    /// That does not hold for a reentrant lock, so the retry is skipped while it is held locally.
     fn release_anew(self: &Arc<SessionState>, key: Key, token: Token) {
         if self.grants.any_ttl_ns(token).is_some() {
             let session = self.name();
@@ -112,8 +114,8 @@ impl SessionState {
         self.release_with_retry(request, Box::new(|_| {}));
     }
 
-    /// Releases a grant that was lost in its holder's view. Repeats the release as often as the
-    /// lock was taken. One release too many does no harm.
+    /// Releases a grant that is lost in the holder's view, repeating until its reentrancy count is
+    /// zero. A surplus release is harmless.
     pub(super) fn release_lost(self: &Arc<SessionState>, key: Key, token: Token) {
         let (state, session) = (self.clone(), self.id());
         if session.0 == 0 {
@@ -159,7 +161,7 @@ impl SessionState {
         let mut due = std::mem::replace(&mut releases.old, young);
         releases.due_ns = now.boottime_ns + CONFIRM_AFTER_NS;
         drop(releases);
-        // A session that has ended holds nothing.
+        // Grants of an earlier ledger session ended with that session.
         due.retain(|grant| grant.session == self.id());
         for page in due.chunks(GRANTS_PER_QUERY) {
             let (state, grants) = (self.clone(), page.to_vec());
@@ -183,7 +185,7 @@ impl SessionState {
         CONFIRM_AFTER_NS
     }
 
-    /// Gives back the locks that a request may have been granted, by cancelling the request.
+    /// Cancels request `req`, which releases any locks that it was granted.
     pub(super) fn cancel_in_doubt(self: &Arc<SessionState>, keys: Vec<Key>, req: u64) {
         if mutant!("doubt-forgotten") {
             return;

@@ -1,4 +1,4 @@
-//! Releases that a leader acknowledges and then loses, in virtual time.
+//! Virtual-time tests of releases that a leader acknowledges and then loses.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::Mutex;

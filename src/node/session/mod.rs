@@ -1,4 +1,4 @@
-//! Sessions: identities under which a host holds locks.
+//! Sessions: the identities under which a host holds locks.
 
 mod acquire;
 mod election;
@@ -33,8 +33,7 @@ use crate::base::interrupt::receive;
 use crate::base::{Error, Key, KeyRef, Result, SessionId, Status, Token};
 use crate::ledger::{self, Op, Outcome, Request};
 
-/// A session: an identity under which locks are held. Clones are the same session; any thread may
-/// use it.
+/// An identity under which locks are held. Thread-safe; clones share the session.
 #[derive(Clone)]
 pub struct Session {
     pub(super) context: Arc<NodeContext>,
@@ -46,14 +45,14 @@ impl Session {
         Session { context: state.context.clone(), state }
     }
 
-    /// Id of the session in the ledger; 0 while the session is not open: until a cluster has a
-    /// majority, and after a loss until it is opened anew.
+    /// Returns the session's ID in the ledger, or 0 while it is not open: before the cluster first
+    /// has a quorum, and between expiry and reopening.
     pub fn id(&self) -> SessionId {
         self.state.id()
     }
 
-    /// Name that other callers see as the holder's. For the node's own session this is the node
-    /// id.
+    /// Returns the holder name that other callers see. For the default session, this is the node
+    /// ID.
     pub fn name(&self) -> &str {
         self.state.name()
     }
@@ -70,8 +69,7 @@ impl Session {
         }
     }
 
-    /// As `check`, for calls that may wait: the sessions of a cluster are opened once a majority
-    /// can be reached.
+    /// Like `check`, but waits for the session to open, which in a cluster requires a quorum.
     #[inline]
     pub(super) fn ready(&self) -> Result<SessionId> {
         let id = self.state.id();
@@ -81,14 +79,15 @@ impl Session {
         self.opened()
     }
 
-    /// Waits for at most `timeout` until the session is open. In a cluster that needs a
-    /// majority; elsewhere a session is open from the start.
+    /// Waits up to `timeout` for the session to open. In a cluster this requires a quorum. Other
+    /// sessions are open immediately.
     ///
     /// # Errors
-    /// [`Status::Timeout`], with the members that cannot be reached; [`Status::Forbidden`] for a
-    /// client without rights and [`Status::Limit`] for one whose share of sessions is used up, see
-    /// [`super::Node::set_rights`]; [`Status::WouldDeadlock`] inside a callback;
-    /// [`Status::Closed`], [`Status::Poisoned`] or [`Status::Forked`] when the node has ended.
+    /// - [`Status::Timeout`]: the message lists the unreachable members.
+    /// - [`Status::Forbidden`] if a client lacks permission, or [`Status::Limit`] if it has
+    ///   exhausted its session quota. See [`super::Node::set_rights`].
+    /// - [`Status::WouldDeadlock`] inside a callback.
+    /// - [`Status::Closed`], [`Status::Poisoned`] or [`Status::Forked`] if the node is unusable.
     pub fn wait_ready(&self, timeout: Duration) -> Result<()> {
         check_may_block()?;
         if self.state.wait_open(timeout)? {
@@ -97,8 +96,8 @@ impl Session {
         Err(self.state.unopened_error(Status::Timeout))
     }
 
-    /// Longest time until a call is answered that does not wait for a lock: the setting
-    /// `request_timeout_ms`.
+    /// Returns the `request_timeout_ms` setting, which bounds every call that does not wait for a
+    /// lock.
     pub fn request_timeout(&self) -> Duration {
         self.context.request_timeout()
     }
@@ -111,10 +110,10 @@ impl Session {
         self.check()
     }
 
-    /// Gives a lock back without blocking; `done` is called as in [`Session::submit_acquire`].
+    /// Releases a lock asynchronously. `done` is called as in [`Session::submit_acquire`].
     ///
     /// # Errors
-    /// Errors of the arguments. All others go to `done`.
+    /// Invalid arguments, and a session that is not open. Later errors are passed to `done`.
     pub fn submit_release(
         &self,
         key: &[u8],
@@ -137,12 +136,13 @@ impl Session {
         Ok(())
     }
 
-    /// Gives a lock back.
+    /// Releases a lock.
     ///
     /// # Errors
-    /// [`Status::NotHolder`] (with the present holder's token) when `token` is not this
-    /// session's current grant: nothing was done. [`Status::Unavailable`] when a cluster has not
-    /// answered in time: the grant is over, and the release is repeated until it is answered.
+    /// - [`Status::NotHolder`] if `token` is not this session's current grant. Nothing is changed,
+    ///   and the error carries the current holder's token.
+    /// - [`Status::Unavailable`] if the cluster does not respond in time. The caller no longer
+    ///   holds the lock, and the release is retried in the background until it gets a response.
     #[inline]
     pub fn release(&self, key: &[u8], token: Token) -> Result<()> {
         let session = self.ready()?;
@@ -168,8 +168,7 @@ impl Session {
         }
     }
 
-    /// Gives back a lock of a ledger that may answer slowly: on disk, in a cluster or at a lock
-    /// service.
+    /// Release path for durable, cluster and lock service engines.
     fn release_slow(&self, session: SessionId, key: Key, token: Token) -> Result<()> {
         if !self.context.engine.answers_may_be_lost() {
             let answer = self.context.engine.execute_op(session, Op::Release { key, token });
@@ -181,8 +180,9 @@ impl Session {
         self.answered_release(token, receive(&told).and_then(|answer| answer))
     }
 
-    /// Makes a release that can be sent again. For a lock that is held more than once it needs a
-    /// number, so that it counts once. A release without a number is answered sooner.
+    /// Builds a release that is safe to resend. A lock held several times needs a sequence number,
+    /// so that a retry does not decrement its count twice. Other releases omit the number, because
+    /// they are acknowledged sooner without one.
     fn release_once(&self, session: SessionId, key: Key, token: Token) -> Request {
         let seq = if self.state.grants.is_taken_again(token) { self.next_seq() } else { 0 };
         Request { session, seq, op: Op::Release { key, token } }
@@ -198,7 +198,7 @@ impl Session {
 
     fn answered_release(&self, token: Token, answer: Result<Outcome>) -> Result<()> {
         if answer.as_ref().is_err_and(in_doubt) {
-            // The release may have taken effect, so the lock may be another session's by now.
+            // The release may have taken effect, so another session may already hold the lock.
             self.state.grants.give_back(token, 0);
         }
         self.released(token, answer?)
@@ -221,12 +221,13 @@ impl Session {
         }
     }
 
-    /// Hands an exclusive lock, however often it is held, to a waiting session named `to`, ahead
-    /// of those that came before it. Returns false, and does nothing, if no such session waits
-    /// for the lock.
+    /// Transfers an exclusive lock, regardless of its reentrancy count, to the waiting session
+    /// named `to`, bypassing earlier waiters. Returns false and changes nothing if no such session
+    /// is waiting.
     ///
     /// # Errors
-    /// As [`Session::release`]; [`Status::InvalidArgument`] for a lock that is not exclusive.
+    /// See [`Session::release`]. [`Status::InvalidArgument`] if the lock is not exclusive;
+    /// [`Status::Misuse`] if it is a gate's lease.
     pub fn hand_over(&self, key: &[u8], token: Token, to: &str) -> Result<bool> {
         let session = self.ready()?;
         if self.state.is_gate_lease(token) {
@@ -240,9 +241,9 @@ impl Session {
         }
     }
 
-    /// Gives a lock back without waiting and without an answer: for destructors. It never blocks
-    /// and never fails. If the release is lost with a leader or a majority, it is repeated until
-    /// it is answered or the session ends.
+    /// Releases a lock in the background, for use in destructors. Never blocks or fails. If the
+    /// release is lost to a leader failure or quorum loss, it is retried until it gets a response
+    /// or the session ends.
     pub fn release_later(&self, key: &[u8], token: Token) {
         if self.state.release_through_gate(token) {
             return;
@@ -254,16 +255,16 @@ impl Session {
         }
     }
 
-    /// Extends a grant to `ttl` from now, and returns its remaining time in the holder's view. A
-    /// grant that the node renews keeps its own ttl; the call confirms that it is still held.
+    /// Extends a grant to `ttl` from now, and returns its remaining time in the holder's view. An
+    /// automatically renewed grant keeps its original TTL; the call confirms that it is still held.
     ///
     /// # Errors
-    /// [`Status::NotHolder`] when the grant is gone.
+    /// [`Status::NotHolder`] if the grant is no longer held.
     pub fn renew(&self, key: &[u8], token: Token, ttl: Duration) -> Result<Duration> {
         let session = self.check()?;
         let key = Key::new(key)?;
         ttl_ms(ttl)?;
-        // A grant that the node renews keeps its ttl, because the renewals are timed by it.
+        // An automatically renewed grant keeps its TTL, which determines the renewal interval.
         let ttl = self.state.grants.ttl_ns(token).map_or(ttl, Duration::from_nanos);
         let (ttl_ms, sent) = (ttl_ms(ttl)?, self.context.now());
         if !self.context.engine.counts_each_grant() {
@@ -287,12 +288,12 @@ impl Session {
         }
     }
 
-    /// Gives back every lock of the session and returns their number. The offices of its gates
-    /// stay, and waiting requests go on.
+    /// Releases all of the session's locks and returns how many there were. Gate leases and pending
+    /// requests are not affected.
     ///
     /// # Errors
-    /// The errors common to all calls. After [`Status::Unavailable`] all grants are over, and
-    /// the releases are repeated until they are answered.
+    /// The common errors. After [`Status::Unavailable`], the caller no longer holds the locks, and
+    /// the releases are retried in the background until they get a response.
     pub fn release_all(&self) -> Result<u64> {
         let session = self.check()?;
         if let Some(offices) = self.state.offices() {
@@ -300,7 +301,7 @@ impl Session {
         }
         let answer = self.context.engine.execute_op(session, Op::ReleaseAll);
         if answer.as_ref().is_err_and(in_doubt) {
-            // Released one by one, so that locks taken from now on are not given back with them.
+            // Retry per grant: resending `ReleaseAll` would also release locks acquired later.
             self.state
                 .grants
                 .take_all()
@@ -322,13 +323,13 @@ impl Session {
             if kept.contains(&token) {
                 continue;
             }
-            // A lock that was taken several times is given back as often.
+            // A reentrant lock needs one release per acquisition.
             while self.state.grants.is_taken_again(token) && failed.is_none() {
                 failed = self.release(key.as_bytes(), token).err();
             }
             match self.release(key.as_bytes(), token) {
                 Ok(()) => count += 1,
-                // It was lost meanwhile.
+                // The grant was lost concurrently.
                 Err(error) if error.status() == Status::NotHolder => {}
                 Err(error) => failed = failed.or(Some(error)),
             }
@@ -336,14 +337,14 @@ impl Session {
         failed.map_or(Ok(count), Err)
     }
 
-    /// Takes a lock away from its holders, for operators. Nobody is granted it for `delay`.
-    /// Returns false if nobody held it.
+    /// Operator command: revokes a lock from all its holders, and blocks new grants for `delay`.
+    /// Returns false if the lock was not held.
     ///
     /// The lease of a gate is not reassigned until its holder confirms that the gate is closed, or
     /// until the lease expires.
     ///
     /// # Errors
-    /// The errors common to all calls.
+    /// The common errors; see [`super::Node`].
     pub fn force_release(&self, key: &[u8], delay: Duration) -> Result<bool> {
         self.ready()?;
         let delay_ms =
@@ -355,23 +356,24 @@ impl Session {
         }
     }
 
-    /// Returns the holder of a lock, the first by token if there are several. Linearizable.
+    /// Returns the lock's holder, or the holder with the lowest token if there are several.
+    /// Linearizable.
     ///
     /// # Errors
-    /// The errors common to all calls.
+    /// The common errors; see [`super::Node`].
     pub fn holder(&self, key: &[u8]) -> Result<Option<Holder>> {
         self.context.check()?;
         let info = self.context.engine.lock(&Key::new(key)?)?;
         Ok(info.and_then(|i| super::options::holders(i).into_iter().next()))
     }
 
-    /// Returns the remaining time of a grant in the holder's own view: zero if the grant is
-    /// lost, or if that cannot be found out.
+    /// Returns a grant's remaining time in the holder's view. Returns zero if the grant is lost or
+    /// its state cannot be determined.
     ///
-    /// A grant that the session tracks is judged by the local clocks, without asking the ledger,
-    /// also when it is lost. This holds for all grants that the node renews, and in a cluster
-    /// also for those that the caller renews. For any other grant the ledger is asked. The
-    /// holder's margin and the time that the answer took are then subtracted.
+    /// For grants that the session tracks, including lost ones, this reads only the local clocks.
+    /// The session tracks all automatically renewed grants, and in a cluster also manually renewed
+    /// ones. For other grants this queries the ledger, then subtracts the clock drift margin and
+    /// the query's latency.
     pub fn remaining(&self, key: &[u8], token: Token) -> Duration {
         if self.check().is_err() {
             return Duration::ZERO;
@@ -391,8 +393,8 @@ impl Session {
         left.saturating_sub(Duration::from_nanos(sent.elapsed_ns(self.context.now())))
     }
 
-    /// Returns whether a grant that the node renews is held, by the local clocks alone. Never
-    /// asks the ledger, even when the grant is lost.
+    /// Returns whether an automatically renewed grant is held, using only the local clocks. Never
+    /// queries the ledger, even if the grant is lost.
     pub(crate) fn believes(&self, token: Token) -> bool {
         self.check().is_ok()
             && self
@@ -402,15 +404,15 @@ impl Session {
                 .is_some_and(|left| left > 0)
     }
 
-    /// Returns whether the grant is held, in the holder's own view.
+    /// Returns whether the grant is held in the holder's view. See [`Session::remaining`].
     pub fn is_held(&self, key: &[u8], token: Token) -> bool {
         !self.remaining(key, token).is_zero()
     }
 
-    /// Takes the lock if it is free; `None` when it is not.
+    /// Acquires the lock if it is available, and returns `None` otherwise.
     ///
     /// # Errors
-    /// As [`Session::try_acquire_token`] except `Held` and `LockDelay`.
+    /// Those of [`Session::try_acquire_token`], except `Held` and `LockDelay`.
     pub fn try_acquire(&self, key: &[u8], options: &LockOptions) -> Result<Option<Grant>> {
         match self.try_acquire_token(key, options) {
             Ok(token) => Ok(Some(Grant::new(self.clone(), Key::new(key)?, token))),
@@ -419,10 +421,10 @@ impl Session {
         }
     }
 
-    /// Takes the lock, and waits for it for at most `timeout` (`None`: without limit).
+    /// Acquires the lock, waiting up to `timeout` (`None` waits indefinitely).
     ///
     /// # Errors
-    /// As [`Session::acquire_token`].
+    /// See [`Session::acquire_token`].
     pub fn acquire(
         &self,
         key: &[u8],
@@ -433,23 +435,23 @@ impl Session {
         Ok(Grant::new(self.clone(), Key::new(key)?, token))
     }
 
-    /// As [`Session::close`], without waiting and without an answer: for destructors.
+    /// Like [`Session::close`], but does not block or report errors. For use in destructors.
     pub fn close_later(&self) {
         if self.context.check().is_ok() && !self.state.closed.load(SeqCst) {
             self.state.end(Box::new(|| {}));
         }
     }
 
-    /// As [`super::Node::poison`], of the node that this session belongs to.
+    /// Poisons the session's node. See [`super::Node::poison`].
     pub fn poison_node(&self, why: &str) {
         self.state.tell(|node| node.poison_node(why));
     }
 
-    /// Ends the session: its locks are released, its waits end. Closing twice is no error.
+    /// Closes the session, releasing its locks and cancelling its pending requests. Idempotent.
     ///
     /// # Errors
-    /// The errors common to all calls. The session is closed all the same, and the ledger ends
-    /// it when its ttl has run out.
+    /// The common errors. The session is still closed locally, and expires in the ledger after its
+    /// TTL.
     pub fn close(&self) -> Result<()> {
         self.context.check()?;
         if self.state.closed.swap(true, SeqCst) {

@@ -1,4 +1,4 @@
-//! Error for locks that were not free in time: who holds them, and what to do.
+//! Builds the timeout error for a contended lock, which names the holder and suggests a remedy.
 
 use std::time::Duration;
 
@@ -7,13 +7,13 @@ use crate::base::{Error, Key, Status};
 use crate::ledger::LockView;
 use crate::node::wake::Deadline;
 
-/// Longest time that a client waits for the names of holders.
+/// Maximum time that a client spends looking up holders.
 const ANSWER: Duration = Duration::from_millis(100);
 
 impl Session {
-    /// Returns the error of status [`Status::Timeout`] for locks that were not free in time. It names
-    /// the first of them that is not free, and its holder, whose token it has. A client asks its
-    /// member for the holder, for 0.1 s at most, if `may_wait` is set; it does not know it otherwise.
+    /// Builds the [`Status::Timeout`] error for a lock request. The error names the first
+    /// unavailable lock and its holder, and carries the holder's token. If `may_wait` is set, a
+    /// client queries its member for up to 100 ms. Otherwise a client omits the holder.
     #[cold]
     pub fn not_free(&self, keys: &[Key], may_wait: bool) -> Error {
         let deadline = Deadline::after(if may_wait { ANSWER } else { Duration::ZERO });

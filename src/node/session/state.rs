@@ -1,5 +1,9 @@
-//! State of a session on its node: the ledger session behind it, its renewals, its grants and
-//! its waiting requests.
+//! Node-local state of a session: its renewals, grants and pending requests.
+//!
+//! A session is backed by one ledger session at a time. The keeper renews it at a third of the
+//! shortest TTL in use. If the ledger session expires, all its grants are reported lost and the
+//! keeper opens a new one under a new ID. See `grants` for the holder's view of a lease, and `heir`
+//! for session takeover.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering::SeqCst};
@@ -21,19 +25,19 @@ use crate::node::convert::unexpected;
 use crate::node::event::{Event, LossReason};
 use crate::node::wake::Deadline;
 
-/// Value of `tried_ns` that makes the next renewal due at once: longer ago than any period, even
-/// on a machine that has just been started.
+/// Value of `tried_ns` that makes a renewal due immediately, even just after boot, when BOOTTIME is
+/// still less than one renewal period.
 const NEVER_NS: i64 = i64::MIN / 2;
-/// Shortest pause after a failed attempt to open the session, ns.
+/// Minimum delay after a failed attempt to open the session.
 const REOPEN_NS: u64 = 100 * NS_PER_MS;
-/// Time after which a session that cannot be opened causes a warning, ns. A cluster that is just
-/// starting causes none.
+/// Time after which a failure to open the session is logged as a warning. Long enough to avoid
+/// warnings during normal cluster startup.
 const UNOPENED_NS: u64 = 5_000 * NS_PER_MS;
 /// Delay before a failed renewal is retried, ns.
 const RETRY_NS: u64 = 100 * NS_PER_MS;
 /// Maximum number of renewals in flight. A slow renewal does not delay the next one.
 const RENEWALS_IN_FLIGHT: u32 = 3;
-/// Poll interval while waiting for a session id. Each poll checks whether the node still runs.
+/// Poll interval while waiting for a session ID. Each poll checks that the node is still running.
 const LOOK: Duration = Duration::from_millis(50);
 
 /// A request to replace a live session.
@@ -49,46 +53,46 @@ pub(in crate::node) struct Takeover {
 
 pub(super) struct PendingAcquire {
     pub(super) keys: Vec<Key>,
-    /// Status that the caller receives, if the request was cancelled.
+    /// Set on cancellation to the status that the caller will receive.
     pub(super) cancelled: Option<Status>,
 }
 
-/// Request that may have taken effect, though its answer was lost; see `in_doubt`.
+/// A request whose response was lost, and which may have taken effect. See `in_doubt`.
 pub(super) enum InDoubtRequest {
-    /// A request for these locks, with its number. To be cancelled.
+    /// An acquisition (keys and request ID) that must be cancelled.
     Acquire(Vec<Key>, u64),
-    /// A release by the caller. To be sent again.
+    /// A caller's release that must be resent.
     Release(Request),
-    /// A grant that was lost in its holder's view. To be released.
+    /// A grant that expired in the holder's view and must be released.
     LostGrant(Key, Token),
-    /// Release of a grant whose answer is forgotten.
+    /// A release whose cached response the ledger has discarded.
     ForgottenRelease(Key, Token),
 }
 
-/// Receives the changes of a session that concern other parts of its node.
+/// Notifies the rest of the node of session changes.
 pub(in crate::node) trait SessionObserver: Send + Sync {
-    /// The session has a ledger session from now on: events with its id are the session's.
+    /// A ledger session was opened. Events with its ID must now be routed to `session`.
     fn session_opened(&self, session: &Arc<SessionState>);
-    /// The ledger session `id` has ended. Its session may be opened anew.
+    /// The ledger session `id` has ended. The session may reopen under a new ID.
     fn session_ended(&self, id: SessionId);
     /// The host has closed the session.
     fn session_closed(&self, session: &Arc<SessionState>);
     /// A renewal of the session has been acknowledged.
     fn session_renewed(&self, id: SessionId);
-    /// A renewal of the session has shown that this machine's clock is slow, or stood still.
+    /// A renewal revealed that the local clock is slow or was stopped.
     fn clock_is_slow(&self, id: SessionId);
     /// A grant of the session is lost.
     fn grant_lost(&self, token: Token);
     /// Returns whether the grant is the lease of a gate.
     fn is_gate_lease(&self, token: Token) -> bool;
-    /// Closes the gate whose lease this is, and releases the lease once no write is in flight.
+    /// Closes the gate that holds this lease, and releases the lease once no write is in flight.
     fn release_gate_lease(&self, token: Token);
-    /// Returns the offices that the session's gates hold; `None` if it has no gate.
+    /// Returns the tokens of the session's gate leases, or `None` if it has no gate.
     fn offices(&self, id: SessionId) -> Option<HashSet<Token>>;
-    /// Returns whether a gate of the session has missed the host's beat. The session is not
-    /// renewed then.
+    /// Returns whether any of the session's gates has missed the host's watchdog ping. If so, the
+    /// session is not renewed.
     fn host_silent(&self, id: SessionId) -> bool;
-    /// Poisons the node, because the host cannot trust its own state any more.
+    /// Poisons the node because the host can no longer trust its own state.
     fn poison_node(&self, why: &str);
 }
 
@@ -101,69 +105,68 @@ pub(in crate::node) struct SessionState {
     pub(in crate::node) serial: u64,
     name: String,
     ttl_ms: u32,
-    /// Id of the ledger session; 0 while there is none.
+    /// ID of the ledger session, or 0 if there is none.
     id: AtomicU64,
     pub(super) closed: AtomicBool,
     /// Set once a gate has requested a lease in this session.
     pub(super) has_gates: AtomicBool,
     is_opening: AtomicBool,
     renewals_in_flight: AtomicU32,
-    /// Duration of the last successful renewal or opening, ns.
+    /// Latency of the last successful renewal or open request.
     latency_ns: AtomicU64,
     /// Error of the last renewal, if it failed.
     renewal_error: Mutex<Option<Error>>,
-    /// Time from which the period until the next renewal counts, BOOTTIME ns: when the last renewal
-    /// or opening was sent, or later after a failed opening. [`NEVER_NS`] makes the next one due at
-    /// once. Can lie before the clock's zero.
+    /// Start of the current renewal period (BOOTTIME): normally the send time of the last renewal
+    /// or open request. Shifted to schedule retries, so it can be negative. See also [`NEVER_NS`].
     tried_ns: AtomicI64,
     pub(super) next_req: AtomicU64,
-    /// Number of the next release that is sent with a number.
+    /// Next sequence number for requests that the ledger must deduplicate.
     pub(super) next_seq: AtomicU64,
     pending: Mutex<HashMap<u64, PendingAcquire>>,
     doubts: Mutex<Vec<InDoubtRequest>>,
     pub(super) unconfirmed: Mutex<UnconfirmedReleases>,
     pub(in crate::node) grants: Grants,
-    /// Comparison of the local clock with the ledger's.
+    /// Cross-checks the local clock against the ledger clock.
     cross: Mutex<LedgerClockCheck>,
     /// Notified when the ledger session is open.
     opened_signal: (Mutex<()>, Condvar),
     identity: Mutex<SessionIdentity>,
-    /// Set while renewals fail or are not answered.
+    /// Set while renewals are failing or overdue.
     unanswered: AtomicBool,
-    /// Set while an orchestrator works under this session.
+    /// Set while an orchestrator uses this session.
     pub(in crate::node) orchestrated: AtomicBool,
-    /// Set while a host of the catalog works under this session.
+    /// Set while a catalog host uses this session.
     pub(in crate::node) has_catalog: AtomicBool,
     /// Set while the session cannot be opened.
     failed_opening: Mutex<Option<FailedOpening>>,
-    /// The last losses, with their reasons.
+    /// Recent losses and their reasons.
     losses: Mutex<VecDeque<(Token, LossReason)>>,
 }
 
-/// Attempts to open a session, all of which have failed so far.
+/// A series of consecutive failures to open the session.
 struct FailedOpening {
     /// Time of the first failure, BOOTTIME ns.
     since: u64,
     logged: bool,
-    /// Error of the last attempt, if the cluster has refused it.
+    /// The last attempt's error, if the cluster rejected it.
     refusal: Option<Error>,
 }
 
-/// Identity of a session to the ledger.
+/// The session's credentials and takeover state.
 #[derive(Default)]
 struct SessionIdentity {
-    /// Nonce with which the present ledger session was opened. It proves who owns the session.
+    /// Nonce that opened the current ledger session. Serves as proof of ownership.
     nonce: u128,
     /// Old session to take over. `None` once this session is open.
     takeover: Option<Takeover>,
-    /// Largest token of the grants inherited from an old session. `None` if there are none, or
-    /// the host has asked for them.
+    /// Highest inherited token. `None` if nothing was inherited or the host has already collected
+    /// the inherited locks.
     inherited: Option<Token>,
 }
 
-/// Number of losses that are remembered with their reasons.
+/// Capacity of `SessionState::losses`.
 const LOSSES_MAX: usize = 1_024;
-/// Number of grants lost at once that have a line of their own in the log.
+/// Maximum number of simultaneous losses that are logged individually.
 const LOSSES_NAMED: usize = 20;
 
 impl SessionState {
@@ -175,8 +178,8 @@ impl SessionState {
         ttl_ms: u32,
         takeover: Option<Takeover>,
     ) -> SessionState {
-        // Random, so that the ledger does not take its requests for those of a session whose
-        // locks it takes over.
+        // Start at a random ID, so that the ledger does not confuse these requests with those of a
+        // session whose locks are taken over.
         let first_req = context.nonce() as u32;
         let lives_ns = if context.engine.counts_each_grant() {
             u64::MAX
@@ -214,27 +217,26 @@ impl SessionState {
         }
     }
 
-    /// Tells the rest of the node of a change, unless the node is gone.
+    /// Notifies the observer, unless the node has been dropped.
     pub(super) fn tell(&self, change: impl FnOnce(&dyn SessionObserver)) {
         if let Some(node) = self.observer.upgrade() {
             change(&*node);
         }
     }
 
-    /// Returns the offices that the session's gates hold; `None` if it has no gate.
+    /// Returns the tokens of the session's gate leases, or `None` if it has no gate.
     pub(super) fn offices(&self) -> Option<HashSet<Token>> {
         self.observer.upgrade().and_then(|node| node.offices(self.id()))
     }
 
-    /// Returns whether the grant is the lease of a gate.
     #[inline]
     pub(super) fn is_gate_lease(&self, token: Token) -> bool {
         self.has_gates.load(SeqCst)
             && self.observer.upgrade().is_some_and(|node| node.is_gate_lease(token))
     }
 
-    /// If the grant is the lease of a gate, has the gate release it and returns true. Releasing it
-    /// directly would let a successor open its gate while this one is still open.
+    /// If the grant is a gate's lease, delegates the release to the gate and returns true. A direct
+    /// release would let a successor open its gate while this one is still open.
     #[inline]
     pub(super) fn release_through_gate(&self, token: Token) -> bool {
         let is_gate_lease = self.is_gate_lease(token);
@@ -245,12 +247,12 @@ impl SessionState {
     }
 
     pub(super) fn pending(&self) -> MutexGuard<'_, HashMap<u64, PendingAcquire>> {
-        // A lock that a panic has poisoned is safe to use: the map is consistent at every step.
+        // Mutex poisoning is harmless: no update leaves the map inconsistent.
         lock(&self.pending)
     }
 
     pub(super) fn doubts(&self) -> MutexGuard<'_, Vec<InDoubtRequest>> {
-        // A lock that a panic has poisoned is safe to use: the list is consistent at every step.
+        // Mutex poisoning is harmless: no update leaves the list inconsistent.
         lock(&self.doubts)
     }
 
@@ -258,10 +260,11 @@ impl SessionState {
         SessionId(self.id.load(SeqCst))
     }
 
-    /// Returns whether `id` is the present ledger session, and lives at this time in its holder's
-    /// view.
+    /// Returns whether `id` is the current ledger session and, in the holder's view, is still alive
+    /// at time `at`.
     pub(in crate::node) fn lives_at(&self, id: SessionId, at: Moment) -> bool {
-        // Before the id: the renewal of a later ledger session must not count for this one.
+        // Read the renewal before the ID, so that a newer ledger session's renewal cannot be
+        // attributed to `id`.
         let renewed = self.grants.last_renewal();
         id.0 != 0 && self.id() == id && self.grants.session_lives(renewed, at)
     }
@@ -278,7 +281,7 @@ impl SessionState {
         self.ttl_ms
     }
 
-    /// Time between two renewals, ns: a third of the shortest ttl that they serve.
+    /// Returns the renewal interval: a third of the shortest TTL that session renewals extend.
     pub(super) fn period_ns(&self) -> u64 {
         let session = u64::from(self.ttl_ms) * NS_PER_MS;
         match self.grants.shortest_ns() {
@@ -288,15 +291,15 @@ impl SessionState {
     }
 
     fn identity(&self) -> MutexGuard<'_, SessionIdentity> {
-        // A lock that a panic has poisoned is safe to use: the data is consistent at every step.
+        // Mutex poisoning is harmless: no update leaves the data inconsistent.
         lock(&self.identity)
     }
 
-    /// Makes the request that opens the ledger session, or takes over an old one.
+    /// Builds the request that opens a ledger session or takes over an old one.
     fn opening(&self) -> Result<Request> {
         let nonce = self.context.nonce();
-        // Stored before the session is opened. After a crash in between, the next process finds
-        // no session for this nonce, which does no harm.
+        // Persist the secret before opening the session. A crash in between is harmless: the next
+        // process finds no session for this nonce.
         self.context.remember_secret(&self.name, nonce)?;
         let mut identity = self.identity();
         identity.nonce = nonce;
@@ -314,13 +317,13 @@ impl SessionState {
         lock(&self.cross)
     }
 
-    /// Returns whether this machine's clock is trusted. It is not trusted for some renewals after
-    /// a comparison with the ledger's clock has found it slow, and gates then seek no office.
+    /// Returns false for a few renewals after the local clock was found slow against the ledger
+    /// clock. Gates do not campaign during that time.
     pub(in crate::node) fn clock_trusted(&self) -> bool {
         self.cross().trusted()
     }
 
-    /// Makes the next renewal due at once.
+    /// Makes the next renewal due immediately.
     pub(in crate::node) fn hurry(&self) {
         self.tried_ns.store(NEVER_NS, SeqCst);
         self.wake_keeper();
@@ -333,45 +336,44 @@ impl SessionState {
         self.wake_keeper();
     }
 
-    /// Has the keeper visit this session at once, because its renewal schedule has changed.
+    /// Schedules an immediate keeper visit, because the session's renewal schedule has changed.
     pub(in crate::node) fn wake_keeper(&self) {
         lock(&self.context.urgent_sessions).insert(self.serial);
         self.context.wake.raise();
     }
 
-    /// Returns how long the last successful renewal took.
     pub(super) fn latency(&self) -> Duration {
         Duration::from_nanos(self.latency_ns.load(SeqCst))
     }
 
-    /// Opens the ledger session behind this one, and waits for it.
+    /// Opens the ledger session synchronously.
     pub(in crate::node) fn open(self: &Arc<SessionState>) -> Result<()> {
         let sent = self.context.now();
         let outcome = self.context.engine.execute(&self.opening()?)?;
         self.opened(sent, outcome)
     }
 
-    /// Returns the secret that proves that a caller owns this session.
     pub(super) fn secret(&self) -> u128 {
         self.identity().nonce
     }
 
-    /// Returns whether there may be inherited locks that the host has not asked for yet.
+    /// Returns whether there may be inherited locks that the host has not collected yet.
     pub(super) fn has_heritage(&self) -> bool {
         self.identity().inherited.is_some()
     }
 
-    /// Returns whether the grant `token` was inherited, and is not tracked yet.
+    /// Returns whether the grant `token` was inherited and is not yet tracked.
     pub(super) fn inherits(&self, token: Token) -> bool {
         self.identity().inherited.is_some_and(|upto| token <= upto)
             && self.grants.ttl_ns(token).is_none()
     }
 
-    /// Returns the inherited locks. Those that the session renews are tracked from now on. Later
-    /// calls return none.
+    /// Returns the inherited locks and starts tracking those that are renewed automatically. Later
+    /// calls return an empty list.
     pub(super) fn take_inherited(&self) -> Result<Vec<(Key, Token)>> {
         let Some(upto) = self.identity().inherited else { return Ok(Vec::new()) };
         let held = self.context.engine.held_by(self.id())?;
+        // Consume the marker only after the query succeeds. One concurrent caller wins.
         if self.identity().inherited.take().is_none() {
             return Ok(Vec::new());
         }
@@ -391,7 +393,7 @@ impl SessionState {
         Ok(found)
     }
 
-    /// Reports the loss of a grant to the log and the host, and remembers its reason.
+    /// Logs a lost grant, records the reason and notifies the host.
     pub(in crate::node) fn tell_lost(
         &self,
         session: SessionId,
@@ -403,8 +405,8 @@ impl SessionState {
         self.note_lost(session, key, token, reason);
     }
 
-    /// Logs the loss of the `nth` of the grants that are lost at once, from 0. A session may
-    /// hold many, so only the first ones have a line each.
+    /// Logs the `nth` (zero-based) of a batch of simultaneous losses. A session may hold many
+    /// grants, so only the first [`LOSSES_NAMED`] are logged individually.
     fn log_lost(&self, nth: usize, key: &Key, token: Token, reason: LossReason) {
         match nth {
             _ if reason == LossReason::Closed => {
@@ -435,13 +437,13 @@ impl SessionState {
         self.context.tell(Event::Lost { session, key, token, reason });
     }
 
-    /// Returns the reason of a grant's loss, if the loss has been reported.
+    /// Returns why a grant was lost, if the loss has been reported.
     pub(super) fn loss(&self, token: Token) -> Option<LossReason> {
         let losses = lock(&self.losses);
         losses.iter().rev().find(|(t, _)| *t == token).map(|(_, reason)| *reason)
     }
 
-    /// As [`SessionState::open`], without waiting. The keeper tries again until it succeeds.
+    /// Non-blocking form of [`SessionState::open`]. The keeper retries until it succeeds.
     fn open_later(self: &Arc<SessionState>) {
         if self.is_opening.swap(true, SeqCst) {
             return;
@@ -477,8 +479,8 @@ impl SessionState {
         self.wake_keeper();
     }
 
-    /// Keeps why the session cannot be opened, and logs it once until the session is open.
-    /// Nothing else would tell the operator why a campaigning gate stays closed.
+    /// Records why the session cannot be opened, and logs it once per outage. This is the
+    /// operator's only clue as to why a campaigning gate stays closed.
     fn note_unopened(&self, error: Error) {
         let now = self.context.now().boottime_ns;
         let mut unopened = lock(&self.failed_opening);
@@ -498,8 +500,8 @@ impl SessionState {
         );
     }
 
-    /// Returns the reason for which the session is not open: the cluster's refusal, or an error of
-    /// status `unanswered`.
+    /// Explains why the session is not open. Returns the cluster's rejection if there was one, and
+    /// otherwise an error with the status `unanswered`.
     #[cold]
     pub(super) fn unopened_error(&self, unanswered: Status) -> Error {
         self.refusal().unwrap_or_else(|| Error::new(unanswered, self.context.explain_unopened()))
@@ -509,7 +511,7 @@ impl SessionState {
         lock(&self.failed_opening).as_ref().and_then(|failed| failed.refusal.clone())
     }
 
-    /// Handles the answer to the request that opens the ledger session.
+    /// Handles the response to an open or takeover request.
     fn opened(self: &Arc<SessionState>, sent: Moment, outcome: Outcome) -> Result<()> {
         let id = match outcome {
             Outcome::Session { id, .. } => id,
@@ -521,8 +523,7 @@ impl SessionState {
             }
             other => {
                 if other == Outcome::Refused(ledger::Refusal::NoSession) {
-                    // The old session has ended by itself: there is nothing to take over, now or
-                    // later.
+                    // The old session is gone, so the next attempt opens a fresh one.
                     self.identity().takeover = None;
                 }
                 return Err(unexpected(other));
@@ -538,20 +539,22 @@ impl SessionState {
         self.id.store(id.0, SeqCst);
         self.tell(|node| node.session_opened(self));
         if self.closed.load(SeqCst) {
-            // The session was closed while it was being opened. Nobody else ends this ledger
-            // session.
+            // The host closed the session while the request was in flight, before it had an ID to
+            // close in the ledger.
             self.tell(|node| node.session_ended(id));
             self.context.engine.submit_op(id, Op::CloseSession, Box::new(|_| {}));
         }
+        // Pass through the mutex, so that a waiter cannot miss the notification between checking
+        // the ID and blocking.
         drop(lock(&self.opened_signal.0));
         self.opened_signal.1.notify_all();
         Ok(())
     }
 
-    /// Waits for at most `timeout` until the ledger session is open. Returns whether it is.
+    /// Waits up to `timeout` for the ledger session to open. Returns whether it is open.
     ///
     /// # Errors
-    /// [`Status::Forbidden`] as soon as the cluster has refused the session for want of a right.
+    /// [`Status::Forbidden`] as soon as the cluster denies permission to open the session.
     pub(super) fn wait_open(&self, timeout: Duration) -> Result<bool> {
         let deadline = Deadline::after(timeout);
         loop {
@@ -572,20 +575,21 @@ impl SessionState {
         }
     }
 
-    /// Returns whether the session is open, and its last renewal was answered.
+    /// Returns whether the session is open and its last renewal received a response.
     pub(in crate::node) fn is_answered(&self) -> bool {
         self.id().0 != 0 && !self.unanswered.load(SeqCst)
     }
 
-    /// Handles the end of the ledger session `id`: everything that it held is lost.
+    /// Handles the termination of ledger session `id`, which loses all its grants.
     pub(in crate::node) fn ended(&self, id: SessionId, reason: LossReason) {
+        // Both a ledger event and a rejected renewal can report this. Handle it only once.
         if self.id.compare_exchange(id.0, 0, SeqCst, SeqCst).is_err() {
             return;
         }
         self.tell(|node| node.session_ended(id));
         self.doubts().clear();
         self.cross().clear();
-        // The keeper opens a new ledger session at once.
+        // Have the keeper open a new ledger session immediately.
         self.hurry();
         for (nth, (key, token)) in self.grants.take_all().into_iter().enumerate() {
             self.tell(|node| node.grant_lost(token));
@@ -594,20 +598,19 @@ impl SessionState {
         }
     }
 
-    /// Cancels every waiting request, because the node is closed. They end without a grant, whatever
-    /// the ledger has decided meanwhile.
+    /// Cancels all pending requests at node shutdown. Each fails with [`Status::Closed`], even if
+    /// the ledger has granted it meanwhile.
     pub(in crate::node) fn cancel_all(&self) {
         self.pending().values_mut().for_each(|p| p.cancelled = Some(Status::Closed));
     }
 
-    /// Stops renewing the session, because the host closes it, and reports the grants that were not
-    /// given back as lost. Returns the id of the ledger session, which the caller has to end; 0 if
-    /// there is none.
+    /// Stops renewing a session that the host is closing, and reports its unreleased grants as
+    /// lost. Returns the ledger session ID (0 if none), which the caller must close.
     pub(super) fn leave(self: &Arc<SessionState>) -> SessionId {
         let id = self.id();
         self.tell(|node| node.session_closed(self));
         for (nth, (key, token)) in self.grants.take_all().into_iter().enumerate() {
-            // A gate must be closed before the end of the session frees its office.
+            // A gate must close before closing the session frees its lease.
             self.tell(|node| node.grant_lost(token));
             self.log_lost(nth, &key, token, LossReason::Closed);
             self.note_lost(id, key, token, LossReason::Closed);
@@ -615,8 +618,8 @@ impl SessionState {
         id
     }
 
-    /// Ends the session without waiting. `done` is called once the ledger has answered. Returns
-    /// false, without a call of `done`, if there is no ledger session.
+    /// Closes the session without blocking, and calls `done` when the ledger responds. Returns
+    /// false, without calling `done`, if there is no ledger session.
     pub(in crate::node) fn end(self: &Arc<SessionState>, done: Box<dyn FnOnce() + Send>) -> bool {
         self.closed.store(true, SeqCst);
         let id = self.leave();
@@ -655,8 +658,8 @@ impl SessionState {
                     self.log_lost(nth, &key, token, reason);
                     self.note_lost(id, key.clone(), token, reason);
                     if renewed || self.context.engine.counts_each_grant() {
-                        // In the ledger the grant may live a little longer, and the session's
-                        // next renewal would keep it for nobody.
+                        // The grant may still be alive in the ledger, where further renewals would
+                        // keep it indefinitely although the host no longer uses it.
                         self.release_lost(key, token);
                     }
                 }
@@ -669,8 +672,7 @@ impl SessionState {
     fn renew_if_due(self: &Arc<SessionState>, now: Moment) -> u64 {
         let (id, period) = (self.id(), self.period_ns());
         if id.0 != 0 && self.observer.upgrade().is_some_and(|node| node.host_silent(id)) {
-            // Without renewals the session's locks become free: others must not wait for a host
-            // that is stuck.
+            // Stop renewing, so that a hung host's locks expire and others can proceed.
             return period;
         }
         let due = (self.tried_ns.load(SeqCst) + period as i64).max(0) as u64;

@@ -1,5 +1,4 @@
-//! Further calls of a session: asking holders to release, queries, metadata, elections, and
-//! take-over by a later process.
+//! Further session methods: revocation, queries, metadata, elections and takeover.
 
 use crate::engine::LedgerReader;
 use std::time::Duration;
@@ -14,21 +13,19 @@ use crate::node::options::{Contenders, LocalHolder, TTL_MAX};
 use crate::node::watch::Watch;
 
 impl Session {
-    /// Asks the holders of a lock to give it back: the holder of the grant `token`, or for
-    /// `None` every holder. Each of them receives [`crate::node::Event::RevokeRequested`] with the
-    /// name of this session and the reason `why` (at most 256 bytes). Returns how many were
-    /// asked.
+    /// Requests that the holder of `token`, or every holder if `None`, release the lock. Each
+    /// receives [`crate::node::Event::RevokeRequested`] with this session's name and the reason
+    /// `why` (at most 256 bytes). Returns the number of holders notified.
     ///
-    /// With `force_after` the lock is taken away from those who still hold it after that time,
-    /// by the ledger's clock, and its lock-delay begins. A second request can bring that time
-    /// forward but not put it off.
+    /// With `force_after`, grants still held after that time on the ledger clock are revoked and
+    /// the lock-delay starts. A later request can shorten this deadline but not extend it.
     ///
     /// The lease of a gate is not reassigned until its holder confirms that the gate is closed, or
     /// until the lease expires.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for a time above [`crate::node::TTL_MAX`] or a reason that is too
-    /// long, and the errors common to all calls.
+    /// [`Status::InvalidArgument`] if `force_after` exceeds [`crate::node::TTL_MAX`] or `why` is
+    /// too long, and the common errors.
     pub fn revoke(
         &self,
         key: &[u8],
@@ -54,10 +51,10 @@ impl Session {
         }
     }
 
-    /// Returns the holders of a lock, and its queue in order. Linearizable.
+    /// Returns a lock's holders, and its waiters in queue order. Linearizable.
     ///
     /// # Errors
-    /// The errors common to all calls.
+    /// The common errors; see [`crate::node::Node`].
     pub fn contenders(&self, key: &[u8]) -> Result<Contenders> {
         self.context.check()?;
         let info = self.context.engine.lock(&Key::new(key)?)?;
@@ -67,12 +64,11 @@ impl Session {
         ))
     }
 
-    /// Returns the holder of a lock according to this node's own copy of the ledger, without
-    /// asking the other nodes. A client asks the member that it is connected to. The answer may
-    /// be old, and says how old.
+    /// Reads a lock's holder from the local ledger replica, or on a client from the connected
+    /// member's. No other node is contacted, so the result may be stale. It includes its age.
     ///
     /// # Errors
-    /// The errors common to all calls.
+    /// The common errors; see [`crate::node::Node`].
     pub fn holder_local(&self, key: &[u8]) -> Result<LocalHolder> {
         self.context.check()?;
         let local = self.context.engine.lock_local(&Key::new(key)?)?;
@@ -80,10 +76,10 @@ impl Session {
         Ok(LocalHolder { holder, applied: local.applied, age: local.age })
     }
 
-    /// Replaces the metadata of a grant, which queries and watches of the holder show.
+    /// Replaces a grant's metadata, which is visible to holder queries and watches.
     ///
     /// # Errors
-    /// [`Status::NotHolder`] (with the present holder's token) when `token` is not this session's
+    /// [`Status::NotHolder`] (with the current holder's token) if `token` is not this session's
     /// current grant; [`Status::InvalidArgument`] above [`crate::node::METADATA_MAX`] bytes.
     pub fn annotate(&self, key: &[u8], token: Token, metadata: &[u8]) -> Result<()> {
         let session = self.ready()?;
@@ -98,50 +94,51 @@ impl Session {
         }
     }
 
-    /// Watches the holder of a lock, as [`crate::node::Node::watch`].
+    /// Watches a lock for holder changes, like [`crate::node::Node::watch`].
     ///
     /// # Errors
-    /// As [`crate::node::Node::watch`].
+    /// See [`crate::node::Node::watch`].
     pub fn watch(&self, key: &[u8]) -> Result<Watch> {
         self.context.check()?;
         Ok(Watch::new(&self.context, self.context.engine.watch(KeyPattern::Key(Key::new(key)?))?))
     }
 
-    /// Returns the election of this name: the holder of the lock `name` leads. `ttl` is the time
-    /// for which a leadership outlives its last renewal.
+    /// Returns a handle to the election `name`, whose leader is the holder of the lock `name`.
+    /// Leadership expires `ttl` after its last renewal.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for the name or the ttl, as of a lock.
+    /// [`Status::InvalidArgument`] if `name` or `ttl` is not valid for a lock.
     pub fn election(&self, name: &[u8], ttl: Duration) -> Result<Election> {
         Election::new(self.clone(), name, ttl)
     }
 
-    /// Returns the secret that proves that a caller owns this session. A later process needs it
-    /// for [`crate::node::Node::take_over`]: store it where only that process finds it. The secret
-    /// changes when the session is opened anew after a loss.
+    /// Returns the secret that proves ownership of this session. A successor process needs it for
+    /// [`crate::node::Node::take_over`], so store it where only that process can read it. The
+    /// secret changes whenever a lost session is reopened.
     ///
     /// # Errors
-    /// The errors common to all calls.
+    /// The common errors; see [`crate::node::Node`].
     pub fn secret(&self) -> Result<u128> {
         self.ready()?;
         Ok(self.state.secret())
     }
 
-    /// Returns the locks that this session has inherited from one that it has taken over, with
-    /// their new tokens. The caller owns them from now on, and later calls return none.
+    /// Returns the locks inherited through a takeover, with their new tokens. Ownership passes to
+    /// the caller, and later calls return an empty list.
     ///
     /// # Errors
-    /// The errors common to all calls.
+    /// The common errors; see [`crate::node::Node`].
     pub fn inherited(&self) -> Result<Vec<(Key, Token)>> {
         self.ready()?;
         self.state.take_inherited()
     }
 
-    /// Fails unless at least `left` of a grant is left in the holder's own view, and returns the
-    /// remaining time (see [`Session::remaining`]). Call it before a step that takes that long.
+    /// Fails unless the grant has at least `left` remaining in the holder's view, and returns the
+    /// remaining time (see [`Session::remaining`]). Call it before work that takes that long.
     ///
     /// # Errors
-    /// [`Status::Expired`] when less is left, or nothing; [`Status::InvalidArgument`] for the key.
+    /// [`Status::Expired`] if the grant is lost or has too little time left;
+    /// [`Status::InvalidArgument`] for an invalid key.
     pub fn ensure(&self, key: &[u8], token: Token, left: Duration) -> Result<Duration> {
         self.check()?;
         Key::new(key)?;
@@ -162,8 +159,8 @@ impl Session {
         }
     }
 
-    /// Returns the reason of a grant's loss; `None` while it is held, and after it was given
-    /// back. The last 1024 losses are remembered.
+    /// Returns why a grant was lost, or `None` if it is held or was released. The session remembers
+    /// its last 1024 losses.
     pub fn loss(&self, token: Token) -> Option<LossReason> {
         if self.context.forked() {
             return Some(LossReason::Forked);
