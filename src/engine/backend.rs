@@ -15,18 +15,19 @@ use crate::ledger::{
 use crate::plug::Capabilities;
 use crate::store::{RedbState, SyncTimes};
 
-/// Most grants per [`Backend::query_grants`]. With the longest keys they fill half a message.
+/// Maximum grants per [`Backend::query_grants`] call. With maximum-length keys, this many fill half
+/// a message.
 pub const GRANTS_PER_QUERY: usize = 512;
 
 /// Receives the status of each queried grant, in the order of the query.
 pub type GrantsCompletion = Box<dyn FnOnce(Result<Vec<GrantStatus>>) + Send>;
 
-/// Where a node's ledger is kept.
+/// Location of a node's ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EngineKind {
     /// In this process's memory.
     Memory,
-    /// In a data directory, as the only member of a Raft group that has no network.
+    /// In a data directory, as a single-member Raft group without networking.
     Standalone,
     /// In a cluster of which this node is a member.
     Member,
@@ -39,39 +40,39 @@ pub enum EngineKind {
 /// State of a node's log and data directory.
 #[derive(Debug)]
 pub struct StorageStatus {
-    /// Durations of the log's syncs.
+    /// Log sync latencies.
     pub sync_times: Arc<SyncTimes>,
-    /// There is too little free space for new sessions and locks.
+    /// Whether free space is too low to accept new sessions and locks.
     pub is_full: bool,
-    /// The parent directory has the marker by which a wiped data directory is detected.
+    /// Whether the parent directory contains the marker file that detects a wiped data directory.
     pub is_marked: bool,
     /// Number of log entries that could not be decoded since the engine was opened.
     pub skipped_entries: u64,
-    /// Feature level that a release needs to read the ledger.
+    /// Minimum feature level required to read the ledger.
     pub ledger_level: FeatureLevel,
 }
 
 /// Executes operations on a ledger.
 ///
-/// Methods may be called from any thread, but those that block must not be called from a
-/// completion or an event. They fail with [`Status::Closed`] after [`Backend::close`], with
+/// Methods may be called from any thread, but blocking methods must not be called from a completion
+/// or event callback. Methods fail with [`Status::Closed`] after [`Backend::close`], with
 /// [`Status::Poisoned`] after an internal failure, and with [`Status::Unavailable`] when the ledger
 /// does not respond in time. The result of the operation itself is in its [`Outcome`].
 pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
-    /// Returns where the ledger is kept.
+    /// Returns the location of the ledger.
     fn kind(&self) -> EngineKind;
 
-    /// Starts an operation. `done` is called once: with the response or, if the operation waits
-    /// for a lock, when the wait ends.
+    /// Starts an operation. `done` is called exactly once: when the response arrives or, if the
+    /// operation waits for a lock, when the wait completes.
     fn submit(&self, request: &Request, done: Completion);
 
-    /// Starts an operation that does not wait for a lock. `done` receives the request as it was
-    /// sent. If that has a sequence number, resending it is idempotent.
+    /// Starts an operation that does not wait for a lock. `done` receives the request as sent. If
+    /// that request has a sequence number, resending it is idempotent.
     fn submit_numbered(&self, request: Request, done: NumberedCompletion) {
         self.submit(&request.clone(), Box::new(move |outcome| done(request, outcome)));
     }
 
-    /// Runs an operation, and blocks until [`Backend::submit`] would complete.
+    /// Blocking form of [`Backend::submit`].
     fn execute(&self, request: &Request) -> Result<Outcome> {
         let (sender, receiver) = mpsc::sync_channel(1);
         self.submit(request, Box::new(move |outcome| drop(sender.send(outcome))));
@@ -84,24 +85,26 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
         Ok(())
     }
 
-    /// Returns a lower bound on the time until [`Backend::tick`] has work; `None` if it has none.
+    /// Returns a lower bound on the time until [`Backend::tick`] has work, or `None` if no deadline
+    /// is pending.
     fn next_tick(&self) -> Option<Duration> {
         None
     }
 
-    /// Ends every wait and rejects all later operations.
+    /// Fails all pending waits and rejects all later operations.
     fn close(&self);
 
-    /// Queries the nearest replica, which may be stale: this process's own or, for a client, that
-    /// of its member.
+    /// Queries the nearest replica: the local one or, on a client, the connected member's. The
+    /// result may be stale.
     fn query_local(&self, query: &Query) -> Result<LocalRead<QueryResult>> {
         Ok(LocalRead { value: self.query(query.clone())?, applied: 0, age: Duration::ZERO })
     }
 
-    /// Reads one lock, as [`Backend::query_local`] does.
+    /// Reads one lock from the nearest replica, like [`Backend::query_local`].
     fn lock_local(&self, key: &Key) -> Result<LocalRead<Option<LockView>>>;
 
-    /// Reads one lock for an error message. Blocks for at most `timeout`; `None` if unknown.
+    /// Best-effort read of one lock, for use in an error message. Blocks for at most `timeout`, and
+    /// returns `None` if the lock's state is unknown.
     fn lock_within(&self, key: &Key, _timeout: Duration) -> Option<LockView> {
         self.lock_local(key).ok()?.value
     }
@@ -114,7 +117,7 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
         }));
     }
 
-    /// Returns the counts that are known without blocking.
+    /// Returns the counts that are available without blocking.
     fn local_counts(&self) -> Result<LedgerCounts> {
         self.counts()
     }
@@ -122,46 +125,46 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
     /// Watches the holders of a key or a prefix on the nearest replica.
     fn watch(&self, pattern: KeyPattern) -> Result<KeyWatch>;
 
-    /// On a client, starts a watch whose initial state arrives later. Other nodes return `None`,
-    /// because they can read their own replica without blocking.
+    /// On a client, starts a watch whose initial state arrives asynchronously. Other nodes return
+    /// `None`, because they can read their local replica without blocking.
     fn watch_later(&self, _pattern: KeyPattern) -> Result<Option<KeyWatch>> {
         Ok(None)
     }
 
-    /// Calls `read` once with the schedules in this process's replica and the ledger's clock.
-    /// Fails with [`Status::Misuse`] if the process has no replica.
+    /// Calls `read` once with the local replica's schedules and the ledger clock. Fails with
+    /// [`Status::Misuse`] if the process has no replica.
     fn read_schedules(&self, _read: &mut dyn FnMut(&OrchestratorState, LedgerTime)) -> Result<()> {
         Err(Error::new(Status::Misuse, "cannot run schedules: this node has no replica"))
     }
 
-    /// Returns the store for small values in the data directory, if there is one.
+    /// Returns the data directory's metadata store, if any.
     fn state_store(&self) -> Option<Arc<RedbState>> {
         None
     }
 
-    /// Returns the state of the log, if this process has one.
+    /// Returns the status of the log, if this process has one.
     fn storage(&self) -> Option<StorageStatus> {
         None
     }
 
-    /// Returns the capabilities of the host's lock service, if that keeps the locks.
+    /// Returns the capabilities of the host's lock service, if that is the backend.
     fn lock_service(&self) -> Option<&Capabilities> {
         None
     }
 
-    /// Returns when the call that acquired or last renewed a grant was sent to the lock service.
+    /// Returns the send time of the lock service call that acquired or last renewed a grant.
     fn since(&self, _session: SessionId, _key: &Key, _token: Token) -> Option<Moment> {
         None
     }
 
-    /// Returns the interface to the cluster, if this node is a member or a client.
+    /// Returns the cluster interface, if this node is a member or a client.
     #[cfg(feature = "cluster")]
     fn as_cluster(&self) -> Option<super::ClusterEngine<'_>> {
         None
     }
 }
 
-/// A node's [`Backend`], to which it dereferences.
+/// Owns a node's [`Backend`] and dereferences to it.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "one per node, and a box would slow the hot path")]
 pub enum Engine {
@@ -204,12 +207,12 @@ impl Engine {
         }
     }
 
-    /// Executes an operation without a sequence number, so a repetition is not recognized.
+    /// Executes an operation without a sequence number, so retries are not deduplicated.
     pub(crate) fn execute_op(&self, session: SessionId, op: impl Into<Op>) -> Result<Outcome> {
         self.execute(&Request { session, seq: 0, op: op.into() })
     }
 
-    /// As [`Engine::execute_op`], without waiting: `done` receives the outcome.
+    /// Non-blocking form of [`Engine::execute_op`].
     pub(crate) fn submit_op(&self, session: SessionId, op: impl Into<Op>, done: Completion) {
         self.submit(&Request { session, seq: 0, op: op.into() }, done);
     }
@@ -219,7 +222,7 @@ impl Engine {
         self.kind() == EngineKind::Client
     }
 
-    /// Returns whether the ledger responds only while a quorum of other processes is reachable.
+    /// Returns whether the ledger's availability depends on a quorum that includes other processes.
     pub fn needs_quorum(&self) -> bool {
         matches!(self.kind(), EngineKind::Member | EngineKind::Client)
     }
@@ -230,22 +233,22 @@ impl Engine {
         matches!(self.kind(), EngineKind::Standalone | EngineKind::Member)
     }
 
-    /// Returns whether an operation may take effect although it failed, and whether an acknowledged
-    /// release may be lost.
+    /// Returns whether an operation that returned an error may still take effect, and whether an
+    /// acknowledged release may be lost.
     pub fn answers_may_be_lost(&self) -> bool {
         self.needs_numbers() || self.is_client()
     }
 
-    /// Returns whether each grant has a deadline of its own, counted from its last renewal
-    /// ([`super::EventSink::renewed`]) and not from its session's.
+    /// Returns whether each grant has its own deadline, measured from the grant's last renewal
+    /// ([`super::EventSink::renewed`]) rather than the session's.
     pub fn counts_each_grant(&self) -> bool {
         self.lock_service().is_some()
     }
 
-    /// Checks that the backend can store more than locks.
+    /// Checks that the backend can store data other than locks.
     ///
     /// # Errors
-    /// [`Status::Misuse`] for a lock service. The message names `what`.
+    /// [`Status::Misuse`] if the backend is a lock service. The message includes `what`.
     pub fn check_stores(&self, what: &str) -> Result<()> {
         match self.lock_service() {
             None => Ok(()),
@@ -255,10 +258,10 @@ impl Engine {
         }
     }
 
-    /// Returns what `read` computes from the schedules and the ledger's clock.
+    /// Calls `read` with the schedules and the ledger clock, and returns its result.
     ///
     /// # Errors
-    /// As [`Backend::read_schedules`].
+    /// Same as [`Backend::read_schedules`].
     pub fn orch<R>(&self, read: impl FnOnce(&OrchestratorState, LedgerTime) -> R) -> Result<R> {
         let (mut read, mut result) = (Some(read), None);
         self.read_schedules(&mut |state, clock| result = read.take().map(|f| f(state, clock)))?;
@@ -266,7 +269,7 @@ impl Engine {
     }
 }
 
-/// Reads what a node has applied, without waiting for a majority.
+/// Reads a node's applied state without contacting a quorum. Results may be stale.
 pub(crate) struct LocalLedger<'a>(pub(crate) &'a Engine);
 
 impl LedgerReader for LocalLedger<'_> {

@@ -1,4 +1,4 @@
-//! Node-to-node calls. The engine carries their payloads without interpreting them.
+//! Node-to-node RPC. Payloads are opaque to the engine.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use crate::base::Result;
 use crate::consensus::MemberResponse;
 use crate::ledger::RightsTable;
 
-/// The process that made a call, see [`super::EventSink::handle_call`].
+/// The caller of an RPC. See [`super::EventSink::handle_call`].
 #[derive(Debug)]
 pub enum CallOrigin {
     /// Another member. Members have all permissions.
@@ -17,14 +17,14 @@ pub enum CallOrigin {
     Client {
         /// The name in the client's certificate, if it has one.
         name: Option<String>,
-        /// The permissions of all clients.
+        /// The ACL for all clients.
         rights: Arc<RightsTable>,
     },
 }
 
 impl Engine {
-    /// On a member, calls the other member named `only`, or all other members. Any other engine
-    /// has nobody to call. Blocks for at most `timeout`.
+    /// Calls the member named `only`, or all other members if `only` is `None`. Blocks for at most
+    /// `timeout`. Returns no responses if this node is not a member.
     pub(crate) fn call_members(
         &self,
         only: Option<&str>,

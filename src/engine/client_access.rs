@@ -1,5 +1,9 @@
-//! Access of a member's clients: checks their rights and shares before an operation goes into the
-//! log.
+//! Admission control for a member's clients: checks permissions and quotas before an operation is
+//! appended to the log.
+//!
+//! The ledger's usage counts cover only applied requests. The member therefore also tracks the
+//! demand of the requests it has admitted but not yet applied, so that a client cannot exceed its
+//! quota by pipelining requests to this member.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -9,34 +13,32 @@ use crate::base::{Error, Result, Status};
 use crate::ledger::{Demand, Ledger, Op, Outcome, Request, RightsTable};
 use crate::net::{Connection, ConnectionRefusal, Party, RefusalReason};
 
-/// Use that one client makes of this member.
 #[derive(Debug, Default)]
 struct ClientLoad {
     connections: usize,
-    /// Demand of the requests that are not applied yet.
+    /// Demand of admitted requests that have not been applied yet.
     pending: Demand,
 }
 
-/// Use that all clients make of this member.
 #[derive(Debug, Default)]
 struct ClientLoads {
-    /// Demand of all clients together.
+    /// Total pending demand of all clients.
     pending: Demand,
-    /// Loads by the names in the clients' certificates.
+    /// Keyed by the name in the client's certificate.
     by_client: HashMap<String, ClientLoad>,
 }
 
-/// Rights and shares as one member applies them.
+/// Enforces permissions and quotas on one member.
 #[derive(Debug)]
 pub(super) struct ClientAccess {
-    /// Rights that count while the cluster has none.
+    /// This member's configured ACL. Applies until the cluster defines permissions.
     configured: Arc<RightsTable>,
-    /// Number of connections that the member accepts.
+    /// Connection limit of the member, across all clients.
     connections_max: usize,
     loads: Arc<Mutex<ClientLoads>>,
 }
 
-/// Demand of an admitted request. Dropped when the request is applied or has failed.
+/// Quota reservation of an admitted request. Released on drop.
 struct AdmittedDemand {
     loads: Arc<Mutex<ClientLoads>>,
     client: Option<String>,
@@ -57,21 +59,21 @@ impl Drop for AdmittedDemand {
     }
 }
 
-/// Request that a client may make. Kept until the request is applied or has failed.
+/// Must be kept alive until the request is applied or fails, because it holds the reservation.
 pub(super) struct AdmittedRequest {
     _demand: Option<AdmittedDemand>,
-    /// Set if the client may not see who holds the lock that the request names.
+    /// Whether the client lacks permission to see the holder of the requested lock.
     hides_holder: bool,
 }
 
 impl AdmittedRequest {
-    /// Returns the part of an outcome that the client may see.
+    /// Redacts the parts of an outcome that the client may not see.
     pub fn show(&self, outcome: Outcome) -> Outcome {
         if self.hides_holder { outcome.without_holder() } else { outcome }
     }
 }
 
-/// Returns the name in a client's certificate; `None` for a client that has shown none.
+/// Returns the name in a client's certificate, or `None` if the client presented no certificate.
 pub(super) fn certified_name(connection: &Connection) -> Option<&str> {
     let remote = connection.remote();
     match (&remote.certificate, &remote.hello.party) {
@@ -85,8 +87,8 @@ impl ClientAccess {
         ClientAccess { configured, connections_max, loads: Arc::default() }
     }
 
-    /// Returns the rights and shares that count: those of the cluster. While the cluster gives no
-    /// rights, those of this member count.
+    /// Returns the effective ACL. Normally this is the cluster's ACL. If the cluster defines no
+    /// permissions, this member's configured permissions apply, together with the cluster's quotas.
     pub fn rights(&self, ledger: &Ledger) -> Arc<RightsTable> {
         let cluster = ledger.rights();
         if !cluster.allows_all() || self.configured.is_empty() {
@@ -98,12 +100,12 @@ impl ClientAccess {
         Arc::new(self.configured.with_shares_of(&cluster))
     }
 
-    /// Checks the request of a client, with the demand of those that are not applied yet. The
-    /// request has the secrets as the ledger keeps them.
+    /// Checks a client's request against its permissions and quota, counting pending requests.
+    /// Secrets in the request must already be in stored form.
     ///
     /// # Errors
-    /// [`Status::Forbidden`] for want of a right, [`Status::Limit`] over a share, and
-    /// [`Status::InvalidArgument`] for a session of another name.
+    /// [`Status::Forbidden`] if a permission is missing, [`Status::Limit`] if a quota is exceeded,
+    /// and [`Status::InvalidArgument`] if the session name differs from the certificate name.
     pub fn admit(
         &self,
         ledger: &Ledger,
@@ -116,13 +118,13 @@ impl ClientAccess {
             (client, &request.op)
             && name != client
         {
-            // The use of the ledger is counted by the sessions' names.
+            // Usage is accounted by session name, so another name would bypass the quota.
             let why = format_args!("{name:?}, but the certificate names {client}");
             return Err(Error::invalid("name", why));
         }
         let hides_holder = rights.hides_holder(client, &request.op);
         let demand = Demand::of(request);
-        // A request that is made again asks for nothing new.
+        // A retry of an applied request consumes no additional quota.
         if demand.is_none() || ledger.was_made(request) {
             return Ok(AdmittedRequest { _demand: None, hides_holder });
         }
@@ -138,10 +140,10 @@ impl ClientAccess {
         Ok(AdmittedRequest { _demand: demand, hides_holder })
     }
 
-    /// Checks that a client may have one more connection.
+    /// Checks that a client may open another connection.
     ///
     /// # Errors
-    /// A refusal that names the client's share.
+    /// A rejection if the client has reached its connection quota.
     pub fn admit_connection(
         &self,
         rights: &RightsTable,
@@ -159,14 +161,14 @@ impl ClientAccess {
         ))
     }
 
-    /// Counts a new connection.
+    /// Charges a new connection to its client's quota.
     pub fn opened(&self, connection: &Connection) {
         if let Some(client) = certified_name(connection) {
             lock(&self.loads).by_client.entry(client.to_owned()).or_default().connections += 1;
         }
     }
 
-    /// Forgets a closed connection.
+    /// Returns a closed connection to its client's quota.
     pub fn closed(&self, connection: &Connection) {
         let Some(client) = certified_name(connection) else { return };
         let mut loads = lock(&self.loads);
@@ -179,7 +181,8 @@ impl ClientAccess {
     }
 }
 
-/// Returns whether an error says that a share or the room for clients is used up.
+/// Returns whether an error means that a client's quota, or the capacity available to all clients,
+/// is exhausted.
 pub(super) fn is_over_share(error: &Error) -> bool {
     error.status() == Status::Limit
 }

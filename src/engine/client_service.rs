@@ -1,5 +1,19 @@
-//! Serves the clients of a member: runs their operations, answers their queries, and sends them
-//! the events of their sessions.
+//! Server side of the client protocol: a member executes its clients' operations and queries, and
+//! pushes session events to them.
+//!
+//! Clients are not trusted, and may reconnect to a different member at any time.
+//!
+//! - Ownership. A connection may use a session only if it opened the session or presented the
+//!   session's secret in an `Attach` request.
+//! - Admission. Permissions and quotas are checked against the local replica before an operation is
+//!   proposed. Admitted operations are submitted in arrival order.
+//! - Stale replica. The local replica may lag. If it does not know a session or shows a quota as
+//!   exceeded, the member repeats the check after a linearizable read before it rejects the
+//!   request. After startup, most requests wait for one linearizable read, so that they are not
+//!   checked against an outdated ACL.
+//! - Events. Events are not buffered or replayed. If an event cannot be sent, or the member skips
+//!   events by installing a snapshot, the member closes the connection. The client then reconnects
+//!   and resynchronizes (see `engine::remote`), so a missed event cannot go unnoticed.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
@@ -29,11 +43,10 @@ use crate::ledger::{
 use crate::net::AdminCommand;
 use crate::net::{self, Connection, ConnectionHandler, ConnectionRefusal, Party, ResponseFuture};
 
-/// Maximum number of client calls that run at once. Each occupies one of the runtime's blocking
-/// threads, which calls from other members need too.
+/// Maximum number of concurrent client RPCs. Each occupies one of the runtime's blocking threads,
+/// which RPCs from other members also need.
 const CALLS_MAX: usize = 128;
 
-/// Service of one member for its clients.
 pub(super) struct ClientService {
     access: ClientAccess,
     sink: Arc<dyn EventSink>,
@@ -42,25 +55,23 @@ pub(super) struct ClientService {
     calls: Arc<Semaphore>,
     turns: ClientTurns,
     member: OnceLock<(ConsensusHandle, Arc<KeyWatches>)>,
-    /// Set once this process has read the cluster's state. Before that a member that joins or comes
-    /// back may not know the rights of clients.
+    /// Set after this process's first linearizable read for a client. Until then, a member that
+    /// has just joined or restarted may have an outdated ACL.
     caught_up: AtomicBool,
 }
 
-/// State of a client's operation.
+/// Result of the synchronous admission step for one operation.
 enum ClientOperation {
-    /// The operation was submitted.
     Submitted(oneshot::Receiver<Result<Outcome>>),
-    /// The operation seems to be over the client's share.
+    /// Over quota according to the local replica, which may be stale. Will be checked again.
     OverShare(Request),
     /// The operation names a session that the connection does not own.
     NotOwned(SessionId),
-    /// The operation was refused.
     Refused(Error),
 }
 
 impl ClientService {
-    /// Makes the service of a member that has not started yet.
+    /// Creates the service before its member has started. See [`ClientService::bind`].
     pub fn new(access: ClientAccess, sink: Arc<dyn EventSink>) -> ClientService {
         ClientService {
             access,
@@ -74,17 +85,17 @@ impl ClientService {
         }
     }
 
-    /// Sets the member that answers the clients, once it has started.
+    /// Connects the service to its member, once the member has started.
     pub fn bind(&self, member: ConsensusHandle, watches: Arc<KeyWatches>) {
         drop(self.member.set((member, watches)));
     }
 
-    /// Returns the rights that the member's clients have.
+    /// Returns the effective ACL for this member's clients.
     pub fn rights(&self, ledger: &Ledger) -> Arc<RightsTable> {
         self.access.rights(ledger)
     }
 
-    /// Returns whether clients have used sessions over this member.
+    /// Returns whether any client session is attached to this member.
     pub fn has_sessions(&self) -> bool {
         self.sessions.are_heard()
     }
@@ -96,21 +107,20 @@ impl ClientService {
             .ok_or_else(|| Error::new(Status::Unavailable, "the member is starting"))
     }
 
-    /// Returns the member and the rights that its clients have now.
     fn member_and_rights(&self) -> Result<(&ConsensusHandle, Arc<RightsTable>)> {
         let member = self.member()?;
         Ok((member, member.read_local(|ledger| self.access.rights(ledger))?))
     }
 
-    /// Sends events to the connections that own the sessions concerned.
+    /// Sends each event to the connection that owns its session.
     pub fn tell(&self, events: &[Event]) {
         for (connection, news) in self.sessions.take_news(events) {
             for part in client::event_messages(&news) {
                 let sent = client::encode_events(part)
                     .and_then(|bytes| connection.send_event(NEWS, &bytes));
                 if let Err(error) = sent {
-                    // The client learns of the events over its next connection, which begins by
-                    // comparing what its sessions hold.
+                    // Closing forces the client to reconnect and verify its grants, which recovers
+                    // the dropped events.
                     connection.close(error);
                     break;
                 }
@@ -118,16 +128,15 @@ impl ClientService {
         }
     }
 
-    /// Closes the connections of clients with sessions, which may miss events. A connection
-    /// owns its sessions until it is closed, so requests that are on their way are still
-    /// accepted.
+    /// Closes every connection that has a session, because it may miss events. A connection keeps
+    /// its sessions until the close completes, so in-flight requests are still accepted.
     pub fn close_listeners(&self, why: &'static str) {
         for connection in self.sessions.listeners() {
             connection.close(Error::new(Status::Unavailable, why));
         }
     }
 
-    /// Returns whether this member knows enough of the cluster's rights for a request.
+    /// Returns whether this member's copy of the ACL is recent enough to serve `request`.
     fn knows_rights(&self, request: &ClientRequest) -> bool {
         if self.caught_up.load(SeqCst) {
             return true;
@@ -138,7 +147,8 @@ impl ClientService {
         };
         match query {
             ClientQuery::Members => true,
-            // Answered without a majority, by what the member had applied when it stopped.
+            // These must work without a quorum, so they use the ACL that the member had applied
+            // before it stopped.
             ClientQuery::Local(_) | ClientQuery::LocalLedger(_) | ClientQuery::Call(_) => {
                 self.member().is_ok_and(|member| {
                     member.read_local(|ledger| ledger.applied().index != 0).unwrap_or(false)
@@ -184,7 +194,7 @@ impl ClientService {
         }
     }
 
-    /// Lets the connection use the sessions whose secrets it presents.
+    /// Attaches each session whose secret is valid to the connection. Ignores the others.
     fn attach(
         self: &Arc<ClientService>,
         from: Connection,
@@ -196,7 +206,7 @@ impl ClientService {
         };
         let clients = self.clone();
         Box::pin(async move {
-            // A member that has ended delivers no events, so the client must use another one.
+            // A stopped member delivers no events, so the client must use another member.
             member.check_running().map_err(error_for_peers)?;
             let proofs: Vec<(SessionId, u128)> = proofs
                 .into_iter()
@@ -208,8 +218,8 @@ impl ClientService {
             let mut judged: Vec<_> = member
                 .read_local(|ledger| proofs.iter().map(|proof| judge(ledger, *proof)).collect())?;
             if judged.iter().any(|(_, standing)| *standing == SessionStanding::Unknown) {
-                // Either this member is behind or the session never existed. A linearizable
-                // read shows which.
+                // Either this replica lags or the session never existed. A linearizable read
+                // distinguishes the two cases.
                 judged = member
                     .read(|ledger| proofs.iter().map(|proof| judge(ledger, *proof)).collect())
                     .await
@@ -224,7 +234,7 @@ impl ClientService {
         })
     }
 
-    /// Runs a client's operations. `limit` bounds the time of each of them.
+    /// Executes a batch of client operations. `limit` is the timeout for each operation.
     fn run(
         self: &Arc<ClientService>,
         from: Connection,
@@ -249,8 +259,7 @@ impl ClientService {
             Ok(admitted) => admitted,
             Err(error) => return refuse(error),
         };
-        // Submitted here and not in the future, so that requests run in the order of their
-        // arrival.
+        // Submit before creating the future, so that requests execute in arrival order.
         let submit = |((request, may_run), admitted): ((Request, bool), Result<_>)| {
             if !may_run {
                 return ClientOperation::NotOwned(request.session);
@@ -295,8 +304,8 @@ impl ClientService {
         })
     }
 
-    /// Runs an operation that seemed to be over the client's share, if it fits by now. This member
-    /// may not have applied yet what the client has given back.
+    /// Repeats the quota check after a linearizable read, and executes the operation if it passes.
+    /// The first check may have run before this member applied the client's recent releases.
     async fn run_late(
         self: &Arc<ClientService>,
         member: &ConsensusHandle,
@@ -365,7 +374,8 @@ impl ClientService {
             }
             ClientQuery::Ledger(query) => {
                 let _admitted = self.turns.admit_read(&from).await?;
-                // Any later state is recent enough for a linearizable read.
+                // Read barrier. The response is built in a later turn, and any state after the
+                // barrier is recent enough for a linearizable read.
                 member.read(|_| ()).await.map_err(error_for_peers)?;
                 let build = || {
                     let result =
@@ -377,7 +387,7 @@ impl ClientService {
         }
     }
 
-    /// Answers a query with what the client is permitted to see in this state of the ledger.
+    /// Executes a query, and returns only the data that the client may see.
     fn read_ledger(
         &self,
         ledger: &Ledger,
@@ -385,7 +395,8 @@ impl ClientService {
         query: &Query,
     ) -> Result<QueryResult> {
         query.check_page_size()?;
-        // A client may always inspect its own sessions, and an ended session holds nothing.
+        // A client may always inspect its own sessions. A terminated session holds nothing, so
+        // querying it reveals nothing.
         let is_own = |session| {
             self.sessions.owns_all(from, &[session])
                 || ledger.standing(session, None) == SessionStanding::Over
@@ -435,7 +446,8 @@ impl ClientService {
     }
 }
 
-/// Submits an admitted request. Its demand counts until it is applied, whoever waits for the answer.
+/// Submits an admitted request. The completion owns the quota reservation, so the reservation lasts
+/// until the request is applied even if the client stops waiting.
 fn submit(
     member: &ConsensusHandle,
     request: Request,
@@ -446,7 +458,7 @@ fn submit(
     let done = move |result: Result<Outcome>| {
         drop(tell.send(result.map(|outcome| admitted.show(outcome))));
     };
-    // A release may be answered before a majority has it. The client checks later that the lock was
+    // A release may be acknowledged before it commits. The client later verifies that the lock was
     // freed.
     member.submit_early(request, limit, Box::new(done));
     told
@@ -456,7 +468,7 @@ async fn answer_of(told: oneshot::Receiver<Result<Outcome>>) -> Result<Outcome> 
     told.await.unwrap_or_else(|_| Err(Status::Closed.into())).map_err(error_for_peers)
 }
 
-/// Returns the answer to an operation in a session that the connection does not own.
+/// Builds the response to an operation on a session that the connection does not own.
 async fn not_owned(member: &ConsensusHandle, session: SessionId) -> Result<Outcome> {
     let mut standing = member.read_local(|ledger| ledger.standing(session, None))?;
     if standing == SessionStanding::Unknown {

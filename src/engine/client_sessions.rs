@@ -1,4 +1,4 @@
-//! Sessions of a member's clients: which connection may use each, and which receives its events.
+//! Tracks which connections may use each client session, and which one receives its events.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard};
@@ -14,37 +14,37 @@ use crate::net::Connection;
 
 #[derive(Default)]
 struct SessionOwners {
-    /// Connection that owned each session last. It receives the session's events.
+    /// The connection that most recently attached each session. It receives the session's events.
     heard: HashMap<SessionId, Connection>,
-    /// Sessions of each connection, by the connection's number.
+    /// Sessions that each connection may use, keyed by connection number.
     owned: HashMap<u64, HashSet<SessionId>>,
 }
 
-/// Owners of clients' sessions. A connection owns a session that was opened over it, or whose
-/// secret it has presented.
+/// Session ownership table. A connection owns a session if it opened the session or presented the
+/// session's secret.
 #[derive(Default)]
 pub(super) struct ClientSessions(Mutex<SessionOwners>);
 
 impl ClientSessions {
     fn inner(&self) -> MutexGuard<'_, SessionOwners> {
-        // Plain insertions and removals: no step leaves the data half changed.
+        // Poisoning can be ignored: single insertions and removals leave the maps consistent.
         lock(&self.0)
     }
 
-    /// Returns whether any session's events go to a connection.
+    /// Returns whether any session is attached to a connection.
     pub fn are_heard(&self) -> bool {
         !self.inner().heard.is_empty()
     }
 
-    /// Makes the connection the owner of a session, and the receiver of its events.
+    /// Lets the connection use the session, and routes the session's events to it.
     pub fn own(&self, connection: &Connection, session: SessionId) {
         let mut inner = self.inner();
         inner.owned.entry(connection.number()).or_default().insert(session);
         inner.heard.insert(session, connection.clone());
     }
 
-    /// Returns for each request whether the connection may make it. Requests without a session
-    /// are allowed.
+    /// Returns, for each request, whether the connection owns the request's session. Requests
+    /// without a session are allowed.
     pub fn may_run(&self, connection: &Connection, requests: &[Request]) -> Vec<bool> {
         let inner = self.inner();
         let owned = inner.owned.get(&connection.number());
@@ -61,8 +61,7 @@ impl ClientSessions {
         owned.is_some_and(|owned| sessions.iter().all(|session| owned.contains(session)))
     }
 
-    /// Returns the events for clients, grouped by the connection that receives them. Forgets
-    /// sessions that have ended.
+    /// Groups client events by destination connection, and removes terminated sessions.
     pub fn take_news(&self, events: &[Event]) -> Vec<(Connection, Vec<SessionEvent>)> {
         let mut inner = self.inner();
         if inner.heard.is_empty() {
@@ -85,17 +84,18 @@ impl ClientSessions {
         news.into_values().collect()
     }
 
-    /// Forgets the sessions of a closed connection.
+    /// Detaches the sessions of a closed connection.
     pub fn closed(&self, connection: &Connection) {
         let mut inner = self.inner();
         for session in inner.owned.remove(&connection.number()).unwrap_or_default() {
+            // The client may already have attached the session to a newer connection.
             if inner.heard.get(&session).is_some_and(|c| c.number() == connection.number()) {
                 inner.heard.remove(&session);
             }
         }
     }
 
-    /// Returns the connections that receive events of sessions.
+    /// Returns the connections that receive session events.
     pub fn listeners(&self) -> Vec<Connection> {
         let inner = self.inner();
         let listeners: HashMap<u64, &Connection> =
@@ -104,9 +104,9 @@ impl ClientSessions {
     }
 }
 
-/// Returns the form in which the ledger stores a session's secret. If the client has shown a
-/// certificate, the name in it becomes part of the secret, so that nobody else can use a secret
-/// stolen from the client's disk.
+/// Converts a session secret to the form stored in the ledger. If the client presented a
+/// certificate, the secret is hashed with the certificate's name, so that a secret stolen from the
+/// client's disk is useless to other clients.
 pub(super) fn kept_secret(connection: &Connection, secret: u128) -> u128 {
     let Some(name) = certified_name(connection) else { return secret };
     let mut digest = ring::digest::Context::new(&ring::digest::SHA256);
@@ -118,10 +118,10 @@ pub(super) fn kept_secret(connection: &Connection, secret: u128) -> u128 {
     u128::from_le_bytes(kept)
 }
 
-/// Checks that a client's operation takes no lock whose name is reserved for the library.
+/// Checks that a client's operation does not acquire a lock with a name reserved for the library.
 ///
 /// # Errors
-/// [`crate::base::Status::InvalidArgument`], the same as for a host.
+/// [`crate::base::Status::InvalidArgument`], the same error that a host would get.
 pub(super) fn check_names(op: &Op) -> Result<()> {
     let keys = match op {
         Op::Acquire { key, .. } => std::slice::from_ref(key),
@@ -135,7 +135,7 @@ pub(super) fn check_names(op: &Op) -> Result<()> {
     reserved.map_or(Ok(()), |key| Err(Key::reserved(key.as_bytes())))
 }
 
-/// Converts the secrets in a client's request to the form that the ledger stores.
+/// Converts the secrets in a client's request to the form stored in the ledger.
 pub(super) fn keep_secrets(connection: &Connection, request: &mut Request) {
     match &mut request.op {
         Op::OpenSession { nonce, .. } => *nonce = kept_secret(connection, *nonce),

@@ -1,4 +1,4 @@
-//! Clients of members on real threads, disks and sockets.
+//! Client tests against members that use real threads, disks and sockets.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, mpsc};
@@ -76,7 +76,7 @@ impl TestClient {
         }
     }
 
-    /// Takes a lock from its holder. Repeated, because the member that is asked may be gone.
+    /// Force-releases a lock. Retries, because the connected member may have stopped.
     fn take_away(&self, name: &str) {
         let op = Op::ForceRelease { key: key(name), token: None, delay_ms: None };
         let request = Request { session: SessionId(0), seq: 0, op };
@@ -104,7 +104,7 @@ pub(super) fn acquire(name: &str, wait_ms: Option<u64>, req: u64) -> Op {
 fn a_client_takes_and_gives_back_and_sees() {
     let place = RaftTestCluster::new(3);
     let members: Vec<_> = (0..3).map(|i| place.open(i).unwrap()).collect();
-    // Any member will do, and a dead address does no harm.
+    // One reachable member is enough: the client skips the dead address.
     let mut addresses = vec!["127.0.0.1:1".to_owned()];
     addresses.push(place.address(2));
     let client = TestClient::new(connect_to(addresses, "c1"), 1);
@@ -182,8 +182,8 @@ fn a_wait_and_a_loss_survive_the_death_of_the_member_that_was_asked() {
     let asked = wait_until("a connection", || other.engine.status().unwrap().member);
     let index = asked.0[1..].parse::<usize>().unwrap();
     members[index].take().unwrap().close();
-    // While the member is gone, the wait ends and a lock is taken away. No connection exists
-    // that could report either event.
+    // The lock is granted and another is force-released while the member is down, so there is no
+    // connection to deliver either event.
     holder.take_away("kept");
     assert!(matches!(
         holder.run(Op::Release { key: key("k"), token }).unwrap(),

@@ -2,9 +2,9 @@
 //!
 //! Building a response takes time and memory in proportion to its size. If all pending reads ran
 //! at once, a single client could delay heartbeats and renewals, and exhaust the member's memory.
-//! So responses are built one at a time, connections take turns, and the thread runs its other
-//! tasks between two turns. A connection gets its next turn only when its earlier responses have
-//! nearly all been sent.
+//! Responses are therefore built one at a time, round-robin across connections, and the thread runs
+//! its other tasks between turns. For backpressure, a connection gets its next turn only after
+//! nearly all of its earlier responses have been sent.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -15,7 +15,7 @@ use crate::base::sync::lock;
 use crate::base::{Result, Status};
 use crate::net::Connection;
 
-/// Maximum number of linearizable reads of one connection that wait for the leader at once.
+/// Maximum number of in-flight linearizable reads per connection.
 const READS_IN_FLIGHT: usize = 32;
 
 struct ConnectionQueue {

@@ -1,5 +1,4 @@
-//! Key watches of a member's clients: sends each connection the changes of the keys that it
-//! watches.
+//! Server side of client watches: streams the changes of watched keys to each connection.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -12,20 +11,19 @@ use crate::consensus::ConsensusHandle;
 use crate::ledger::{HolderChange, KeyPattern};
 use crate::net::Connection;
 
-/// Number of patterns that one connection may watch.
+/// Maximum number of watched patterns per connection.
 const PATTERNS_MAX: usize = 1_024;
-/// Number of held keys with which a watch may begin. More would fill the connection's queue.
+/// Maximum number of held keys in a watch's initial state. More would fill the send queue.
 const BEGINS_MAX: usize = 16_384;
-/// Number of changes in one message.
+/// Maximum number of changes per message.
 const PART: usize = 64;
 
-/// One pattern of one connection.
+/// One connection's watch on one pattern.
 struct ClientWatch {
     watch: KeyWatch,
     pattern: KeyPattern,
     connection: Connection,
-    /// Locked while changes are sent, so that they keep their order. True when no more are to be
-    /// sent.
+    /// True once the watch is cancelled. The mutex is held while sending, to keep changes in order.
     over: Mutex<bool>,
 }
 
@@ -34,17 +32,18 @@ impl ClientWatch {
         let sent = client::encode_events(&[news])
             .and_then(|bytes| self.connection.send_event(NEWS, &bytes));
         if let Err(error) = sent {
-            // The client connects again, and begins with the present state.
+            // The client will reconnect and restart the watch from the current state.
             self.connection.close(error);
         }
     }
 
     fn drain(&self, most: usize) -> Vec<HolderChange> {
-        // An engine that has ended reports no more changes, and its connections end with it.
+        // The error can be ignored: it means that the engine has stopped, which also closes its
+        // connections.
         std::iter::from_fn(|| self.watch.try_next().ok().flatten()).take(most).collect()
     }
 
-    /// Takes the present state out of the watch.
+    /// Dequeues the initial state.
     fn first(&self) -> Result<Vec<HolderChange>> {
         let all = self.drain(BEGINS_MAX + 1);
         if all.len() > BEGINS_MAX {
@@ -56,7 +55,7 @@ impl ClientWatch {
         Ok(all)
     }
 
-    /// Sends the present state.
+    /// Sends the initial state. An empty state still takes one message.
     fn begin(&self, all: &[HolderChange]) {
         let parts = all.len().div_ceil(PART).max(1);
         for n in 0..parts {
@@ -80,17 +79,16 @@ impl ClientWatch {
     }
 }
 
-/// The watches of a member's clients.
 #[derive(Default)]
 pub(super) struct ClientWatches {
     told: Mutex<HashMap<u64, HashMap<KeyPattern, Arc<ClientWatch>>>>,
 }
 
 impl ClientWatches {
-    /// Sends a connection the present state of a pattern's keys, and afterwards their changes.
+    /// Starts a watch: sends the current state of the matching keys, then streams their changes.
     ///
     /// # Errors
-    /// [`Status::Limit`]; the error that ended the member.
+    /// [`Status::Limit`], or the error that stopped the member.
     pub fn begin(
         &self,
         connection: &Connection,
@@ -108,7 +106,8 @@ impl ClientWatches {
             over: Mutex::new(false),
         });
         let first = told.first()?;
-        // A watch that is refused leaves the former one as it is.
+        // Cancel the previous watch on this pattern only now, so that it survives if the new watch
+        // is rejected above.
         self.end(connection, &pattern);
         told.begin(&first);
         let mut all = lock(&self.told);
@@ -132,7 +131,7 @@ impl ClientWatches {
         Ok(())
     }
 
-    /// Stops sending changes of a pattern.
+    /// Cancels the connection's watch on a pattern.
     pub fn end(&self, connection: &Connection, pattern: &KeyPattern) {
         let told =
             lock(&self.told).get_mut(&connection.number()).and_then(|mine| mine.remove(pattern));
@@ -141,7 +140,7 @@ impl ClientWatches {
         }
     }
 
-    /// Ends the watches of a closed connection.
+    /// Drops the watches of a closed connection.
     pub fn closed(&self, connection: &Connection) {
         drop(lock(&self.told).remove(&connection.number()));
     }

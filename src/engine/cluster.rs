@@ -1,4 +1,5 @@
-//! [`ClusterEngine`]: what members and clients can do beyond [`super::Backend`].
+//! [`ClusterEngine`]: operations that members and clients support in addition to
+//! [`super::Backend`].
 
 use super::{ClientEngine, RaftEngine};
 use crate::base::Result;
@@ -14,7 +15,7 @@ pub enum ClusterEngine<'a> {
 }
 
 impl<'a> ClusterEngine<'a> {
-    /// Returns the engine of a member; `None` for a client.
+    /// Returns the member engine, or `None` on a client.
     pub fn member(self) -> Option<&'a RaftEngine> {
         match self {
             ClusterEngine::Member(engine) => Some(engine),
@@ -22,7 +23,7 @@ impl<'a> ClusterEngine<'a> {
         }
     }
 
-    /// Returns the engine of a client; `None` for a member.
+    /// Returns the client engine, or `None` on a member.
     pub fn client(self) -> Option<&'a ClientEngine> {
         match self {
             ClusterEngine::Member(_) => None,
@@ -30,10 +31,10 @@ impl<'a> ClusterEngine<'a> {
         }
     }
 
-    /// Has the leader execute an administrative command. Blocks.
+    /// Executes an administrative command on the Raft leader. Blocks.
     ///
     /// # Errors
-    /// The leader's reason for rejecting it; [`crate::base::Status::Unavailable`].
+    /// The leader's error if it rejects the command, or [`crate::base::Status::Unavailable`].
     pub fn admin(self, command: AdminCommand) -> Result<()> {
         match self {
             ClusterEngine::Member(engine) => engine.consensus().admin(command),
@@ -41,7 +42,7 @@ impl<'a> ClusterEngine<'a> {
         }
     }
 
-    /// Returns the runtime of the engine's network. Its only thread must not be blocked.
+    /// Returns the engine's network runtime. It is single-threaded and must not be blocked.
     pub fn runtime(self) -> &'a tokio::runtime::Handle {
         match self {
             ClusterEngine::Member(engine) => engine.consensus().runtime(),
@@ -63,7 +64,8 @@ impl<'a> ClusterEngine<'a> {
         }
     }
 
-    /// Explains why a session cannot be opened, and what to do; `None` if no cause is known.
+    /// Returns the likely cause of a failure to open a session, with a remedy, or `None` if no
+    /// cause is known.
     pub fn explain_unavailable(self) -> Option<String> {
         let (failures, advice) = match self {
             ClusterEngine::Member(engine) => {

@@ -1,6 +1,5 @@
-//! Fuzz target that holds whole conversations with a running member: as a client and as an
-//! unknown node over sockets, and as another member that forwards operations. See
-//! [`crate::fuzz`].
+//! Stateful fuzz target that sends message sequences to a running member. It acts as a client and
+//! as an unknown node over sockets, and as a peer that forwards operations. See [`crate::fuzz`].
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::io::{Read, Write};
@@ -27,9 +26,9 @@ use crate::net::{
 use crate::store::StateStore;
 use crate::store::crash_disk::CrashDisk;
 
-/// Longest time that one step may take, even on a very busy machine.
+/// Timeout for one step, sized for a heavily loaded machine.
 const LIMIT: Duration = Duration::from_secs(60);
-/// Name and disk number of a node that is not a member.
+/// Name and disk ID of a node that is not a member.
 const OTHER: (&str, u128) = ("x", 7);
 
 struct DiscardingSink;
@@ -39,13 +38,14 @@ impl EventSink for DiscardingSink {
     fn nearer_deadline(&self) {}
 }
 
-/// Loopback address of this process alone, so that nobody else takes its ports.
+/// Returns a loopback address derived from the process ID, to avoid port conflicts with other
+/// processes.
 pub(super) fn own_address() -> Ipv4Addr {
     let [_, high, middle, low] = std::process::id().to_be_bytes();
     Ipv4Addr::new(127, 40 + high % 20, middle, low)
 }
 
-/// A cluster of one member, with its disk in memory.
+/// A single-member cluster with an in-memory disk.
 struct FuzzedMember {
     #[cfg_attr(not(test), allow(dead_code))]
     disk: CrashDisk,
@@ -66,7 +66,8 @@ impl FuzzedMember {
 
     fn open(disk: CrashDisk, opens: u64, address: String) -> FuzzedMember {
         let ms = Duration::from_millis;
-        // A plain connection answers no pings, and may have to wait for a slow step of the other.
+        // A raw connection does not respond to pings, and may sit idle during a slow step on the
+        // other connection.
         let limits = ConnectionLimits { dead_after: LIMIT, ..Default::default() };
         let member = super::MemberOptions {
             addresses: consensus::NodeAddresses { listen: address.clone(), ..Default::default() },
@@ -74,8 +75,7 @@ impl FuzzedMember {
             founders: vec![("m".into(), address.clone())],
             seeds: Vec::new(),
             join_token: None,
-            // Without tokens every node that asks would become a member, and this one would lose
-            // its majority.
+            // Otherwise any join request would add a member, and the cluster would lose its quorum.
             tokens_required: true,
             security: TransportSecurity::Loopback,
             net: NetSettings { limits, ..Default::default() },
@@ -110,7 +110,7 @@ impl FuzzedMember {
         FuzzedMember { disk, engine, address }
     }
 
-    /// Checks that the member still takes part, and that every entry of its log could be read.
+    /// Asserts that the member still serves requests and could decode every log entry.
     fn assert_healthy(&self) {
         let ended = self.engine.status().ended;
         assert!(ended.is_none(), "the member has ended: {ended:?}");
@@ -119,15 +119,15 @@ impl FuzzedMember {
     }
 }
 
-/// A plain connection to the member, as a client or as a node.
+/// A raw socket to the member, acting as a client or as a node.
 struct RawConnection {
     socket: TcpStream,
     read: BytesMut,
-    /// Number of the last request.
+    /// ID of the last request.
     asked: u64,
 }
 
-/// Returns the hello of a client or of a node that is not a member.
+/// Returns the handshake message of a client or a non-member node.
 fn stranger(role: PartyRole) -> Hello {
     let (name, disk) = (OTHER.0.to_owned(), OTHER.1);
     let (party, disk) = if role == PartyRole::Client {
@@ -155,7 +155,7 @@ impl RawConnection {
         RawConnection::introduce(address, &stranger(role)).unwrap_or_else(|why| panic!("{why}"))
     }
 
-    /// Connects with this hello. The error is the text of the refusal.
+    /// Connects and sends `hello`. If the member rejects it, returns the rejection message.
     fn introduce(address: &str, hello: &Hello) -> Result<RawConnection, String> {
         let mut socket = TcpStream::connect(address).unwrap();
         socket.set_read_timeout(Some(LIMIT)).unwrap();
@@ -171,10 +171,10 @@ impl RawConnection {
         Ok(RawConnection { socket, read: BytesMut::new(), asked: 0 })
     }
 
-    /// Sends a request and returns the response, or the failure that the member reports.
+    /// Sends a request and returns the member's response or error.
     fn ask(&mut self, method: Method, body: &[u8]) -> Result<Bytes, Error> {
         if body.len() > ConnectionClass::Client.payload_cap() {
-            // A message of this size would end the connection.
+            // The member would close the connection on a message of this size.
             return Err(Error::invalid("message", "too long"));
         }
         self.asked += 1;
@@ -207,21 +207,20 @@ impl RawConnection {
     }
 }
 
-/// One step of a conversation.
 #[derive(Debug)]
 enum ConversationStep<'a> {
-    /// An operation with one field of [`FIELDS`], given by its index. The second number is the
-    /// length of the field minus its limit.
+    /// An operation that exercises one field: the index into [`FIELDS`], and the field's length
+    /// relative to its limit.
     Field(usize, i32),
-    /// A join token for a node name of this many bytes.
+    /// Creates a join token for a node name of this many bytes.
     Token(usize),
-    /// A request to join, with an address of this many bytes.
+    /// A join request with an address of this many bytes.
     Join(usize),
     /// Arbitrary bytes as a message.
     Raw(&'a [u8]),
 }
 
-/// Decodes the steps of a conversation, each with the role that takes it.
+/// Decodes fuzzer input into steps, each with the role that executes it.
 fn steps(mut data: &[u8]) -> Vec<(PartyRole, ConversationStep<'_>)> {
     let mut steps = Vec::new();
     while let Some((&[what, a, b], rest)) = data.split_first_chunk::<3>() {
@@ -247,20 +246,20 @@ fn steps(mut data: &[u8]) -> Vec<(PartyRole, ConversationStep<'_>)> {
     steps
 }
 
-/// Returns whether a refusal is for a field that is too long.
+/// Returns whether the error is the one reported for an oversized field.
 fn too_long(failure: Option<Error>) -> bool {
     failure.is_some_and(|e| e.status() == Status::InvalidArgument)
 }
 
-/// Submits a request as another member would forward it, and returns the error if it fails. Does
-/// not wait for a lock.
+/// Submits a request as if a peer had forwarded it, and returns the error, if any. Does not wait
+/// for a lock.
 fn hand_on(member: &FuzzedMember, request: Request) -> Option<Error> {
     let (tell, told) = std::sync::mpsc::channel();
     member.engine.consensus().submit(request, Box::new(move |answer| drop(tell.send(answer))));
     told.recv_timeout(LIMIT).unwrap().err()
 }
 
-/// Takes one step of a conversation, and checks the member's answer.
+/// Executes one step and checks the member's response.
 fn say(
     member: &FuzzedMember,
     client: &mut RawConnection,
@@ -329,8 +328,7 @@ fn say(
     }
 }
 
-/// Holds the conversation that the bytes describe. One member serves all calls, and must be
-/// healthy after each of them.
+/// Fuzz entry point. All inputs share one member, which must be healthy after each input.
 pub(crate) fn converse(data: &[u8]) {
     static MEMBER: OnceLock<Mutex<FuzzedMember>> = OnceLock::new();
     let member = MEMBER.get_or_init(|| FuzzedMember::new(1).into());
@@ -338,7 +336,7 @@ pub(crate) fn converse(data: &[u8]) {
     hold(&member, data);
 }
 
-/// Holds one conversation over new connections.
+/// Executes the steps encoded in `data` over new connections.
 fn hold(member: &FuzzedMember, data: &[u8]) {
     let (mut client, mut node) = (
         RawConnection::open(&member.address, PartyRole::Client),
@@ -351,8 +349,8 @@ fn hold(member: &FuzzedMember, data: &[u8]) {
     member.assert_healthy();
 }
 
-/// Returns seeds for the fuzzer: every field at and beyond its limit, node names, and the
-/// messages that members and clients send.
+/// Returns the seed corpus: every field at and beyond its limit, node names, and sample member and
+/// client messages.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let fields: Vec<Vec<u8>> =
         (0..FIELDS.len() as u8).map(|n| vec![0, n, 0, 1, n, 1, 0, n, 5, 1, n, 4]).collect();
@@ -410,7 +408,7 @@ mod tests {
         for opens in 2..4 {
             seeds().chunks(8).for_each(|some| hold(&member, &some.concat()));
             let end = member.engine.consensus().read_local(|ledger| ledger.applied().index);
-            // Snapshots are written beside the log, and may come later.
+            // Snapshots are written in the background and may lag behind the log.
             crate::waiting::wait_until("a snapshot", || snapshot_parts(&member) >= 2);
             member.engine.close();
             member = FuzzedMember::open(member.disk.kill_process(), opens, member.address);

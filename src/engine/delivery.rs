@@ -1,5 +1,8 @@
-//! Delivers answers and events of an engine: in order, one at a time, and with none of the
-//! engine's locks held.
+//! Delivers an engine's results and events in order, one at a time, with no engine lock held.
+//!
+//! Producers append to an outbox while they still hold the lock that orders their changes, and call
+//! `deliver` after releasing it. Only one thread drains the outbox at a time, so a callback can
+//! call back into the engine without deadlock or reordering.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -11,10 +14,9 @@ use crate::ledger::{Event, Outcome};
 use super::watch::KeyWatches;
 use super::{Completion, EventSink, SessionRequestId};
 
-/// Completions of waiting requests, and the answers and events to be delivered.
 pub(crate) struct OutcomeDelivery {
     sink: Arc<dyn EventSink>,
-    /// Completions of the requests that are waiting.
+    /// Completions of requests that are waiting for a lock.
     parked: Mutex<HashMap<SessionRequestId, Vec<Completion>>>,
     outbox: Mutex<Outbox>,
     watches: Arc<KeyWatches>,
@@ -23,7 +25,7 @@ pub(crate) struct OutcomeDelivery {
 #[derive(Default)]
 struct Outbox {
     items: VecDeque<OutboxItem>,
-    /// A thread is delivering, and will also deliver what is added.
+    /// Set while a thread is draining the outbox. That thread also delivers newly added items.
     busy: bool,
 }
 
@@ -46,8 +48,8 @@ impl OutcomeDelivery {
         &self.sink
     }
 
-    /// Keeps `done` until the wait of this request ends. Call it while nothing can end that wait
-    /// yet.
+    /// Stores `done` until the request's wait completes. Must be called before the wait can
+    /// complete, or the completion is missed.
     pub(crate) fn park(&self, op: SessionRequestId, done: Completion) {
         lock(&self.parked).entry(op).or_default().push(done);
     }
@@ -57,14 +59,13 @@ impl OutcomeDelivery {
         lock(&self.parked).contains_key(&op)
     }
 
-    /// Returns whether a request waits, or a key is watched.
+    /// Returns whether any request is waiting or any watch is open.
     pub(crate) fn is_awaited(&self) -> bool {
         !lock(&self.parked).is_empty() || self.watches.are_open()
     }
 
-    /// Puts events into the outbox. Call it before another change can happen, so that events
-    /// keep the order of the changes. Afterwards call [`OutcomeDelivery::deliver`] without
-    /// holding any lock.
+    /// Appends events to the outbox. To preserve event order, call this before the next change can
+    /// occur. Then release all locks and call [`OutcomeDelivery::deliver`].
     pub(crate) fn post(&self, events: Vec<Event>) {
         if events.is_empty() {
             return;
@@ -99,7 +100,7 @@ impl OutcomeDelivery {
         }
     }
 
-    /// Ends the wait of this request with this answer, if the request is still waiting.
+    /// Queues `answer` as the result of the request, if the request is still waiting.
     pub(crate) fn answer(&self, op: SessionRequestId, answer: Result<Outcome>) {
         let waiting = lock(&self.parked).remove(&op).unwrap_or_default();
         let mut outbox = lock(&self.outbox);
@@ -108,23 +109,22 @@ impl OutcomeDelivery {
             .extend(waiting.into_iter().map(|done| OutboxItem::Answer(done, answer.clone())));
     }
 
-    /// Adds an answer to the end of the outbox. Afterwards call [`OutcomeDelivery::deliver`].
+    /// Appends a result to the outbox. The caller must then call [`OutcomeDelivery::deliver`].
     pub(crate) fn post_answer(&self, done: Completion, answer: Result<Outcome>) {
         lock(&self.outbox).items.push_back(OutboxItem::Answer(done, answer));
     }
 
-    /// Returns the key watches of this engine.
     pub(crate) fn watches(&self) -> &Arc<KeyWatches> {
         &self.watches
     }
 
-    /// Ends every wait and every watch with this error, because the engine has ended.
+    /// Fails all waits and watches with `error`. Used when the engine stops.
     pub(crate) fn end(&self, error: &Error) {
         self.fail(error);
         self.watches.end(error);
     }
 
-    /// Ends every wait with this error.
+    /// Fails all waits with `error`. Watches stay open.
     pub(crate) fn fail(&self, error: &Error) {
         let waiting: Vec<Completion> =
             lock(&self.parked).drain().flat_map(|(_, waiting)| waiting).collect();
@@ -134,8 +134,8 @@ impl OutcomeDelivery {
             .extend(waiting.into_iter().map(|done| OutboxItem::Answer(done, Err(error.clone()))));
     }
 
-    /// Delivers everything in the outbox. Returns at once if another thread, or a caller further
-    /// up this thread's stack, is already delivering.
+    /// Drains the outbox. Returns immediately if another thread, or an outer call on this thread,
+    /// is already draining it.
     pub(crate) fn deliver(&self) {
         let mut outbox = lock(&self.outbox);
         if outbox.busy {
@@ -156,8 +156,8 @@ impl OutcomeDelivery {
 }
 
 impl Outbox {
-    /// Takes the next item. If there is none, marks the outbox as idle, and the delivering
-    /// thread stops. Both happen under one lock, so no item can be added in between.
+    /// Pops the next item, or clears `busy` if the outbox is empty. Doing both under one lock
+    /// ensures that no item is added after the last check and left undelivered.
     fn pop(&mut self) -> Option<OutboxItem> {
         let item = self.items.pop_front();
         self.busy = item.is_some();
@@ -165,7 +165,7 @@ impl Outbox {
     }
 }
 
-/// Marks the outbox as idle after a panic in a callback, or no later item would be delivered.
+/// Clears `busy` if a callback panics. Otherwise no later item would be delivered.
 struct DeliveryGuard<'a>(&'a OutcomeDelivery);
 
 impl Drop for DeliveryGuard<'_> {

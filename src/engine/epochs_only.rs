@@ -1,7 +1,7 @@
-//! The engine of a node with a data directory in the minimal build.
+//! The minimal build's engine for a node with a data directory.
 //!
-//! Gate epochs are stored in the same file as in the full build. There is no log, so locks are
-//! rejected: granting them from memory would reissue fencing tokens after a restart.
+//! Gate epochs are stored in the same file as in the full build. There is no log, so lock requests
+//! are rejected: granting locks from memory would reissue fencing tokens after a restart.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -29,7 +29,7 @@ impl EpochsOnlyEngine {
     /// Opens the state file in `dir`.
     ///
     /// # Errors
-    /// As [`RedbState::open`].
+    /// Same as [`RedbState::open`].
     pub fn open(dir: DataDir, sessions: MemoryEngine) -> Result<EpochsOnlyEngine> {
         // Only the log records a clean shutdown, so every start is treated as a crash recovery.
         let state = RedbState::open(dir.disk().as_ref(), dir.identity().disk_id, true)?;

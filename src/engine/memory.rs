@@ -1,9 +1,9 @@
-//! The engine of a node without a data directory: an operation runs on the caller's thread,
-//! without a queue or another thread.
+//! In-memory engine for a node without a data directory. Operations run directly on the caller's
+//! thread.
 //!
-//! The lock table is divided into stripes with one mutex each. An operation on one key locks one
-//! stripe. An operation on several keys or on a whole session locks all stripes in order. Renewing
-//! a session locks none.
+//! The lock table is striped, with one mutex per stripe. A single-key operation locks one stripe.
+//! A multi-key or session-wide operation locks all stripes in index order, which prevents deadlock.
+//! Session renewal locks no stripe.
 
 use std::sync::atomic::{AtomicU8, Ordering::*};
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
@@ -29,17 +29,18 @@ const OPEN: u8 = 0;
 const CLOSED: u8 = 1;
 const POISONED: u8 = 2;
 
-/// High enough that the locks of two threads seldom share a stripe. Measured against 64: two
-/// threads gain a third, and a single thread loses nothing.
+/// Stripes per processor: enough that two threads rarely contend for a stripe. Compared with 64,
+/// this measured a third faster with two threads and no slower with one.
 const SHARDS_PER_PROCESSOR: usize = 512;
 
-/// One stripe, on its own cache lines.
+/// Aligned to prevent false sharing between stripes.
 #[repr(align(128))]
 struct StripeCell(Mutex<Stripe>);
 
-/// A ledger in this process's memory. Every method may be called from any thread.
+/// A ledger in this process's memory. All methods may be called from any thread.
 ///
-/// Time is CLOCK_MONOTONIC, which never runs ahead of CLOCK_BOOTTIME, the clock of the holders.
+/// Expiry uses CLOCK_MONOTONIC, which never runs ahead of CLOCK_BOOTTIME, the clock that lock
+/// holders use.
 pub struct MemoryEngine {
     common: Common,
     cells: Box<[StripeCell]>,
@@ -66,8 +67,8 @@ impl StripeSet for LockedStripes<'_> {
     }
 }
 
-/// Poisons the engine when it is dropped by a panic, because the state may be half changed.
-/// Every other path forgets the guard.
+/// Poisons the engine if dropped during a panic, because the state may be inconsistent.
+/// Non-panicking paths disarm the guard with `mem::forget`.
 struct MemoryPanicGuard<'a>(&'a MemoryEngine);
 
 impl Drop for MemoryPanicGuard<'_> {
@@ -95,9 +96,9 @@ fn prefetch(cell: &StripeCell) {
 }
 
 impl MemoryEngine {
-    /// Creates an empty ledger with `stripes` stripes, rounded up to a power of two; 0 chooses a
-    /// number that suits the processors. More stripes let more threads work at once and take more
-    /// of the cache.
+    /// Creates an empty ledger with `stripes` stripes, rounded up to a power of two and capped at
+    /// 65,536. Pass 0 to derive the number from the processor count. More stripes reduce contention
+    /// but use more CPU cache.
     pub fn new(
         params: Params,
         stripes: usize,
@@ -148,14 +149,14 @@ impl MemoryEngine {
         }
     }
 
-    /// Ends the engine: every wait and every later call fails with [`Status::Poisoned`].
+    /// Stops the engine. All pending waits and later calls fail with [`Status::Poisoned`].
     pub fn poison(&self) {
         self.state.store(POISONED, Release);
         self.delivery.end(&Status::Poisoned.into());
         self.delivery.deliver();
     }
 
-    /// Locks the stripe that has the keys with this hash.
+    /// Locks the stripe for a key hash.
     #[inline]
     fn cell(&self, hash: u64) -> Result<MutexGuard<'_, Stripe>> {
         self.stripe(&self.cells[stripe_of(hash, self.cells.len())])
@@ -167,12 +168,12 @@ impl MemoryEngine {
         self.refusal()
     }
 
-    /// Ends an operation: posts its events in the order of the changes, and delivers them after
-    /// the locks are released.
+    /// Queues an operation's events while `locks` is still held, to preserve their order, and
+    /// delivers them after releasing it.
     #[inline]
     fn finish<G>(&self, cx: OpContext<'_>, locks: G) {
         if cx.is_quiet() {
-            // Spares the checks of three empty vectors.
+            // Skips the drop checks of three empty vectors.
             std::mem::forget(cx);
             return;
         }
@@ -203,7 +204,7 @@ impl MemoryEngine {
         for cell in &self.cells {
             all.0.push(cell.0.lock().map_err(|_| self.refusal_after_panic())?);
         }
-        // Read while the locks are held: no stripe has seen a later time.
+        // Read the clock after taking the locks, so that no stripe has seen a later time.
         let mut world = AllStripes {
             stripes: &mut all,
             cx: OpContext::new(&self.common, OpTime::At(self.now()), true),
@@ -215,8 +216,8 @@ impl MemoryEngine {
         Ok(result)
     }
 
-    /// Runs one operation. If the operation has to wait, `park` is called while nothing can end
-    /// the wait yet.
+    /// Executes one operation. If it must wait, `park` is called with the stripe still locked, so
+    /// the wait cannot complete before it is registered.
     fn run(&self, request: &Request, park: &mut dyn FnMut(SessionRequestId)) -> Result<Outcome> {
         self.ready()?;
         if request.seq == 0 {
@@ -268,9 +269,8 @@ impl MemoryEngine {
         outcome
     }
 
-    /// Runs an operation on one key with only its stripe locked, and returns what `read` makes of
-    /// the outcome. Returns `None`, and has done nothing, if the operation turns out to concern
-    /// other stripes too.
+    /// Single-key fast path: locks only the key's stripe, and returns `read(outcome)`. Returns
+    /// `None` without any effect if the operation needs other stripes too.
     #[inline(always)]
     fn one<'n, R>(
         &self,
@@ -281,7 +281,7 @@ impl MemoryEngine {
     ) -> Result<Option<R>> {
         let probe = self.common.hash_key(key);
         let cell = &self.cells[stripe_of(probe.hash, self.cells.len())];
-        // Loads while the clock is read.
+        // Overlap the cache miss with the clock read.
         prefetch(cell);
         let mut cx = OpContext::new(&self.common, now(), false);
         let unwind = MemoryPanicGuard(self);
@@ -293,17 +293,16 @@ impl MemoryEngine {
         Ok(result)
     }
 
-    /// Runs an operation for which [`MemoryEngine::one`] has returned `None`.
+    /// Slow path, used when [`MemoryEngine::one`] returns `None`.
     #[cold]
     fn escalated(&self, session: SessionId, op: impl FnOnce() -> Op) -> Result<Outcome> {
         self.whole(|world| world.execute(&Request { session, seq: 0, op: op() }))
     }
 
-    /// Takes a lock if it is free. `req` is the caller's number for the request, as in
-    /// [`Op::Acquire`].
+    /// Acquires a lock without waiting. `req` is the caller's request ID, as in [`Op::Acquire`].
     ///
     /// # Errors
-    /// [`Status::Closed`], [`Status::Poisoned`]. Everything else is in the outcome.
+    /// [`Status::Closed`] or [`Status::Poisoned`]. All other failures are reported in the outcome.
     pub fn try_acquire(
         &self,
         session: SessionId,
@@ -314,11 +313,11 @@ impl MemoryEngine {
         self.try_acquire_with(session, key.borrowed(), spec, req, |outcome| outcome)
     }
 
-    /// As [`MemoryEngine::try_acquire`]. Returns what `read` makes of the outcome, which is large:
-    /// to copy it takes as long as a third of the operation.
+    /// Like [`MemoryEngine::try_acquire`], but returns `read(outcome)`. This avoids copying the
+    /// large [`Outcome`], which costs about a third of the operation's time.
     ///
     /// # Errors
-    /// As [`MemoryEngine::try_acquire`].
+    /// Same as [`MemoryEngine::try_acquire`].
     #[inline(always)]
     pub fn try_acquire_with<R>(
         &self,
@@ -343,15 +342,15 @@ impl MemoryEngine {
     /// Releases a lock.
     ///
     /// # Errors
-    /// As [`MemoryEngine::try_acquire`].
+    /// Same as [`MemoryEngine::try_acquire`].
     pub fn release(&self, session: SessionId, key: &Key, token: Token) -> Result<Outcome> {
         self.release_with(session, key.borrowed(), token, |outcome| outcome)
     }
 
-    /// As [`MemoryEngine::release`]. Returns what `read` makes of the outcome.
+    /// Like [`MemoryEngine::release`], but returns `read(outcome)`.
     ///
     /// # Errors
-    /// As [`MemoryEngine::try_acquire`].
+    /// Same as [`MemoryEngine::try_acquire`].
     #[inline(always)]
     pub fn release_with<R>(
         &self,
@@ -392,7 +391,7 @@ impl Backend for MemoryEngine {
         let mut waiting = None;
         let outcome = self.run(request, &mut |op| {
             let (tell, told) = mpsc::sync_channel(1);
-            // If the receiver is gone, its thread is gone too, and nobody needs the answer.
+            // A send error means that the caller has stopped waiting for the result.
             self.delivery.park(op, Box::new(move |answer| drop(tell.send(answer))));
             waiting = Some(told);
         })?;
@@ -400,8 +399,8 @@ impl Backend for MemoryEngine {
             None => Ok(outcome),
             Some(told) => {
                 if self.state.load(Acquire) != OPEN {
-                    // The engine ended after `run` had checked it and before the wait was
-                    // parked.
+                    // The engine may have stopped between the state check in `run` and `park`, in
+                    // which case nothing else would fail this wait.
                     self.delivery.fail(&self.refusal());
                     self.delivery.deliver();
                 }
@@ -458,7 +457,7 @@ impl Backend for MemoryEngine {
     fn watch(&self, pattern: KeyPattern) -> Result<KeyWatch> {
         self.ready()?;
         self.delivery.watches().open(pattern, |pattern| {
-            // Read before the stripes: a change reported later has a larger revision.
+            // Read the revision before the stripes, so that every later change has a higher one.
             let floor = self.common.watched.revision();
             let cx = OpContext::new(&self.common, OpTime::At(self.now()), false);
             let mut changes = Vec::new();
@@ -483,7 +482,7 @@ impl Backend for MemoryEngine {
     ) -> Result<()> {
         self.ready()?;
         let unwind = MemoryPanicGuard(self);
-        // The clock of a ledger in memory never stands still, so it has one run.
+        // An in-memory ledger's clock never pauses, so there is only one clock run.
         let clock = LedgerTime { now_ms: self.now(), run: ClockRun::default() };
         read(&lock(&self.common.components.schedules), clock);
         std::mem::forget(unwind);
@@ -491,7 +490,7 @@ impl Backend for MemoryEngine {
     }
 }
 
-/// The stripes are read one after another, not at one moment.
+/// Stripes are read one at a time, so a multi-key result is not a consistent snapshot.
 impl LedgerReader for MemoryEngine {
     fn query(&self, query: Query) -> Result<QueryResult> {
         self.ready()?;

@@ -255,8 +255,8 @@ fn a_callback_may_use_the_engine() {
     assert_eq!(engine.lock(&key("k")).unwrap(), None);
 }
 
-/// Mutual exclusion, token order and no lost wake-up, with real threads: sessions wait, try,
-/// release, cancel and take several keys.
+/// Checks mutual exclusion, token order and the absence of lost wakeups on real threads. Sessions
+/// wait, try-acquire, release, cancel and acquire multiple keys.
 #[test]
 fn threads_exclude_each_other_and_all_get_served() {
     const THREADS: u64 = 6;
@@ -283,7 +283,7 @@ fn threads_exclude_each_other_and_all_get_served() {
             (engine.clone(), inside.clone(), last.clone(), served.clone());
         thread::spawn(move || {
             let mut rng = SeededRng::new(number);
-            // The clock is real here, and nothing may expire.
+            // This test uses the real clock, so the TTL must be long enough that nothing expires.
             let session = open(&engine, u128::from(number) + 1, HOUR_MS);
             let spec = Spec { ttl_ms: HOUR_MS, ..Spec::default() };
             let enter = |at: usize, token: u64| {
@@ -348,9 +348,9 @@ fn threads_exclude_each_other_and_all_get_served() {
     assert_eq!((engine.counts().unwrap().locks, engine.counts().unwrap().sessions), (0, 0));
 }
 
-/// Sessions that die, leases that run out, delays, waits that time out, forced releases and
-/// closings, all at once from many threads: every request is answered once, every key has one
-/// exclusive holder at most, and in the end nothing is left.
+/// Stress test with concurrent session and lease expiry, lock-delays, wait timeouts, forced
+/// releases and session closes. Every request must complete exactly once, every key must have at
+/// most one exclusive holder, and the ledger must be empty at the end.
 #[test]
 fn threads_and_time_leave_nothing_behind() {
     const THREADS: u64 = 5;
@@ -383,7 +383,7 @@ fn threads_and_time_leave_nothing_behind() {
             let mut session = open(&engine, nonce, 200);
             let mut held: Vec<(Key, Token)> = Vec::new();
             for req in 0..ROUNDS {
-                // Time passes by requests, so that leases run out on any machine.
+                // Advance the clock per request, so that leases expire regardless of machine speed.
                 clock.advance(MS);
                 if req % 16 == 0 {
                     engine.tick().unwrap();

@@ -65,88 +65,87 @@ pub use recovery::{SurvivorReport, inspect_survivor, recover_survivor};
 pub use remote::ClientEngine;
 pub use watch::KeyWatch;
 
-/// Receives the result of an operation, exactly once. Called on the thread that ended the
-/// operation, with no lock of the engine held.
+/// Receives the result of an operation, exactly once. Runs on the thread that completed the
+/// operation, with no engine lock held.
 pub type Completion = Box<dyn FnOnce(Result<Outcome>) + Send>;
 
-/// As [`Completion`], with the operation as it was sent.
+/// Like [`Completion`], but also receives the request as sent.
 pub type NumberedCompletion = Box<dyn FnOnce(Request, Result<Outcome>) + Send>;
 
-/// Identifies a request of a session that may still be waiting, as in
-/// [`crate::ledger::Op::Cancel`].
+/// Identifies a request that may still be waiting for a lock, as in [`crate::ledger::Op::Cancel`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SessionRequestId {
-    /// The session that made the request.
+    /// The session that issued the request.
     pub session: SessionId,
-    /// The session's number for the request.
+    /// Request ID within the session.
     pub req: u64,
 }
 
-/// Receives the events of an engine. Called on any thread, one call at a time, with no lock of
-/// the engine held; must not block.
+/// Receives an engine's events. Methods run on any thread, one call at a time, with no engine lock
+/// held. They must not block.
 pub trait EventSink: Send + Sync {
-    /// Receives an event. The end of a wait that has a [`Completion`] goes to the completion
-    /// instead.
+    /// Receives an event. If a waiting request has a [`Completion`], its result goes to the
+    /// completion instead.
     fn event(&self, event: Event);
 
-    /// Reports a deadline earlier than all others: a thread that sleeps until the next tick must
-    /// read [`Backend::next_tick`] again.
+    /// Called when a new deadline is earlier than all existing ones. A thread sleeping until the
+    /// next tick must call [`Backend::next_tick`] again.
     fn nearer_deadline(&self);
 
-    /// Reports that the lock service has acknowledged the renewal of one grant. The renewal was
-    /// sent at `sent`, and the grant lives for `ttl_ms` from then. Only engines with
-    /// [`Engine::counts_each_grant`] call this, in any order and without waiting for the
-    /// delivery of events.
+    /// Called when the lock service acknowledges a grant's renewal. The grant is valid for `ttl_ms`
+    /// from `sent`, the time the renewal was sent.
+    ///
+    /// Only engines for which [`Engine::counts_each_grant`] is true call this. The calls may arrive
+    /// in any order and are not serialized with event delivery.
     fn renewed(&self, session: SessionId, token: Token, ttl_ms: u32, sent: Moment) {
         let _ = (session, token, ttl_ms, sent);
     }
 
-    /// Called when this member has installed a snapshot, and so has missed the events in between.
+    /// Called after this member installs a snapshot, which skips the events that it covers.
     fn missed_events(&self) {}
 
-    /// Returns whether somebody waits for events. Otherwise a member of a cluster may deliver them
-    /// up to a heartbeat later. Called often.
+    /// Returns whether events are needed promptly. If not, a cluster member may delay them by up to
+    /// one heartbeat interval. Called frequently.
     fn needs_events(&self) -> bool {
         true
     }
 
-    /// Reports that a connection to another process of the cluster has ended, so that the process
-    /// may be gone.
+    /// Called when a connection to another process in the cluster closes. That process may have
+    /// exited.
     fn disconnected(&self, process: &str) {
         let _ = process;
     }
 
-    /// Takes a sentence for operators about a change of the cluster's leader or members.
+    /// Receives an operator-facing description of a leader or membership change.
     fn cluster_changed(&self, change: &str) {
         let _ = change;
     }
 
-    /// Responds to a call from another member or a client. Runs on a thread that may block, and
-    /// concurrently with other calls.
+    /// Handles an RPC from another member or a client. Unlike the other methods, it may block and
+    /// may run concurrently with other calls.
     ///
     /// # Errors
-    /// Any error is returned to the caller. A client retries [`Status::Unavailable`].
+    /// Any error is returned to the caller. A client retries on [`Status::Unavailable`].
     #[cfg(feature = "cluster")]
     fn handle_call(&self, _origin: &CallOrigin, _payload: &[u8]) -> Result<Vec<u8>> {
         Err(Status::Unavailable.into())
     }
 
-    /// Reports that the engine has ended other than by [`Backend::close`]: its store failed, or
-    /// its cluster refused it. Every wait has ended by then. Called once.
+    /// Called once if the engine stops for a reason other than [`Backend::close`]: a storage
+    /// failure, or rejection by the cluster. All waits have already failed at that point.
     fn ended(&self, cause: &Error) {
         let _ = cause;
     }
 }
 
-/// Value that was read from one replica, and how recent it is.
+/// A value read from one replica, with its staleness.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalRead<T> {
-    /// Value that was read.
+    /// The value.
     pub value: T,
-    /// Index of the last log entry that the replica had applied; 0 for a ledger in memory, which
-    /// has no log.
+    /// The replica's applied log index, or 0 for an in-memory ledger, which has no log.
     pub applied: u64,
-    /// Time since the replica last applied an entry. Changes older than this are in the value.
-    /// Zero for a ledger without other replicas, where nothing newer exists.
+    /// Time since the replica last applied an entry. The value reflects all changes older than
+    /// this. Zero for an unreplicated ledger, which is always current.
     pub age: Duration,
 }

@@ -1,11 +1,11 @@
 //! The Raft engine: an operation takes effect once a quorum has persisted it.
 //!
-//! A standalone node is a Raft group of one member without a network. It writes the same files as
+//! A standalone node is a single-member Raft group without networking. It writes the same files as
 //! a cluster member, so it can become one by restarting with a listen address.
 //!
-//! Any member accepts operations. The member that was asked keeps the waits for locks. Such a
-//! wait ends with an event that this member sees in its own copy of the ledger, or with the
-//! answer of the operation itself.
+//! Any member accepts operations. The member that receives a waiting acquire holds its completion.
+//! The wait completes with the operation's own response or, if the request was queued, with an
+//! event from that member's replica of the ledger.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
@@ -37,31 +37,32 @@ use super::{
     SessionRequestId, StorageStatus,
 };
 
-/// Bytes of log after which a snapshot is made, at most. The log keeps this much in memory, so
-/// that a snapshot need not read it from the disk.
+/// Upper bound on log growth between snapshots, in bytes. The log caches this much in memory, so
+/// that building a snapshot does not read the log from disk.
 const SNAPSHOT_AFTER: u64 = 8 << 20;
-/// Log entries that stay in the log after a snapshot, for followers that are a little behind.
+/// Number of log entries retained after a snapshot, for followers that lag slightly.
 const KEEP: u64 = 512;
 
-/// Name of the value in the data directory that holds the cluster's identity.
+/// Metadata key for the cluster incarnation.
 pub(super) const LINEAGE: &str = "cluster.lineage";
-/// Key of the message with which the cluster reported this member's removal. Empty or absent while
-/// it is a member.
+/// Metadata key for the cluster's message about this member's removal. The value is empty or absent
+/// while the node is a member.
 pub(super) const REMOVED: &str = "cluster.removed";
-/// Time that closing waits for a pending write to the data directory.
+/// How long `close` waits for a pending metadata write.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time for a standalone node to elect itself and replay its log.
+/// Time allowed for a standalone node to elect itself and replay its log.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Options of a Raft engine.
 pub struct RaftOptions {
     /// The cluster's name.
     pub cluster: String,
-    /// The node's name, as its data directory has it.
+    /// The node's name, as recorded in its data directory.
     pub node: NodeId,
     /// Network options; `None` for a standalone node.
     pub member: Option<MemberOptions>,
-    /// Last known token of a lost cluster that a newly bootstrapped one replaces; 0 for none.
+    /// When bootstrapping a replacement for a lost cluster, that cluster's last known token.
+    /// Otherwise 0.
     pub first_token: u64,
     /// The ledger's parameters, which must be the same on all initial members.
     pub params: Params,
@@ -69,9 +70,9 @@ pub struct RaftOptions {
     pub timing: ElectionTiming,
     /// Request timeout.
     pub timeout: Duration,
-    /// Size of one log segment, bytes.
+    /// Log segment size in bytes.
     pub segment_bytes: u64,
-    /// Log growth that triggers a snapshot, bytes. Capped at [`SNAPSHOT_AFTER`].
+    /// Log growth that triggers a snapshot, in bytes. Capped at [`SNAPSHOT_AFTER`].
     pub snapshot_bytes: u64,
 }
 
@@ -79,7 +80,7 @@ pub struct RaftOptions {
 pub struct MemberOptions {
     /// Listen addresses.
     pub addresses: NodeAddresses,
-    /// Address at which the other members reach this one; empty for the listen address.
+    /// Address advertised to other members. If empty, the listen address is used.
     pub advertise: String,
     /// Names and addresses of the initial members, including this one. Empty if the node joins an
     /// existing cluster.
@@ -98,12 +99,12 @@ pub struct MemberOptions {
     pub rights: Arc<RightsTable>,
 }
 
-/// Files of a member, on a real disk or in memory.
+/// A member's storage, on a real disk or in memory.
 struct MemberDisk {
     disk: Arc<dyn Disk>,
-    /// Random number of the data directory.
+    /// Random ID of the data directory.
     id: u128,
-    /// Number of times that the directory has been opened, this time included.
+    /// Number of times the directory has been opened, including this time.
     opens: u64,
 }
 
@@ -111,7 +112,7 @@ struct MemberDisk {
 struct RaftEngineCore {
     delivery: OutcomeDelivery,
     state: Arc<RedbState>,
-    /// Thread for writes to `state`, which the Raft thread must not wait for. `None` in
+    /// Writes to `state` in the background, so that the Raft thread does not block. `None` in
     /// simulations.
     writer: Option<Arc<WorkerPool>>,
     clients: Arc<ClientService>,
@@ -140,7 +141,7 @@ impl RaftEngineCore {
         self.clients.bind(consensus.access(), self.delivery.watches().clone());
     }
 
-    /// Stores a value in the data directory, in the background.
+    /// Writes a metadata value in the background. Failures are only logged.
     fn store(&self, key: &'static str, value: Vec<u8>) {
         let state = self.state.clone();
         let write = move || {
@@ -177,8 +178,8 @@ impl ConsensusObserver for RaftEngineCore {
     }
 
     fn founded(&self, lineage: u128) {
-        // Stored outside the log as well: the log proves the identity only once a majority is
-        // there, and until then it must keep two clusters of the same name apart.
+        // Also stored outside the log. Recovering the incarnation from the log needs a quorum, but
+        // the member needs it before then to reject another cluster with the same name.
         self.store(LINEAGE, lineage.to_le_bytes().to_vec());
     }
 
@@ -220,8 +221,8 @@ impl ConsensusObserver for RaftEngineCore {
     }
 }
 
-/// One member of a cluster. Every method may be called from any thread except those that run
-/// completions and events.
+/// A Raft member or standalone node. Methods may be called from any thread except those that run
+/// completion and event callbacks.
 pub struct RaftEngine {
     consensus: Arc<Consensus>,
     front: Arc<RaftEngineCore>,
@@ -240,7 +241,7 @@ impl std::fmt::Debug for RaftEngine {
     }
 }
 
-/// Returns the error of a wait of whose end nothing was heard.
+/// Returns the error for a wait whose result did not arrive in time.
 pub(super) fn late_end() -> Error {
     let why = "the cluster has not said in time how the wait ended";
     Error::new(Status::Unavailable, why)
@@ -259,9 +260,9 @@ pub(super) fn waits(request: &Request) -> Option<(SessionRequestId, u64)> {
 impl LedgerReader for RaftEngine {
     fn query(&self, query: Query) -> Result<QueryResult> {
         match query {
-            // Shown while there is no majority, too.
+            // A local read, so that counts are available without a quorum.
             Query::Counts => Ok(self.consensus.read_local(|ledger| ledger.query(&query))),
-            // In pages, because a read blocks the application of log entries.
+            // Paginated, because a read blocks log entries from being applied.
             _ => {
                 read_in_pages(query, |page| self.consensus.read(move |ledger| ledger.query(&page)))
             }
@@ -271,7 +272,7 @@ impl LedgerReader for RaftEngine {
 
 #[cfg(test)]
 impl RaftEngine {
-    /// Returns whether this member has to learn at once that entries are committed.
+    /// Returns whether this member needs to be notified of commits immediately.
     pub(super) fn needs_commits(&self) -> bool {
         ConsensusObserver::needs_commits(&*self.front)
     }
@@ -329,7 +330,7 @@ impl RaftEngine {
             None => (EngineKind::Standalone, ClientAccess::new(Arc::default(), 0)),
         };
         if let Some(message) = state.get_meta(REMOVED)?.filter(|message| !message.is_empty()) {
-            // Former members must not restart the old cluster among themselves.
+            // Refuse to start, so that removed members cannot revive the old cluster on their own.
             let message = String::from_utf8_lossy(&message).into_owned();
             return Err(Error::new(Status::DataForeign, message));
         }
@@ -439,7 +440,7 @@ impl RaftEngine {
         }
     }
 
-    /// Opens a member whose files are in memory. The first opening (`opens` is 1) creates them.
+    /// Opens a member on an in-memory disk. Creates the files if `opens` is 1.
     #[cfg(any(test, tenure_fuzz))]
     pub(crate) fn open_in_memory(
         (disk, opens): (&crate::store::crash_disk::CrashDisk, u64),
@@ -497,7 +498,7 @@ impl RaftEngine {
         })
     }
 
-    /// Returns the member's part in the consensus: its role, and the members of the cluster.
+    /// Returns the consensus layer, which exposes the member's role and the cluster membership.
     pub fn consensus(&self) -> &Consensus {
         &self.consensus
     }
@@ -512,17 +513,17 @@ impl RaftEngine {
         &self.cluster
     }
 
-    /// Returns the rights that this member's clients have.
+    /// Returns the effective ACL for this member's clients.
     pub fn client_rights(&self) -> Arc<RightsTable> {
         self.consensus.read_local(|ledger| self.front.clients.rights(ledger))
     }
 
-    /// Returns the state of the member's network; `None` in a simulation.
+    /// Returns the member's network status, or `None` for a standalone node or in a simulation.
     pub fn net(&self) -> Option<NetStatus> {
         self.links.get().map(|links| links.status())
     }
 
-    /// Returns the members that cannot be reached, each with the reason.
+    /// Returns the unreachable members, each with its error.
     pub fn failures(&self) -> Vec<(String, Error)> {
         self.links.get().map(|links| links.failures()).unwrap_or_default()
     }
@@ -549,8 +550,7 @@ impl Backend for RaftEngine {
                 _ => self.consensus.submit(request.clone(), done),
             };
         };
-        // Parked before the operation is submitted: the event that ends the wait may arrive
-        // before the answer.
+        // Park before submitting: the event that completes the wait may arrive before the response.
         self.front.delivery.park(op, done);
         if let Some(why) = self.front.ended() {
             return self.front.answer(op, Err(why));
@@ -564,6 +564,7 @@ impl Backend for RaftEngine {
                     return front.answer(op, answer);
                 }
                 if let Some(consensus) = consensus.upgrade().filter(|_| wait_ms != u64::MAX) {
+                    // Fallback in case the result never arrives, for example without a quorum.
                     consensus.after(limit, move || front.answer(op, Err(late_end())));
                 }
             }),
@@ -590,7 +591,7 @@ impl Backend for RaftEngine {
             // Waits for threads that still write to the directory.
             self.front.state.close();
         }
-        // From here on another process may open the directory.
+        // Releases the directory lock, so another process may now open it.
         drop(dir);
     }
 

@@ -1,4 +1,4 @@
-//! Members on real threads, disks and sockets.
+//! Tests of members that use real threads, disks and sockets.
 
 use super::{Backend, LedgerReader};
 use std::net::TcpListener;
@@ -100,7 +100,7 @@ fn open_session(engine: &RaftEngine) -> SessionId {
 }
 
 fn acquire(engine: &RaftEngine, session: SessionId, seq: u64, key: &str) -> Token {
-    // The ttl is longer than any test, so that no lock is freed by expiry.
+    // The TTL outlasts any test, so no lock expires.
     let spec = Spec { ttl_ms: 600_000, ..Spec::default() };
     let op = Op::Acquire { key: Key::new(key.as_bytes()).unwrap(), spec, wait_ms: None, req: seq };
     match engine.execute(&request(session, seq, op)).unwrap() {
@@ -123,7 +123,7 @@ fn three_members_over_tcp() {
     let token = acquire(members[0].as_ref().unwrap(), session, 1, "k");
     assert_eq!(members[1].as_ref().unwrap().lock(&key).unwrap().unwrap().holders[0].token, token);
 
-    // A wait on one member ends by a release on another.
+    // A release on one member completes a wait on another.
     let (tell, told) = mpsc::channel();
     let waiting = request(
         session,
@@ -140,7 +140,7 @@ fn three_members_over_tcp() {
         members[0].as_ref().unwrap().lock(&key).unwrap().is_some_and(|l| l.waiters.len() == 1)
     });
     assert!(told.try_recv().is_err());
-    // Repeated, because a change of the leader can leave it without an answer.
+    // Retry, because a leader change can lose the response.
     wait_until("it is released", || {
         release(members[0].as_ref().unwrap(), session, &key, token).is_ok()
     });
@@ -149,7 +149,7 @@ fn three_members_over_tcp() {
     };
     assert!(next > token);
 
-    // The leader stops: its grants stay, and the other members go on.
+    // Stop the leader. Its grants survive, and the other members keep serving.
     let leader =
         wait_until("a leader", || members.iter().position(|m| m.as_ref().unwrap().status().leads));
     drop(members[leader].take());
@@ -158,20 +158,20 @@ fn three_members_over_tcp() {
     assert!(third > next);
     assert_eq!(other.lock(&key).unwrap().unwrap().holders[0].token, next);
 
-    // The old leader comes back with its data, and catches up.
+    // The old leader restarts with its data and catches up.
     members[leader] = Some(place.open(leader).unwrap());
     wait_until("it has caught up", || {
         members[leader].as_ref().unwrap().consensus().read_local(|l| l.counts().last_token)
             == third.0
     });
 
-    // All of them stop and start: nothing is lost.
+    // A full cluster restart loses nothing.
     members.clear();
     let members: Vec<RaftEngine> = (0..3).map(|i| place.open(i).unwrap()).collect();
     assert_eq!(members[0].lock(&key).unwrap().unwrap().holders[0].token, next);
     assert!(acquire(&members[1], session, 4, "k4") > third);
 
-    // A single member has no majority.
+    // One member of three has no quorum.
     drop(members);
     let alone = place.open_with(0, Duration::from_millis(500)).unwrap();
     let refused = alone.execute(&request(session, 5, Op::RenewSession)).unwrap_err();

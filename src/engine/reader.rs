@@ -1,4 +1,4 @@
-//! Typed reads of a ledger, written once for all engines.
+//! Typed ledger queries, shared by all engines.
 
 use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Key, Result, SessionId, Status};
@@ -11,22 +11,21 @@ use crate::ledger::{
     SessionInfo,
 };
 
-/// Reads of a ledger. An engine answers [`LedgerReader::query`]; the other methods follow from it.
-///
-/// All methods fail with [`Status::Closed`] or [`Status::Poisoned`] once the engine has ended. In
-/// a cluster the results are at least as new as the call, and the methods fail with
-/// [`Status::Unavailable`] when no majority answers.
+/// Read access to a ledger. An engine implements [`LedgerReader::query`], and the other methods
+/// wrap it.
 pub trait LedgerReader {
-    /// Answers a query.
+    /// Executes a query. In a cluster, reads are linearizable unless a method states otherwise.
     ///
     /// # Errors
-    /// As said of all methods.
+    /// [`Status::Closed`] or [`Status::Poisoned`] if the engine has stopped, and
+    /// [`Status::Unavailable`] if a cluster has no reachable quorum.
     fn query(&self, query: Query) -> Result<QueryResult>;
 
-    /// Returns a lock with its holders and waiters; `None` when it has neither and no lock-delay.
+    /// Returns a lock with its holders and waiters, or `None` if it has no holder, waiter or
+    /// lock-delay.
     ///
     /// # Errors
-    /// As said of all methods.
+    /// Same as [`LedgerReader::query`].
     fn lock(&self, key: &Key) -> Result<Option<LockView>> {
         match self.query(Query::Lock(key.clone()))? {
             QueryResult::Lock(lock) => Ok(lock),
@@ -34,11 +33,11 @@ pub trait LedgerReader {
         }
     }
 
-    /// Returns the locks whose names begin with `prefix` and sort after `after`, ordered by the
-    /// bytes of their names, at most `limit` of them. If fewer come, there are no more.
+    /// Returns up to `limit` locks whose names start with `prefix` and sort after `after`, in byte
+    /// order. Fewer than `limit` results means that there are no more.
     ///
     /// # Errors
-    /// As said of all methods.
+    /// Same as [`LedgerReader::query`].
     fn locks(&self, prefix: &[u8], after: Option<&Key>, limit: usize) -> Result<Vec<LockView>> {
         let (prefix, after) = (prefix.to_vec(), after.cloned());
         match self.query(Query::Locks { prefix, after, limit: limit as u64 })? {
@@ -47,11 +46,11 @@ pub trait LedgerReader {
         }
     }
 
-    /// Returns the offices whose names begin with `prefix`, with the promises made to their
-    /// holders; ordered by name, at most `limit` of them.
+    /// Returns up to `limit` leases whose names start with `prefix`, each with the lease issued to
+    /// its holder, ordered by name.
     ///
     /// # Errors
-    /// As said of all methods.
+    /// Same as [`LedgerReader::query`].
     fn promises(&self, prefix: &[u8], limit: usize) -> Result<Vec<PromiseInfo>> {
         let query = OfficeQuery { prefix: prefix.to_vec(), limit: limit as u64 };
         match self.query(Query::Component(ComponentQuery::Offices(query)))? {
@@ -60,11 +59,11 @@ pub trait LedgerReader {
         }
     }
 
-    /// Returns the last claims of the jobs whose names begin with `prefix`; ordered by name, at
-    /// most `limit` of them.
+    /// Returns the latest claim of up to `limit` jobs whose names start with `prefix`, ordered by
+    /// name.
     ///
     /// # Errors
-    /// As said of all methods.
+    /// Same as [`LedgerReader::query`].
     fn claims(&self, prefix: &[u8], limit: usize) -> Result<Vec<ClaimInfo>> {
         let query = ClaimQuery { prefix: prefix.to_vec(), limit: limit as u64 };
         match self.query(Query::Component(ComponentQuery::Claims(query)))? {
@@ -73,10 +72,10 @@ pub trait LedgerReader {
         }
     }
 
-    /// Returns the oldest [`PAGE_MAX`] grants of a session, ordered by token.
+    /// Returns a session's oldest [`PAGE_MAX`] grants, ordered by token.
     ///
     /// # Errors
-    /// As said of all methods.
+    /// Same as [`LedgerReader::query`].
     fn held_by(&self, session: SessionId) -> Result<Vec<SessionGrant>> {
         match self.query(Query::Held { session, limit: PAGE_MAX })? {
             QueryResult::Held(held) => Ok(held),
@@ -84,10 +83,10 @@ pub trait LedgerReader {
         }
     }
 
-    /// Returns the living sessions, ordered by number.
+    /// Returns the live sessions, ordered by ID.
     ///
     /// # Errors
-    /// As said of all methods.
+    /// Same as [`LedgerReader::query`].
     fn sessions(&self) -> Result<Vec<SessionInfo>> {
         match self.query(Query::Sessions)? {
             QueryResult::Sessions(sessions) => Ok(sessions),
@@ -95,10 +94,10 @@ pub trait LedgerReader {
         }
     }
 
-    /// Returns the counts of the ledger. A member of a cluster answers from what it has applied.
+    /// Returns the ledger's counts. A cluster member reads its local replica, which may be stale.
     ///
     /// # Errors
-    /// As said of all methods.
+    /// Same as [`LedgerReader::query`].
     fn counts(&self) -> Result<LedgerCounts> {
         match self.query(Query::Counts)? {
             QueryResult::Counts(counts) => Ok(counts),
@@ -106,10 +105,10 @@ pub trait LedgerReader {
         }
     }
 
-    /// Answers a query about the orchestrator.
+    /// Executes an orchestrator query.
     ///
     /// # Errors
-    /// As said of all methods.
+    /// Same as [`LedgerReader::query`].
     fn ask(&self, query: OrchQuery) -> Result<OrchQueryResult> {
         match self.query(Query::Component(ComponentQuery::Schedules(query)))? {
             QueryResult::Component(ComponentResult::Schedules(result)) => Ok(result),
@@ -117,10 +116,10 @@ pub trait LedgerReader {
         }
     }
 
-    /// Returns at most `limit` schedules whose IDs sort after `after`, ordered by ID.
+    /// Returns up to `limit` schedules whose IDs sort after `after`, ordered by ID.
     ///
     /// # Errors
-    /// As said of all methods.
+    /// Same as [`LedgerReader::query`].
     fn list_schedules(&self, after: &str, limit: u32) -> Result<Vec<ScheduleInfo>> {
         match self.ask(OrchQuery::Schedules { after: after.to_owned(), limit })? {
             OrchQueryResult::Schedules(schedules) => Ok(schedules),
@@ -128,11 +127,11 @@ pub trait LedgerReader {
         }
     }
 
-    /// Returns the last `limit` history records of a schedule, oldest first; none if the schedule
-    /// does not exist.
+    /// Returns the last `limit` history records of a schedule, oldest first. The result is empty if
+    /// the schedule does not exist.
     ///
     /// # Errors
-    /// As said of all methods.
+    /// Same as [`LedgerReader::query`].
     fn schedule_history(&self, id: &str, limit: u32) -> Result<Vec<HistoryRecord>> {
         match self.ask(OrchQuery::History { schedule: id.to_owned(), limit })? {
             OrchQueryResult::History(records) => Ok(records),
@@ -141,10 +140,10 @@ pub trait LedgerReader {
         }
     }
 
-    /// Returns at most `limit` active runs, ordered by ID.
+    /// Returns up to `limit` active runs, ordered by ID.
     ///
     /// # Errors
-    /// As said of all methods.
+    /// Same as [`LedgerReader::query`].
     fn active_runs(&self, limit: u32) -> Result<Vec<RunInfo>> {
         match self.ask(OrchQuery::Runs { limit })? {
             OrchQueryResult::Runs(runs) => Ok(runs),
@@ -155,7 +154,7 @@ pub trait LedgerReader {
     /// Returns the cluster-wide status of the orchestrator.
     ///
     /// # Errors
-    /// As said of all methods.
+    /// Same as [`LedgerReader::query`].
     fn orchestrator_status(&self) -> Result<OrchestratorStatus> {
         match self.ask(OrchQuery::Status)? {
             OrchQueryResult::Status(status) => Ok(*status),
@@ -163,17 +162,17 @@ pub trait LedgerReader {
         }
     }
 
-    /// Returns a hint at a schedule with an id similar to one that does not exist. Empty if none of the
-    /// first 200 has one.
+    /// Returns a "did you mean" hint for an unknown schedule ID, or an empty string if none of the
+    /// first 200 schedules has a similar ID.
     fn similar_schedule(&self, id: &str) -> String {
         let first = self.list_schedules("", 200).unwrap_or_default();
         did_you_mean(id, first.iter().map(|found| found.definition.id.as_str()))
     }
 
-    /// Answers a query about the rights of clients.
+    /// Executes a query about client permissions.
     ///
     /// # Errors
-    /// As said of all methods.
+    /// Same as [`LedgerReader::query`].
     fn rights(&self, query: RightsQuery) -> Result<RightsQueryResult> {
         match self.query(Query::Component(ComponentQuery::Rights(query)))? {
             QueryResult::Component(ComponentResult::Rights(result)) => Ok(result),

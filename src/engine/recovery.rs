@@ -1,4 +1,9 @@
-//! Offline steps on the data directory of a stopped member, after a majority was lost for good.
+//! Offline recovery from permanent quorum loss, using the data directory of one surviving member.
+//!
+//! The lost members may have committed grants that the survivor never received. Recovery therefore
+//! waits until such grants have expired, and raises the token counter far above the last known
+//! token. It then makes the survivor the only voter of a new cluster incarnation, so that members
+//! of the old incarnation cannot rejoin.
 
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::Path;
@@ -11,19 +16,19 @@ use crate::consensus::{Survivor, SurvivorStatus};
 use crate::store::disk::Disk;
 use crate::store::{DataDir, DirectoryOwner, RedbState, StateStore, Wal};
 
-/// Size of a segment that the log gets if it needs another one while it is closed, bytes.
+/// Size in bytes of any log segment that is created during recovery.
 const SEGMENT_BYTES: u64 = 2 << 20;
-/// Time in which another member would accept a connection.
+/// Timeout for probing whether another member is running.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Knowledge of a stopped member, as its data directory has it.
+/// State of a stopped member, read from its data directory.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct SurvivorReport {
     /// Name of the member.
     pub node: String,
     /// Name of the cluster.
     pub cluster: String,
-    /// Figures by which survivors are compared.
+    /// Values for comparing survivors, to choose which one to recover.
     #[serde(flatten)]
     pub status: SurvivorStatus,
 }
@@ -36,8 +41,7 @@ impl SurvivorReport {
     }
 }
 
-/// Opens the log and the state of a member, and reads both. `to_write` tells that the state is to
-/// be replaced.
+/// Opens and reads a member's log and state store. Set `to_write` if the state will be replaced.
 fn read(disk: &Arc<dyn Disk>, id: u128, to_write: bool) -> Result<(Survivor, RedbState)> {
     let salts = Box::new(SystemRng::new()?);
     let (log, recovery) = Wal::open(disk.clone(), id, SEGMENT_BYTES, salts)?;
@@ -45,7 +49,7 @@ fn read(disk: &Arc<dyn Disk>, id: u128, to_write: bool) -> Result<(Survivor, Red
     Ok((Survivor::read(Box::new(log), &state, id)?, state))
 }
 
-/// Makes the cluster of a survivor one of this member alone.
+/// Rewrites the survivor's state as a single-member cluster with a new incarnation.
 fn commit(survivor: &mut Survivor, state: &RedbState, known: u64, rng: &mut dyn Rng) -> Result<()> {
     let lineage = rng.next_u128().max(1);
     survivor.recover(
@@ -56,36 +60,35 @@ fn commit(survivor: &mut Survivor, state: &RedbState, known: u64, rng: &mut dyn 
     survivor.close()
 }
 
-/// Returns what the data directory of a stopped member knows. Nothing in it is changed.
+/// Reads the data directory of a stopped member without modifying it.
 ///
 /// # Errors
-/// [`crate::base::Status::DataLocked`] while the member runs, [`crate::base::Status::Misuse`] for a
-/// directory without anything of a cluster, and as [`DataDir::open`].
+/// [`crate::base::Status::DataLocked`] if the member is running, [`crate::base::Status::Misuse`] if
+/// the directory contains no cluster state, and the errors of [`DataDir::open`].
 pub fn inspect_survivor(path: &Path) -> Result<SurvivorReport> {
     let dir = DataDir::inspect(path)?;
     let (survivor, _state) = read(dir.disk(), dir.identity().disk_id, false)?;
     Ok(SurvivorReport::new(&dir, &survivor))
 }
 
-/// Makes the stopped member in `path` the only one of its cluster, after a majority was lost for
-/// good. Returns what it knows afterwards.
+/// Recovers from permanent quorum loss by making the stopped member in `path` the only member of
+/// its cluster. Returns the member's state after recovery.
 ///
-/// Nothing is done while another member answers at its address: it may have a majority, or be
-/// another recovered member, and two clusters would grant the same locks. `others_may_run` leaves
-/// that out, for addresses that belong to others by now.
+/// Fails if another member's address accepts connections. That member may have a quorum, or may
+/// have been recovered too, and two clusters would then grant the same locks. Set `others_may_run`
+/// to skip this check if the addresses have been reassigned.
 ///
-/// The members that are lost may have granted locks that this one does not know. So `pause` is
-/// called with the time for which these can last, and has to return after it, or with an error that
-/// ends the recovery. `known` is the largest token that is known to have been granted; 0 for none
-/// but those in the directory.
+/// The lost members may have granted locks that the survivor never saw. `pause` is called with the
+/// maximum lifetime of such locks. It must either sleep that long or return an error, which aborts
+/// the recovery. `known` is the highest token known to have been granted, or 0 to rely on the
+/// directory alone.
 ///
-/// A crash leaves the directory as it was, or recovered.
+/// Recovery is atomic: a crash leaves the directory either unchanged or recovered.
 ///
 /// # Errors
-/// [`crate::base::Status::Misuse`] for a member that needs no recovery, or has been recovered, and
-/// while another one answers;
-/// [`crate::base::Status::InvalidArgument`] for a token above 2^62; the error of `pause`; as
-/// [`inspect_survivor`].
+/// [`crate::base::Status::Misuse`] if the member needs no recovery, has already been recovered, or
+/// another member is reachable. [`crate::base::Status::InvalidArgument`] if `known` exceeds 2^62.
+/// Also the errors of `pause` and [`inspect_survivor`].
 pub fn recover_survivor(
     path: &Path,
     known: u64,
@@ -97,10 +100,11 @@ pub fn recover_survivor(
     let mut rng = SystemRng::new()?;
     let dir = DataDir::open(path, &owner, &mut rng, &mut |_, _| Ok(()))?;
     let (mut survivor, state) = read(dir.disk(), dir.identity().disk_id, true)?;
-    // A clock that runs fast must not end the pause early.
+    // Add 5%, so that a fast local clock does not cut the pause short.
     let longest = Duration::from_millis(survivor.status().longest_lease_ms).mul_f64(1.05);
     let others = || if others_may_run { Ok(()) } else { check_others(&dir, &survivor.status()) };
     let may_go_on = survivor.check(known).and_then(|_| others());
+    // Probe again after the pause, because another member may have started in the meantime.
     if let Err(error) = may_go_on.and_then(|()| pause(longest)).and_then(|()| others()) {
         survivor.close()?;
         return Err(error);
@@ -110,7 +114,7 @@ pub fn recover_survivor(
     Ok(SurvivorReport::new(&dir, &survivor))
 }
 
-/// Checks that no other member answers at its address.
+/// Fails if another member's address accepts a TCP connection.
 fn check_others(dir: &DataDir, found: &SurvivorStatus) -> Result<()> {
     let own = &dir.identity().node_id;
     for (name, address) in found.addresses.iter().filter(|(name, _)| *name != own) {

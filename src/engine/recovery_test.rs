@@ -1,4 +1,4 @@
-//! Recoveries of a member whose fellows are lost, on disks that fail.
+//! Tests of recovery from quorum loss, with disk fault injection.
 
 use super::*;
 use crate::base::SeededRng;

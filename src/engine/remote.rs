@@ -1,9 +1,20 @@
-//! The engine of a client, a process that uses a cluster without being a member: operations go
-//! to the cluster, and events of the client's sessions come back.
+//! The client engine, for a process that uses a cluster without being a member. It forwards
+//! operations to a member and receives events for its own sessions.
 //!
-//! Waits for locks are kept here. Events that happen while there is no connection are not
-//! delivered. So the next connection repeats the requests of all waits under their old numbers,
-//! and compares the grants of the sessions with those that this process believes it holds.
+//! # Reconnection
+//!
+//! Members do not buffer events, so a disconnected client can miss a grant, the loss of a lock or a
+//! watch update. After each reconnect the client resynchronizes:
+//!
+//! 1. It registers its watches again. Each watch receives the current state and reports how that
+//!    differs from the last state it saw.
+//! 2. It resends every waiting acquire with its original sequence number. The ledger deduplicates
+//!    the request, so the lock is not acquired twice, and the response gives the wait's status.
+//! 3. It checks every grant that it believes it holds with a linearizable read, and reports a grant
+//!    that no longer exists as lost.
+//!
+//! A `Queued` response can race with a reconnect, and so miss step 2. Each acquire therefore
+//! records the connection count at submission, and is resent if the count has changed.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak, mpsc};
@@ -29,17 +40,16 @@ use crate::ledger::{
 };
 use crate::net::AdminCommand;
 
-/// Delay after which a request is repeated that waits in the cluster, and that no member has answered.
+/// Delay before retrying a resent acquire or a grant check while the cluster is unavailable.
 const AGAIN: Duration = Duration::from_secs(1);
-/// Delay after which a failed registration of a watch is retried.
+/// Delay before retrying a failed watch registration.
 const WATCH_RETRY: Duration = Duration::from_millis(100);
-/// Number of locks that one answer holds at most.
+/// Maximum number of locks per response.
 const PAGE: usize = 1_024;
 
-/// A session of this process.
 #[derive(Default)]
 struct OwnedSession {
-    /// Number that the session was opened with. It proves who owns the session.
+    /// The nonce with which the session was opened. Proves ownership after a reconnect.
     secret: u128,
     /// Grants that this process believes the session holds.
     held: HashMap<Token, Key>,
@@ -47,21 +57,20 @@ struct OwnedSession {
 
 #[derive(Default)]
 struct ClientEngineState {
-    /// The sessions of this process.
     sessions: HashMap<SessionId, OwnedSession>,
-    /// Requests that wait in the cluster, as they were sent.
+    /// Acquires that are queued in the cluster, as originally sent.
     waits: HashMap<SessionRequestId, Request>,
-    /// Those that are being repeated.
+    /// The subset of `waits` with a resend in progress.
     repeated: HashSet<SessionRequestId>,
-    /// Number of connections so far.
+    /// Incremented on every reconnect.
     connections: u64,
-    /// Initial states of watches, of which the last part has not arrived yet.
+    /// Partially received initial states of watches.
     begins: HashMap<KeyPattern, Vec<HolderChange>>,
     /// Patterns that are being registered or removed at the member. The flag is set if the desired
     /// state may have changed since the request was sent.
     reconciling: HashMap<KeyPattern, bool>,
-    /// Revision of the last change. This process counts its own, because the revisions of one
-    /// member mean nothing to the next.
+    /// Revision of the last change. Assigned locally, because revisions from different members are
+    /// not comparable.
     revision: u64,
 }
 
@@ -85,7 +94,7 @@ impl ClientEngineState {
         }
     }
 
-    /// Records the effect of an answered operation on the sessions.
+    /// Updates the local session and grant state from an operation's outcome.
     fn note(&mut self, request: &Request, outcome: &Outcome) {
         match (outcome, &request.op) {
             (
@@ -120,7 +129,7 @@ struct ClientEngineCore {
 
 impl ClientEngineCore {
     fn kept(&self) -> MutexGuard<'_, ClientEngineState> {
-        // Plain insertions and removals: no step leaves the data half changed.
+        // Poisoning can be ignored: single insertions and removals leave the maps consistent.
         lock(&self.kept)
     }
 
@@ -130,8 +139,8 @@ impl ClientEngineCore {
         self.delivery.deliver();
     }
 
-    /// Handles the answer to an acquisition that may wait. `connections` is their number when the
-    /// request was submitted.
+    /// Handles the response to a waiting acquire. `connections` is the connection count at the time
+    /// the request was submitted.
     fn asked(
         self: &Arc<ClientEngineCore>,
         op: SessionRequestId,
@@ -140,19 +149,20 @@ impl ClientEngineCore {
         connections: u64,
     ) {
         match answer {
-            // The event that ends the wait may have arrived before this answer.
+            // Check that it is still parked: the event that completes the wait may arrive first.
             Ok(Outcome::Queued { .. }) if self.delivery.is_parked(op) => {
                 let mut kept = self.kept();
                 drop(kept.waits.insert(op, request));
                 let is_old = kept.connections != connections;
                 drop(kept);
                 if is_old {
-                    // The event may have come over the former connection, and was dropped.
+                    // The event may have been sent on the previous connection and lost.
                     self.ask_again(op);
                 }
             }
             Ok(Outcome::Queued { .. }) => {}
-            // The session gives back a lock that it may have.
+            // Outcome unknown. Report an error, so that the session releases the lock in case it
+            // was granted.
             Ok(Outcome::Refused(Refusal::Forgotten)) => {
                 self.answer(op, Err(Refusal::Forgotten.into()))
             }
@@ -167,8 +177,8 @@ impl ClientEngineCore {
         }
     }
 
-    /// Repeats a request that waits, under its number, unless that is under way. The answer tells how
-    /// the wait stands.
+    /// Resends a waiting acquire with its original sequence number, to learn the status of the
+    /// wait. Does nothing if a resend is already in progress.
     fn ask_again(self: &Arc<ClientEngineCore>, op: SessionRequestId) {
         let Some(link) = self.link.get().and_then(Weak::upgrade) else { return };
         let mut kept = self.kept();
@@ -194,7 +204,7 @@ impl ClientEngineCore {
         );
     }
 
-    /// Reports a grant as lost if this process believes that it holds it, and the cluster does not.
+    /// Reports a grant as lost if it is held locally but not in the ledger.
     fn compare(self: &Arc<ClientEngineCore>, grant: GrantId, status: GrantStatus) {
         let GrantId { session, key, token } = grant;
         if status == GrantStatus::Held {
@@ -203,6 +213,7 @@ impl ClientEngineCore {
         let forgotten =
             self.kept().sessions.get_mut(&session).and_then(|own| own.held.remove(&token));
         if forgotten.is_some() {
+            // The event with the real reason was missed.
             let why = TerminationReason::Forced;
             self.delivery.post(vec![Event::Lost { session, key, token, why }]);
             self.delivery.deliver();
@@ -233,8 +244,8 @@ impl ClientEngineCore {
 }
 
 impl ClientEngineCore {
-    /// Passes watch events to the watches. One thread calls this, so that the events keep their
-    /// order. No lock is held meanwhile, because callbacks of the watches run.
+    /// Forwards watch events to the local watches. Only one thread calls this, which preserves
+    /// event order. The state lock is released first, because watch callbacks run from here.
     fn watch_told(self: &Arc<Self>, news: SessionEvent) {
         let watches = self.delivery.watches();
         let mut kept = self.kept();
@@ -381,8 +392,8 @@ impl SessionListener for Arc<ClientEngineCore> {
     }
 }
 
-/// A client of a cluster. Every method may be called from any thread except those that run
-/// completions and events.
+/// A client of a cluster. Methods may be called from any thread except those that run completion
+/// and event callbacks.
 pub struct ClientEngine {
     link: Arc<ClusterLink>,
     front: Arc<ClientEngineCore>,
@@ -397,7 +408,7 @@ impl std::fmt::Debug for ClientEngine {
 }
 
 impl LedgerReader for ClientEngine {
-    /// Many locks are fetched in pages, each of which shows one moment.
+    /// Lock listings are paginated. Each page is a consistent snapshot, but the listing is not.
     fn query(&self, query: Query) -> Result<QueryResult> {
         match query {
             Query::Locks { .. } => read_in_pages(query, |query| self.ledger(query)),
@@ -423,10 +434,10 @@ impl ClientEngine {
         }
     }
 
-    /// Opens the connection to the cluster, without waiting for a member to answer.
+    /// Starts connecting to the cluster. Does not wait for a member to respond.
     ///
     /// # Errors
-    /// As [`ClusterLink::open`].
+    /// Same as [`ClusterLink::open`].
     pub fn open(options: ClusterLinkOptions, sink: Arc<dyn EventSink>) -> Result<ClientEngine> {
         let (timeout, cluster) = (options.timeout, options.cluster.clone());
         let front = Arc::new(ClientEngineCore {
@@ -450,40 +461,39 @@ impl ClientEngine {
         &self.cluster
     }
 
-    /// Returns the runtime of the connection.
     pub(super) fn runtime(&self) -> &tokio::runtime::Handle {
         self.link.runtime()
     }
 
-    /// Returns the state of the connection.
+    /// Returns the connection status.
     pub fn status(&self) -> Option<ClusterLinkStatus> {
         self.link.status()
     }
 
-    /// Returns the name of the member in use; `None` without a connection.
+    /// Returns the name of the connected member, or `None` if disconnected.
     pub fn member_in_use(&self) -> Option<String> {
         self.link.member()
     }
 
-    /// As [`ClusterLink::leave_member`].
+    /// See [`ClusterLink::leave_member`].
     pub fn leave_member(&self, name: &str) {
         self.link.leave_member(name);
     }
 
-    /// Returns the addresses at which no member can be reached, each with the reason.
+    /// Returns the unreachable member addresses, each with its error.
     pub fn failures(&self) -> Vec<(String, Error)> {
         self.link.failures()
     }
 
-    /// Returns the term and the members as last reported, without asking the cluster.
+    /// Returns the cached Raft term and member list, without contacting the cluster.
     pub fn known_members(&self) -> (u64, Vec<Member>) {
         self.link.members()
     }
 
-    /// Returns the term and the members as one member knows them.
+    /// Fetches one member's view of the Raft term and member list.
     ///
     /// # Errors
-    /// [`Status::Unavailable`] when no member answers.
+    /// [`Status::Unavailable`] if no member responds.
     pub fn members(&self) -> Result<(u64, Vec<Member>)> {
         match self.link.query(ClientQuery::Members)? {
             ClientQueryResult::Members(term, members) => Ok((term, members)),
@@ -491,7 +501,7 @@ impl ClientEngine {
         }
     }
 
-    /// As [`ClusterLink::survey`].
+    /// See [`ClusterLink::survey`].
     ///
     /// # Errors
     /// [`Status::Closed`].
@@ -511,10 +521,10 @@ impl ClientEngine {
         }
     }
 
-    /// Sends a command to the leader that changes the cluster itself.
+    /// Sends an administrative command to the Raft leader.
     ///
     /// # Errors
-    /// The reason why the cluster refuses the command; [`Status::Unavailable`].
+    /// The cluster's error if it rejects the command, or [`Status::Unavailable`].
     pub fn admin(&self, command: AdminCommand) -> Result<()> {
         self.link.ask(ClientRequest::Admin(command))
     }
@@ -622,7 +632,7 @@ impl Backend for ClientEngine {
     /// After a reconnect the watch reports the net change, and misses changes that were undone.
     fn watch(&self, pattern: KeyPattern) -> Result<KeyWatch> {
         self.front.delivery.watches().open(pattern, |pattern| {
-            // The member sends the initial state before its answer.
+            // The member sends the initial state as events, before its response.
             self.link.ask(ClientRequest::Watch(pattern.clone()))?;
             Ok(WatchStart::default())
         })
@@ -650,11 +660,11 @@ impl Backend for ClientEngine {
     }
 }
 
-/// Answers a query with `ask`. Many locks are asked for in pages, which get smaller when the locks
-/// of one are too much for an answer.
+/// Executes a query through `ask`. Lock listings are paginated, and the page size is halved
+/// whenever a page exceeds the response size limit.
 ///
 /// # Errors
-/// Those of `ask`.
+/// The errors of `ask`.
 pub(super) fn read_in_pages(
     query: Query,
     mut ask: impl FnMut(Query) -> Result<QueryResult>,

@@ -1,4 +1,4 @@
-//! Answers and events of a client that has changed to another member.
+//! Tests of races between responses, events and client reconnection.
 #![allow(clippy::unwrap_used)]
 
 use super::super::client_test::{TestClient, acquire, connect, key};
@@ -21,7 +21,7 @@ fn a_wait_whose_end_was_told_over_the_former_connection_ends() {
     let (request, answer) = told.recv_timeout(*LIMIT).unwrap();
     assert!(matches!(answer, Ok(Outcome::Queued { .. })), "{answer:?}");
     other.run(Op::Release { key: key("k"), token }).unwrap();
-    // Nobody waits for the event yet, as if it had been dropped.
+    // No completion is parked yet, so the event is effectively dropped.
     let is_grant = |event: &Event| matches!(event, Event::Granted { req: 2, .. });
     wait_until("the grant to be told", || client.seen.0.lock().unwrap().iter().any(is_grant));
     let (front, op) = (&client.engine.front, SessionRequestId { session, req: 2 });
@@ -32,7 +32,7 @@ fn a_wait_whose_end_was_told_over_the_former_connection_ends() {
     front.asked(op, request, answer, former);
     let granted = told.recv_timeout(*LIMIT).unwrap();
     assert!(matches!(granted, Ok(Outcome::Granted { .. })), "{granted:?}");
-    // A wait whose answer the cluster no longer has ends, too.
+    // A wait also completes if the cluster has discarded its result.
     let (tell, told) = mpsc::channel();
     front.delivery.park(op, Box::new(move |answer| drop(tell.send(answer))));
     let request = Request { session, seq: 0, op: acquire("k", Some(u64::MAX), 2) };

@@ -1,5 +1,9 @@
-//! Watches: the holders of a key as they change. Changes come from this replica's own events, in
-//! order, without polling and without log entries.
+//! Watches on the holders of a key or prefix. Changes come from the replica's own events, in order,
+//! and need neither polling nor log entries.
+//!
+//! A watch subscribes to changes before it reads its initial state, so it misses nothing in
+//! between. Revisions resolve the overlap: for each key, a state that is not newer than the last
+//! reported one is dropped.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -19,26 +23,29 @@ impl FeedItem for HolderChange {
     }
 }
 
-/// State of the keys as a watch has reported it.
+/// The key states that a watch has reported, used for deduplication.
 #[derive(Default)]
 struct ReportedHolders {
-    /// Last state put in for each key; for a prefix, of held keys only once it has begun.
+    /// Last queued revision and holder per key. Once a prefix watch has its initial state, free
+    /// keys are removed.
     known: HashMap<Key, (u64, Option<FirstHolder>)>,
-    /// True once the initial state is in. It may be older than changes that came before it.
+    /// Whether a prefix watch has received its initial state. That state may be older than changes
+    /// that arrived before it.
     has_begun: bool,
-    /// Changes up to this revision are included already.
+    /// Changes at or below this revision have already been reported.
     floor: u64,
 }
 
 type HolderQueue = ChangeQueue<HolderChange, ReportedHolders>;
 
-/// Puts a change into the queue of a watch, unless the watch has reported it before.
+/// Queues a change, unless it is stale or a duplicate.
 fn put(queue: &mut HolderQueue, change: HolderChange, prefix: bool) {
     let known = queue.state.known.get(&change.key);
     let old = known.is_some_and(|(revision, _)| change.revision <= *revision);
     let same =
         known.map_or(prefix && change.holding.is_none(), |(_, holding)| *holding == change.holding);
     if !queue.state.has_begun && known.is_none() && same {
+        // Record a tombstone, so that an older initial state cannot report the key as held.
         queue.state.known.insert(change.key, (change.revision, None));
         return;
     }
@@ -72,7 +79,7 @@ impl WatchFeed {
         }
     }
 
-    /// Puts in every difference between the last known state and `start`.
+    /// Queues every difference between the last reported state and `start`.
     fn start(&self, start: WatchStart) {
         let prefix = matches!(self.pattern, KeyPattern::Prefix(_));
         self.changes.change(|queue| {
@@ -87,8 +94,7 @@ impl WatchFeed {
                 false => Vec::new(),
             };
             for key in gone {
-                // One above the last known revision, because the change that freed the key was
-                // missed.
+                // The change that freed the key was missed, so synthesize the next revision.
                 let known = queue.state.known.get(&key);
                 let revision = known.map_or(0, |(revision, _)| revision + 1);
                 put(queue, HolderChange { revision, key, holding: None }, prefix);
@@ -106,7 +112,7 @@ impl WatchFeed {
 
 type UnwatchedCallback = Box<dyn Fn(&KeyPattern) + Send + Sync>;
 
-/// The watches of one engine.
+/// Registry of an engine's open watches.
 #[derive(Default)]
 pub(crate) struct KeyWatches {
     watched: RwLock<Arc<WatchRegistry>>,
@@ -119,14 +125,14 @@ pub(crate) struct KeyWatches {
 }
 
 impl KeyWatches {
-    /// Sets the callback for patterns whose last watch is closed. Called once, before the first
-    /// watch is opened.
+    /// Sets the callback that runs when a pattern's last watch is closed. Call once, before the
+    /// first watch is opened.
     pub(crate) fn on_unwatched(&self, callback: UnwatchedCallback) {
         drop(self.on_unwatched.set(callback));
     }
 
-    /// Sets the registry of the engine's ledger, which decides which changes are reported.
-    /// Called once, before the first watch is opened.
+    /// Sets the ledger's watch registry, which determines the keys for which the ledger emits
+    /// changes. Call once, before the first watch is opened.
     pub(crate) fn connect(&self, watched: &Arc<WatchRegistry>) {
         *self.watched.write().unwrap_or_else(PoisonError::into_inner) = watched.clone();
     }
@@ -160,14 +166,14 @@ impl KeyWatches {
         let feeds = self.feeds.read().unwrap_or_else(PoisonError::into_inner);
         let matching: Vec<_> =
             feeds.matching(&change.key).flat_map(BTreeMap::values).cloned().collect();
-        // Unlocked, because a feed's callback may close a watch.
+        // Release the lock first, because a feed's callback may close a watch.
         drop(feeds);
         for feed in matching {
             feed.feed(change);
         }
     }
 
-    /// Returns the patterns that are watched, each once.
+    /// Returns the distinct watched patterns.
     pub(crate) fn patterns(&self) -> HashSet<KeyPattern> {
         self.list().iter().map(|feed| feed.pattern.clone()).collect()
     }
@@ -186,14 +192,14 @@ impl KeyWatches {
         !feeds.is_empty()
     }
 
-    /// Restarts every watch from the present state, because changes were missed.
+    /// Resynchronizes every watch with the current state, after changes were missed.
     pub(crate) fn restart(&self, start: &dyn Fn(&KeyPattern) -> WatchStart) {
         for feed in self.list() {
             feed.start(start(&feed.pattern));
         }
     }
 
-    /// Ends every watch with this error, those that are opened later included.
+    /// Fails all current and future watches with `error`.
     pub(crate) fn end(&self, error: &Error) {
         lock(&self.ended).get_or_insert_with(|| error.clone());
         for feed in self.list() {
@@ -201,15 +207,15 @@ impl KeyWatches {
         }
     }
 
-    /// Ends the watches of exactly this pattern with this error.
+    /// Fails the watches of exactly this pattern with `error`.
     pub(crate) fn end_only(&self, pattern: &KeyPattern, error: &Error) {
         for feed in self.feeds_of(pattern) {
             feed.changes.change(|queue| queue.end(error.clone()));
         }
     }
 
-    /// Opens a watch. `start` reads its initial state, and is called when the watch already
-    /// receives changes.
+    /// Opens a watch. `start` reads the initial state. It is called after the watch has subscribed,
+    /// so that no change is missed.
     pub(crate) fn open(
         self: &Arc<KeyWatches>,
         pattern: KeyPattern,
@@ -221,7 +227,7 @@ impl KeyWatches {
         let mut feeds = self.feeds.write().unwrap_or_else(PoisonError::into_inner);
         feeds.get_or_default(&feed.pattern).insert(serial, feed.clone());
         drop(feeds);
-        // From here on, dropping `watch` removes the feed from the list.
+        // From here on, an early return drops `watch`, which unregisters the feed.
         let watch = KeyWatch { feed, serial, watches: Arc::downgrade(self) };
         if let Some(error) = lock(&self.ended).clone() {
             return Err(error);
@@ -231,12 +237,11 @@ impl KeyWatches {
     }
 }
 
-/// A watch of the holders of a key, or of all keys of a prefix. Dropping it ends it. Any thread
-/// may use it.
+/// A watch on the holders of a key, or of all keys with a prefix. It may be used from any thread.
+/// Dropping it cancels the watch.
 ///
-/// The first changes give the present state (for a prefix: the keys that are held). Later
-/// changes follow, in order for each key. A slow reader may miss intermediate states, never the
-/// last one.
+/// The first changes describe the current state (for a prefix, only the held keys). Later changes
+/// are ordered per key. A slow reader may miss intermediate states, but never the latest state.
 pub struct KeyWatch {
     feed: Arc<WatchFeed>,
     serial: u64,
@@ -250,29 +255,29 @@ impl std::fmt::Debug for KeyWatch {
 }
 
 impl KeyWatch {
-    /// Returns the next change, if there is one.
+    /// Returns the next change, if any, without blocking.
     ///
     /// # Errors
-    /// The error that ended the engine, after all earlier changes were taken.
+    /// The error that stopped the engine, once all earlier changes have been consumed.
     pub fn try_next(&self) -> Result<Option<HolderChange>> {
         self.feed.changes.try_next()
     }
 
-    /// Waits at most `timeout` for the next change; `None` if none came.
+    /// Waits up to `timeout` for the next change. Returns `None` on timeout.
     ///
     /// # Errors
-    /// As [`KeyWatch::try_next`].
+    /// Same as [`KeyWatch::try_next`].
     pub fn next(&self, timeout: Option<Duration>) -> Result<Option<HolderChange>> {
         self.feed.changes.next(timeout)
     }
 
-    /// Calls `ready` whenever the empty queue receives a change or the watch ends; also once now
-    /// if something is there already.
+    /// Registers `ready` to be called whenever the queue becomes non-empty or the watch terminates.
+    /// Also calls it immediately if a result is already available.
     pub fn on_ready(&self, ready: FeedReadyCallback) {
         self.feed.changes.on_ready(ready);
     }
 
-    /// Ends the watch: readers that wait receive [`crate::base::Status::Closed`].
+    /// Cancels the watch. Blocked readers receive [`crate::base::Status::Closed`].
     pub fn close(&self) {
         self.feed.changes.close();
         self.forget();
@@ -364,8 +369,8 @@ mod tests {
     fn it_begins_with_the_present_and_goes_on_in_order() {
         let watches = Arc::new(KeyWatches::default());
         let watch = open(&watches, KeyPattern::Key(key("a")), 4, vec![change(4, "a", 3)]);
-        // One change that the initial state includes, one of another key, and three new ones;
-        // the last one changes nothing.
+        // One change already in the initial state, one for another key, and three new changes, of
+        // which the last is a no-op.
         for c in [
             change(4, "a", 2),
             change(5, "b", 9),
@@ -383,7 +388,8 @@ mod tests {
         let watches = Arc::new(KeyWatches::default());
         let held = vec![change(1, "a", 1), change(2, "b", 2), change(3, "c", 3)];
         let start = |_: &KeyPattern| {
-            // After the state was read: one lock is free, another one has changed hands.
+            // After the initial state was read, `a` is released, and `b` changes holder and is then
+            // released.
             watches.feed(&change(4, "a", 0));
             watches.feed(&change(5, "b", 5));
             watches.feed(&change(6, "b", 0));

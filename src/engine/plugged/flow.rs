@@ -1,5 +1,5 @@
-//! Progress of a key: which call comes next, what its answer means, and what happens when time
-//! passes.
+//! Per-key state machine of the lock service adapter: chooses the next call, and handles responses
+//! and timers.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -15,9 +15,9 @@ use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
 use crate::ledger::{Event, Obstacle, Outcome, TerminationReason, WaitEnd};
 use crate::plug::AcquireOutcome;
 
-/// Longest time that one call waits inside the service. Afterwards the request is sent again.
+/// Maximum duration of one blocking acquire in the service. The request is then sent again.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// Shortest time after which a failed renewal is tried again.
+/// Minimum delay before retrying a failed renewal.
 const RETRY_MIN_NS: u64 = 10 * NS_PER_MS;
 const TOKEN_MAX: u64 = (1 << 63) - 1;
 
@@ -26,8 +26,8 @@ fn ns(time: Duration) -> u64 {
 }
 
 impl ServiceLocks {
-    /// Starts the next call for the key, if none is under way, and answers the requests that the
-    /// present state decides.
+    /// Advances a key's state machine: completes the requests that can be decided locally, starts
+    /// the next call if none is in flight, and sets the key's timer.
     pub(super) fn pump(&mut self, key: &Key, now: Moment, out: &mut DeferredEffects) {
         self.next_call(key, now, out);
         self.arm(key, out);
@@ -55,12 +55,13 @@ impl ServiceLocks {
         if entry.busy.is_some() {
             return;
         }
+        // Releases go first: until then the service may still consider the key held.
         if let Some((token, done)) = entry.releases.pop_front() {
             let verb = ServiceOperation::Release { token };
             return self.begin(key, CallPurpose::Release { done }, verb, limit, now, out);
         }
         let Some(held) = &entry.held else {
-            // These renewals are for a grant that is gone by now.
+            // The grant that these renewals refer to no longer exists.
             entry
                 .renewals
                 .drain(..)
@@ -82,14 +83,13 @@ impl ServiceLocks {
             None => return,
         };
         let ttl = Duration::from_millis(u64::from(ttl_ms));
-        // A renewal without an answer after a third of the ttl leaves another third for the next
-        // attempt.
+        // Time out after a third of the TTL, which leaves another third for a retry.
         let limit = limit.min(ttl / 3);
         let verb = ServiceOperation::Renew { token: service_token, ttl: caps.ttl(ttl) };
         self.begin(key, CallPurpose::Renew { token, ttl_ms, done }, verb, limit, now, out);
     }
 
-    /// Starts an attempt for the first request in the queue of a key that is not held.
+    /// Tries to acquire a key that is not held locally, for the request at the head of its queue.
     fn attempt(&mut self, key: &Key, now: Moment, out: &mut DeferredEffects) {
         let (caps, limit) = (self.terms.caps, self.terms.limit);
         let Some(entry) = self.entries.get(key) else { return };
@@ -100,7 +100,8 @@ impl ServiceLocks {
         match ask.until_ns {
             None => self.begin(key, what, ServiceOperation::TryAcquire { ttl }, limit, now, out),
             Some(_) if now.boottime_ns < entry.again_ns => {}
-            // Needs renewals too: a grant at the end of a wait is renewed before it is reported.
+            // A blocking acquire also needs renewal support. The TTL is measured from the send
+            // time, so after a long wait the grant must be renewed before it is reported.
             Some(until) if caps.wait && caps.renew => {
                 let wait =
                     WAIT_MAX.min(Duration::from_nanos(until.saturating_sub(now.boottime_ns)));
@@ -160,12 +161,12 @@ impl ServiceLocks {
         }
     }
 
-    /// Returns the time until the next deadline, ns from `now`; `None` if there is none.
+    /// Returns the nanoseconds from `now` until the next deadline, if any.
     pub(super) fn next_ns(&self, now: Moment) -> Option<u64> {
         self.timers.peek().map(|Reverse((at, _))| at.saturating_sub(now.boottime_ns))
     }
 
-    /// Handles every deadline that has passed.
+    /// Fires all expired timers.
     pub(super) fn tick(&mut self, now: Moment, out: &mut DeferredEffects) {
         while let Some(Reverse((at, _))) = self.timers.peek() {
             if *at > now.boottime_ns {
@@ -179,8 +180,8 @@ impl ServiceLocks {
         }
     }
 
-    /// Takes the requests out of the queue for which `gone` returns true. A call that waits
-    /// inside the service for one of them is given up.
+    /// Removes and returns the queued requests that match `gone`. Abandons a blocking acquire that
+    /// is in flight for one of them.
     pub(super) fn take_asks(
         &mut self,
         key: &Key,
@@ -218,8 +219,8 @@ impl ServiceLocks {
         self.pump(key, now, out);
     }
 
-    /// Reports a grant as lost, because it has expired or the service says that it is gone. It
-    /// is released all the same, since the service may still count it as held.
+    /// Reports a grant as lost, because it expired locally or the service rejected its renewal.
+    /// Also queues a release, since the service may still consider the lock held.
     fn lost(&mut self, key: &Key, out: &mut DeferredEffects) {
         let Some(held) = self.entries.get(key).and_then(|e| e.held.as_ref()) else { return };
         out.events.push(Event::Lost {
@@ -231,7 +232,7 @@ impl ServiceLocks {
         self.give_back(key, None);
     }
 
-    /// Gives up a call that was not answered in time. Its thread may hang; other calls go on.
+    /// Abandons a call that timed out. Its thread may stay blocked, but the key accepts new calls.
     fn give_up(&mut self, id: u64, now: Moment, out: &mut DeferredEffects) {
         let Some(call) = self.calls.get_mut(&id) else { return };
         call.given_up = true;
@@ -267,8 +268,8 @@ impl ServiceLocks {
         self.pump(&key, now, out);
     }
 
-    /// Handles a failed attempt. A request that does not wait fails with the error. One that
-    /// waits is tried again, unless the error is permanent.
+    /// Handles a failed acquire attempt. A waiting request is retried if the error is transient.
+    /// Any other request fails with the error.
     fn trouble(
         &mut self,
         key: &Key,
@@ -300,8 +301,8 @@ impl ServiceLocks {
         }
     }
 
-    /// Returns the time of a waiter's next attempt. It is random within bounds, so that nodes do
-    /// not all try at the same moment.
+    /// Returns the time of a waiter's next attempt, with 25% jitter so that nodes do not poll in
+    /// lockstep.
     fn again_ns(&mut self, now: Moment) -> u64 {
         let poll = ns(self.terms.poll).max(1);
         now.boottime_ns.saturating_add(poll - poll / 4 + self.rng.below(poll / 2 + 1))
@@ -317,15 +318,15 @@ impl ServiceLocks {
         }
     }
 
-    /// Returns whether a call is still needed when its turn comes. A release always is.
+    /// Returns whether a queued call should still be sent. A release is sent even if abandoned.
     pub(super) fn wanted(&self, id: u64) -> bool {
         self.calls
             .get(&id)
             .is_some_and(|c| !c.given_up || matches!(c.what, CallPurpose::Release { .. }))
     }
 
-    /// Handles the answer to a call that was sent at `sent`. Returns false if the call is no
-    /// longer known.
+    /// Handles the response to a call sent at `sent`. Returns false if the call is unknown, which
+    /// happens after the engine closes.
     pub(super) fn finished(
         &mut self,
         id: u64,
@@ -384,9 +385,8 @@ impl ServiceLocks {
         let (token, at) = match (attempt, at) {
             (Ok(AcquireOutcome::Acquired { token }), Some(at)) => (token, at),
             (Ok(AcquireOutcome::Acquired { token }), None) => {
-                // No request waits for this grant any more, so it is released. Without fencing
-                // tokens the release could free a newer grant of the key, so it is left out
-                // while the key is held.
+                // The requester is gone, so release the grant. Without fencing tokens the release
+                // could free a newer grant, so skip it if this process holds the key again.
                 if entry.held.is_none() || self.terms.caps.fencing {
                     entry.releases.push_back((token, None));
                 }
@@ -425,6 +425,7 @@ impl ServiceLocks {
         let (caps, limit) = (self.terms.caps, self.terms.limit);
         let left = left_ns(ttl_ms, sent, now);
         let ttl = Duration::from_millis(u64::from(ttl_ms));
+        // If a slow response used up half of the TTL, renew before reporting the grant.
         if left < ns(ttl) / 2 && caps.renew {
             let verb = ServiceOperation::Renew { token, ttl: caps.ttl(ttl) };
             let what = CallPurpose::Confirm { session, req, service_token: token };
@@ -436,7 +437,7 @@ impl ServiceLocks {
         }
     }
 
-    /// Releases a grant that had expired before the service answered.
+    /// Releases a grant that expired, or could not be renewed, before it was reported.
     fn late(
         &mut self,
         key: &Key,
@@ -471,7 +472,7 @@ impl ServiceLocks {
             .get(key)
             .and_then(|e| position(&e.queue).and_then(|at| e.queue.get(at)).map(|a| a.ttl_ms))
         else {
-            // The request was cancelled meanwhile.
+            // The request was cancelled during the renewal.
             if let Some(entry) = self.entries.get_mut(key) {
                 entry.releases.push_back((token, None));
             }
@@ -485,7 +486,8 @@ impl ServiceLocks {
         }
     }
 
-    /// Checks that the token is what the service promises of its tokens.
+    /// Validates a fencing token from the service: it must be in range, higher than the last token
+    /// seen for the key, and not used by another grant of this process.
     fn acceptable(&mut self, key: &Key, token: u64) -> Result<()> {
         if !self.terms.caps.fencing {
             return Ok(());
@@ -503,6 +505,7 @@ impl ServiceLocks {
             );
             return Err(Error::new(Status::ServiceFailed, why).with_token(seen));
         }
+        // Bounds memory. Clearing only weakens this sanity check on the service.
         if self.highest.len() >= HIGHEST_MAX {
             self.highest.clear();
         }
@@ -580,7 +583,7 @@ impl ServiceLocks {
     }
 }
 
-/// Returns the time of the next renewal: a third of the ttl after the last one was sent.
+/// Returns the time of the next renewal: a third of the TTL after the last one was sent.
 fn renew_ns(sent: Moment, ttl_ms: u32) -> u64 {
     sent.boottime_ns.saturating_add(u64::from(ttl_ms) * NS_PER_MS / 3)
 }

@@ -1,9 +1,20 @@
-//! The engine over a lock service that the host runs. Sessions, queues and deadlines are kept
-//! here; the service alone decides who holds a lock.
+//! Adapter that implements the engine on an external lock service provided by the host.
 //!
-//! The service is called on separate threads, so that a hanging call delays no deadline. The
-//! time of a grant counts from the sending of the call that acquired or last renewed it. The
-//! engine renews a grant at a third of its ttl.
+//! The service alone decides who holds a lock. Sessions, wait queues and deadlines are local to
+//! this process. Calls to the service may be slow, hang or panic, and a holder must still stop
+//! using a lock before the service expires it.
+//!
+//! - Calls run on thread pools, so a hung call delays no deadline. A call that exceeds its timeout
+//!   is abandoned.
+//! - A grant's TTL is measured from the send time of the call that acquired or last renewed it,
+//!   minus a safety margin. The service starts its own timer later, on receipt, so the local
+//!   deadline passes first.
+//! - Automatic renewal starts after a third of the TTL. If no renewal succeeds before the local
+//!   deadline, the grant is reported as lost.
+//! - A grant that arrives with less than half of its TTL left is renewed before it is reported, if
+//!   the service supports renewal. A grant that has already expired is never reported.
+//! - A grant whose requester has cancelled or timed out is released, unless that could free a newer
+//!   grant on a service without fencing tokens.
 
 mod flow;
 mod service_locks;
@@ -30,17 +41,16 @@ use crate::ledger::{
 };
 use crate::plug::{AcquireOutcome, Capabilities, LockService, ReportedHolder, unsupported};
 
-/// Longest time that closing the engine waits for calls in progress, for each kind of call.
+/// How long `close` waits for the in-flight calls of each thread pool.
 const CLOSE_WAIT: Duration = Duration::from_secs(1);
 
-/// Options of an engine over a lock service.
+/// Options for [`PluggedEngine`].
 pub struct PluggedOptions {
-    /// Limits on sessions, locks and waiters, and the bounds of a ttl.
+    /// Limits on sessions, locks, waiters and TTLs.
     pub params: Params,
-    /// Time after which a call without an answer is given up.
+    /// Timeout for one call to the service.
     pub limit: Duration,
-    /// Average time between two attempts of a waiter. Each pause is up to a quarter shorter or
-    /// longer.
+    /// Mean interval between a waiter's acquire attempts. Each interval has up to 25% jitter.
     pub poll: Duration,
 }
 
@@ -56,8 +66,8 @@ struct PluggedEngineCore {
     generation: u64,
 }
 
-/// Locks of a lock service that the host runs. Every method may be called from any thread except
-/// those that run completions and events.
+/// An engine backed by the host's lock service. Methods may be called from any thread except those
+/// that run completion and event callbacks.
 pub struct PluggedEngine {
     shared: Arc<PluggedEngineCore>,
 }
@@ -71,7 +81,7 @@ impl std::fmt::Debug for PluggedEngine {
     }
 }
 
-/// Calls the host's code, and turns a panic in it into an error.
+/// Calls host code and converts a panic into an error.
 fn contained<R>(call: impl FnOnce() -> Result<R>) -> Result<R> {
     catch_unwind(AssertUnwindSafe(call))
         .unwrap_or_else(|_| Err(Error::new(Status::ServiceFailed, "the lock service panicked")))
@@ -88,7 +98,7 @@ impl PluggedEngineCore {
         })
     }
 
-    /// Changes the book-keeping, and carries out the effects.
+    /// Applies `change` under the state lock, then executes its effects outside the lock.
     fn step<R>(
         self: &Arc<PluggedEngineCore>,
         change: impl FnOnce(&mut ServiceLocks, Moment, &mut DeferredEffects) -> R,
@@ -96,8 +106,7 @@ impl PluggedEngineCore {
         let mut out = DeferredEffects::default();
         let mut desk = self.desk()?;
         let result = change(&mut desk, self.now(), &mut out);
-        // Posted while the lock is held, so that events and answers keep the order of the
-        // changes.
+        // Queue events and results under the lock, to preserve the order of the changes.
         self.delivery.post(out.events);
         for (done, answer) in out.answers {
             self.delivery.post_answer(done, answer);
@@ -120,7 +129,7 @@ impl PluggedEngineCore {
         let kind = match call.verb {
             ServiceOperation::Acquire { .. } if self.lanes.may_wait() => CallKind::Waits,
             ServiceOperation::Acquire { ttl, .. } => {
-                // All threads for waits are busy, so this waiter polls instead.
+                // No thread is free for a blocking acquire, so this waiter polls instead.
                 call.verb = ServiceOperation::TryAcquire { ttl };
                 CallKind::Calls
             }
@@ -144,12 +153,13 @@ impl PluggedEngineCore {
         }
     }
 
-    /// Makes a call to the service, on a thread that may hang in it.
+    /// Calls the service. Runs on a pool thread, because the call may block indefinitely.
     fn make(self: &Arc<PluggedEngineCore>, call: &LockServiceCall) {
         if !self.desk().is_ok_and(|desk| desk.wanted(call.id)) {
             return;
         }
         let (service, key) = (&self.service, call.key.as_bytes());
+        // Read before the call, so that the local TTL starts no later than the service's.
         let sent = self.now();
         let answer = match call.verb {
             ServiceOperation::TryAcquire { ttl } => {
@@ -171,7 +181,7 @@ impl PluggedEngineCore {
         };
         let known = self.step(|desk, now, out| desk.finished(call.id, sent, answer, now, out));
         if let (Some(token), Ok(false)) = (orphan, known) {
-            // The service granted the lock after the engine had been closed.
+            // The engine closed while the call was in flight, so the grant has no owner.
             let released = contained(|| service.release(key, token, self.limit));
             tracing::debug!(key = %call.key, ?released, "released a grant made after the close");
         }
@@ -179,11 +189,11 @@ impl PluggedEngineCore {
 }
 
 impl PluggedEngine {
-    /// Opens an engine over `service`.
+    /// Opens an engine backed by `service`.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for capabilities that contradict each other or an invalid
-    /// node id; the service's own error when it is asked for its node id.
+    /// [`Status::InvalidArgument`] if the service's capabilities are inconsistent or its node ID is
+    /// invalid, or the service's own error if it cannot return its node ID.
     pub fn open(
         service: Arc<dyn LockService>,
         options: PluggedOptions,
@@ -214,12 +224,12 @@ impl PluggedEngine {
         Ok(PluggedEngine { shared: Arc::new(shared) })
     }
 
-    /// Returns the name under which the service knows this node.
+    /// Returns this node's name in the service.
     pub fn node(&self) -> &NodeId {
         &self.shared.node
     }
 
-    /// Asks the service who holds the lock.
+    /// Queries the service for the lock's holder.
     fn ask_holder(&self, key: &Key) -> Result<Option<LockView>> {
         if self.shared.desk()?.closed {
             return Err(Status::Closed.into());
@@ -233,7 +243,7 @@ impl PluggedEngine {
         self.seen(key, holding).map(Some)
     }
 
-    /// Combines the holder that the service reports with what this process knows of the lock.
+    /// Merges the holder reported by the service with the local grant and waiters.
     fn seen(&self, key: &Key, holding: ReportedHolder) -> Result<LockView> {
         let (now, desk) = (self.shared.now(), self.shared.desk()?);
         let token = if self.shared.caps.fencing { holding.token } else { 0 };
@@ -341,7 +351,7 @@ impl Drop for PluggedEngine {
         if process::check_generation(self.shared.generation).is_ok() {
             self.shared.lanes.stop();
         } else {
-            // The host's service and the threads belong to the parent process.
+            // In a forked child. The service and the threads belong to the parent, so leak them.
             std::mem::forget(self.shared.clone());
         }
     }

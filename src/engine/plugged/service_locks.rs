@@ -1,9 +1,9 @@
-//! Book-keeping of the locks that this process holds or requests at a host's lock service,
-//! without I/O, threads or clocks.
+//! State of the locks that this process holds or has requested from the host's lock service. This
+//! module uses no I/O, threads or clocks.
 //!
-//! At most one call that changes a key is under way at a time, not counting calls that were
-//! given up. Every effect of an operation, an answer or a deadline is put into a
-//! [`DeferredEffects`], which the engine carries out after it has released the lock.
+//! Each key has at most one mutating call in flight, not counting abandoned calls. Operations,
+//! responses and timers record their effects in a [`DeferredEffects`], which the engine executes
+//! after releasing the state lock.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet, VecDeque};
@@ -21,17 +21,16 @@ use crate::ledger::{
 };
 use crate::plug::{AcquireOutcome, Capabilities, unsupported};
 
-/// Settings that stay the same while the engine lives.
+/// Fixed for the lifetime of the engine.
 pub(super) struct ServiceSettings {
     pub(super) caps: Capabilities,
     pub(super) params: Params,
-    /// Time after which a call without an answer is given up.
+    /// Timeout for one call.
     pub(super) limit: Duration,
-    /// Average time between two attempts of a waiter.
+    /// Mean interval between a waiter's acquire attempts.
     pub(super) poll: Duration,
 }
 
-/// A call to be made.
 pub(super) struct LockServiceCall {
     pub(super) id: u64,
     pub(super) key: Key,
@@ -47,13 +46,12 @@ pub(super) enum ServiceOperation {
     Renew { token: u64, ttl: Duration },
 }
 
-/// Result of a call.
 pub(super) enum LockServiceResult {
     Attempt(Result<AcquireOutcome>),
     Done(Result<bool>),
 }
 
-/// A grant whose renewal the service has acknowledged. The renewal was sent at `sent`.
+/// A renewal that was sent at `sent` and acknowledged by the service.
 pub(super) struct RenewedGrant {
     pub(super) session: SessionId,
     pub(super) token: Token,
@@ -61,14 +59,14 @@ pub(super) struct RenewedGrant {
     pub(super) sent: Moment,
 }
 
-/// Effects of a change, to be carried out after the lock is released.
+/// Effects of a state change, executed after the state lock is released.
 #[derive(Default)]
 pub(super) struct DeferredEffects {
     pub(super) renewed: Vec<RenewedGrant>,
     pub(super) events: Vec<Event>,
     pub(super) answers: Vec<(Completion, Result<Outcome>)>,
     pub(super) calls: Vec<LockServiceCall>,
-    /// A deadline was added that is earlier than all others.
+    /// Whether a new timer is earlier than all existing timers.
     pub(super) nearer: bool,
 }
 
@@ -86,22 +84,21 @@ impl DeferredEffects {
 pub(super) struct ServiceGrant {
     pub(super) session: SessionId,
     pub(super) req: u64,
-    /// Token that the host sees.
+    /// The token reported to the host.
     pub(super) token: Token,
-    /// Token that the service gave. The same as `token` if the service has fencing tokens.
+    /// The token issued by the service. Equal to `token` if the service supports fencing tokens.
     pub(super) service_token: u64,
     pub(super) ttl_ms: u32,
     pub(super) auto: bool,
-    /// Time at which the last acknowledged acquisition or renewal was sent.
+    /// Send time of the last acknowledged acquire or renewal.
     pub(super) sent: Moment,
     pub(super) since: Moment,
-    /// Time at which the next renewal is due, CLOCK_BOOTTIME ns.
+    /// Time of the next renewal, in CLOCK_BOOTTIME nanoseconds.
     pub(super) renew_ns: u64,
 }
 
 impl ServiceGrant {
-    /// Returns the time that the holder has left, by its own clock and with its safety margin,
-    /// ns.
+    /// Returns the remaining TTL in nanoseconds, by the holder's clock and minus its safety margin.
     pub(super) fn left_ns(&self, now: Moment) -> u64 {
         left_ns(self.ttl_ms, self.sent, now)
     }
@@ -111,13 +108,12 @@ pub(super) fn left_ns(ttl_ms: u32, sent: Moment, now: Moment) -> u64 {
     holder_ttl(u64::from(ttl_ms) * NS_PER_MS).saturating_sub(sent.elapsed_ns(now))
 }
 
-/// An acquisition that is not answered yet.
 pub(super) struct QueuedAcquisition {
     pub(super) session: SessionId,
     pub(super) req: u64,
     pub(super) ttl_ms: u32,
     pub(super) auto: bool,
-    /// Time at which the wait ends, CLOCK_BOOTTIME ns; `None` if the request does not wait.
+    /// Wait deadline in CLOCK_BOOTTIME nanoseconds, or `None` for a try-acquire.
     pub(super) until_ns: Option<u64>,
     pub(super) since: Moment,
     /// Error of the last attempt, if it failed.
@@ -125,7 +121,7 @@ pub(super) struct QueuedAcquisition {
     pub(super) done: Completion,
 }
 
-/// A renewal that the holder has requested.
+/// An explicit renewal requested by the holder.
 pub(super) struct QueuedRenewal {
     pub(super) token: Token,
     pub(super) ttl_ms: u32,
@@ -136,15 +132,15 @@ pub(super) struct QueuedRenewal {
 #[derive(Default)]
 pub(super) struct ServiceKeyState {
     pub(super) held: Option<ServiceGrant>,
-    /// Number of the call that is under way for the key.
+    /// ID of the key's in-flight call.
     pub(super) busy: Option<u64>,
-    /// Grants to be released: the service's token, and the completion to call.
+    /// Pending releases, each with the service's token and an optional completion.
     pub(super) releases: VecDeque<(u64, Option<Completion>)>,
     pub(super) renewals: VecDeque<QueuedRenewal>,
     pub(super) queue: VecDeque<QueuedAcquisition>,
-    /// Time of the next attempt for the queue, CLOCK_BOOTTIME ns.
+    /// Time of the next acquire attempt, in CLOCK_BOOTTIME nanoseconds.
     pub(super) again_ns: u64,
-    /// Time of the earliest timer that is set for the key, CLOCK_BOOTTIME ns.
+    /// Time of the key's earliest timer, in CLOCK_BOOTTIME nanoseconds.
     pub(super) armed_ns: Option<u64>,
 }
 
@@ -184,7 +180,6 @@ pub(super) enum CallPurpose {
     },
 }
 
-/// A call under way.
 pub(super) struct InFlightCall {
     pub(super) key: Key,
     pub(super) what: CallPurpose,
@@ -209,9 +204,9 @@ pub(super) struct ServiceLocks {
     pub(super) entries: HashMap<Key, ServiceKeyState>,
     pub(super) calls: HashMap<u64, InFlightCall>,
     pub(super) timers: BinaryHeap<Reverse<(u64, DeadlineTarget)>>,
-    /// Highest token seen of each key, for at most [`HIGHEST_MAX`] keys.
+    /// Highest token seen per key, for at most [`HIGHEST_MAX`] keys.
     pub(super) highest: HashMap<Key, u64>,
-    /// Tokens of the grants that are held.
+    /// Tokens of the grants that this process holds.
     pub(super) live: HashSet<u64>,
     next_session: u64,
     pub(super) next_call: u64,
@@ -219,10 +214,10 @@ pub(super) struct ServiceLocks {
     pub(super) closed: bool,
 }
 
-/// Number of keys for which the highest token is remembered, to check that tokens increase.
+/// Maximum number of keys tracked for the token monotonicity check.
 pub(super) const HIGHEST_MAX: usize = 1 << 16;
 
-/// Calls one completion after several releases have ended.
+/// Calls one completion after several releases have finished.
 struct CompletionGroup {
     left: usize,
     count: u64,
@@ -230,8 +225,8 @@ struct CompletionGroup {
     done: Option<(Completion, bool)>,
 }
 
-/// Returns `n` completions for releases that share one answer: [`Outcome::Closed`] if `closing`
-/// is set, otherwise the number of released locks.
+/// Splits `done` into `n` release completions. When all have run, `done` receives the last error if
+/// any failed, [`Outcome::Closed`] if `closing` is set, and otherwise the number of released locks.
 fn together(n: usize, done: Completion, closing: bool) -> Vec<Completion> {
     let shared = Arc::new(Mutex::new(CompletionGroup {
         left: n,
@@ -243,7 +238,7 @@ fn together(n: usize, done: Completion, closing: bool) -> Vec<Completion> {
         let shared = shared.clone();
         Box::new(move |answer| {
             let ended = {
-                // Plain counts: no step leaves them half changed.
+                // Poisoning can be ignored: no update leaves the counters inconsistent.
                 let mut all = lock(&shared);
                 all.left -= 1;
                 match answer {
@@ -286,7 +281,7 @@ impl ServiceLocks {
         }
     }
 
-    /// Accepts an operation. Its answer is put into `out`, now or by a later call.
+    /// Starts an operation. Its result is added to `out`, by this call or a later one.
     pub(super) fn submit(
         &mut self,
         request: &Request,
@@ -393,7 +388,7 @@ impl ServiceLocks {
         }
     }
 
-    /// Ends a grant here, and queues its release at the service.
+    /// Drops a grant locally and queues its release at the service.
     pub(super) fn give_back(&mut self, key: &Key, done: Option<Completion>) {
         let Some(entry) = self.entries.get_mut(key) else { return };
         if let Some(held) = entry.held.take() {
@@ -403,7 +398,7 @@ impl ServiceLocks {
         }
     }
 
-    /// Returns the error for terms that the service cannot offer.
+    /// Returns an error if `spec` requires a feature or TTL that the service does not support.
     fn refusal(&self, spec: &Spec) -> Option<Error> {
         let missing = match spec.mode {
             LockMode::Shared => Some("shared locks"),
@@ -566,7 +561,7 @@ impl ServiceLocks {
         self.pump(key, now, out);
     }
 
-    /// Ends every wait and every other open request with [`Status::Closed`].
+    /// Fails all pending requests with [`Status::Closed`].
     pub(super) fn close(&mut self, out: &mut DeferredEffects) {
         self.closed = true;
         for (_, entry) in self.entries.drain() {
@@ -590,7 +585,7 @@ impl ServiceLocks {
         self.timers.clear();
     }
 
-    /// Forgets a key that has no grant, no request and no call under way.
+    /// Removes the key's entry if it has no grant, request or in-flight call.
     pub(super) fn tidy(&mut self, key: &Key) {
         if self.entries.get(key).is_some_and(ServiceKeyState::is_empty) {
             self.entries.remove(key);

@@ -1,5 +1,5 @@
-//! Threads on which a host's lock service is called. A call that hangs keeps one thread busy,
-//! and delays no other call.
+//! Thread pools for calls to the host's lock service. A hung call occupies one thread and does not
+//! block the rest of its pool.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,15 +7,13 @@ use std::time::Duration;
 use crate::base::Result;
 use crate::base::worker_pool::{PoolJob, WorkerPool};
 
-/// Kind of a call. Each kind has its own pool of threads, so that hanging calls of one kind do
-/// not keep the others from being made.
+/// Each kind of call has its own pool, so that hung calls of one kind cannot starve the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CallKind {
     /// Acquisitions, releases and queries.
     Calls,
-    /// Renewals.
     Renewals,
-    /// Waits inside the service.
+    /// Blocking acquires.
     Waits,
 }
 
@@ -42,15 +40,15 @@ impl CallThreadPools {
         }
     }
 
-    /// Queues a job for the threads of this kind.
+    /// Queues a job on the pool for `kind`.
     ///
     /// # Errors
-    /// [`crate::base::Status::Io`] when the system provides no thread and the pool has none.
+    /// [`crate::base::Status::Io`] if the pool has no threads and cannot spawn one.
     pub(super) fn submit(&self, kind: CallKind, job: PoolJob) -> Result<()> {
         self.lane(kind).submit(job)
     }
 
-    /// Returns whether a thread is free for another wait.
+    /// Returns whether a thread is free for another blocking acquire.
     pub(super) fn may_wait(&self) -> bool {
         self.waits.has_free()
     }
@@ -59,8 +57,7 @@ impl CallThreadPools {
         [&self.calls, &self.renewals, &self.waits].into_iter().for_each(|lane| lane.stop());
     }
 
-    /// Waits at most `most` for the calls in progress of each kind, after
-    /// [`CallThreadPools::stop`].
+    /// Waits up to `most` per pool for in-flight calls. Call [`CallThreadPools::stop`] first.
     pub(super) fn wait(&self, most: Duration) {
         [&self.calls, &self.renewals, &self.waits].into_iter().for_each(|lane| lane.wait(most));
     }
