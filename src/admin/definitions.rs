@@ -1,4 +1,4 @@
-//! Statements that define: objects of the catalog and schedules, alone or in a block.
+//! DDL statements for catalog objects and schedules, in autocommit mode or in a transaction block.
 
 use std::time::Duration;
 
@@ -12,38 +12,37 @@ use crate::node::Node;
 use crate::node::catalog::{CatalogChange, CatalogStep, CommittedChange, ObjectEdit, ObjectName};
 use crate::orchestrator::read;
 
-/// Kind that names schedules of the orchestrator, and no objects.
+/// Reserved kind that refers to a schedule instead of a catalog object.
 const SCHEDULE: &str = "schedule";
-/// Text of the error in a block whose `COMMIT` may have happened.
+/// Error message for statements issued while the outcome of `COMMIT` is unknown.
 pub(super) const IN_DOUBT: &str = "the block may be committed: COMMIT finds out";
-/// Most savepoints of a block.
+/// Maximum number of savepoints per transaction block.
 const SAVEPOINTS: usize = 100;
 
-/// Stage of a block of statements.
+/// Status of a transaction block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BlockStage {
-    /// Statements can be added.
+    /// The transaction accepts statements.
     Open,
-    /// A statement has failed: nothing will happen.
+    /// A statement failed, so the transaction is aborted and cannot commit.
     Failed,
-    /// A `COMMIT` had no answer: the change may have happened.
+    /// `COMMIT` got no response, so the transaction may or may not have committed.
     InDoubt,
 }
 
-/// Place in a block to which `ROLLBACK TO` returns.
 struct Savepoint {
     name: String,
-    /// Number of steps before it.
+    /// Length of the catalog change when the savepoint was created.
     steps: usize,
     parameters: ParameterValues,
 }
 
-/// Block of statements between `BEGIN` and `COMMIT`.
+/// A transaction block, from `BEGIN` to `COMMIT`.
 pub(super) struct StatementBlock {
-    /// The definitions so far.
+    /// The DDL statements buffered so far.
     pub change: CatalogChange,
     pub stage: BlockStage,
-    /// Values that `ROLLBACK` brings back.
+    /// Parameter values at `BEGIN`, restored by `ROLLBACK`.
     pub parameters: ParameterValues,
     savepoints: Vec<Savepoint>,
 }
@@ -53,10 +52,10 @@ impl StatementBlock {
         StatementBlock { change, stage: BlockStage::Open, parameters, savepoints: Vec::new() }
     }
 
-    /// Names the present place.
+    /// Creates a savepoint.
     ///
     /// # Errors
-    /// [`SqlState::ProgramLimitExceeded`].
+    /// [`SqlState::ProgramLimitExceeded`] if the block has too many savepoints.
     pub fn save(
         &mut self,
         name: &str,
@@ -71,21 +70,21 @@ impl StatementBlock {
         Ok(())
     }
 
-    /// Forgets a savepoint and those after it.
+    /// Releases a savepoint and all later savepoints.
     ///
     /// # Errors
-    /// [`SqlState::InvalidSavepoint`].
+    /// [`SqlState::InvalidSavepoint`] if the savepoint does not exist.
     pub fn release(&mut self, name: &str) -> std::result::Result<(), StatementError> {
         let at = self.find(name)?;
         self.savepoints.truncate(at);
         Ok(())
     }
 
-    /// Undoes what has happened since a savepoint, a failure too. Returns the parameters of then.
+    /// Rolls back to a savepoint and clears the aborted status. Returns the saved parameters.
     ///
     /// # Errors
-    /// [`SqlState::InvalidSavepoint`]; [`SqlState::InFailedBlock`] after a `COMMIT` that may have
-    /// happened, which nothing undoes.
+    /// [`SqlState::InvalidSavepoint`] if the savepoint does not exist; [`SqlState::InFailedBlock`]
+    /// if a `COMMIT` is in doubt, because that cannot be undone.
     pub fn return_to(
         &mut self,
         name: &str,
@@ -110,10 +109,10 @@ impl StatementBlock {
     }
 }
 
-/// Adds a definition to a change.
+/// Appends a DDL statement to a catalog change.
 ///
 /// # Errors
-/// [`Status::InvalidArgument`] for the name, the payload or the schedule.
+/// [`Status::InvalidArgument`] for an invalid name, payload or schedule.
 pub(super) fn add(node: &Node, change: &mut CatalogChange, definition: &Definition) -> Result<()> {
     let Definition { kind, name, action } = definition;
     if kind == SCHEDULE {
@@ -159,7 +158,7 @@ fn schedule_step(node: &Node, id: &str, action: &DefinitionAction) -> Result<Cat
     })
 }
 
-/// Reads a schedule in JSON, whose id is the name in the statement.
+/// Parses a schedule from JSON and sets its ID to the name in the statement.
 fn schedule(id: &str, payload: &[u8]) -> Result<Schedule> {
     let schedule = read::schedule(payload)?;
     if !schedule.id.is_empty() && schedule.id != id {
@@ -170,11 +169,12 @@ fn schedule(id: &str, payload: &[u8]) -> Result<Schedule> {
     Ok(Schedule { id: id.to_owned(), ..schedule })
 }
 
-/// Commits a change. Returns a notice if hosts have not followed in time.
+/// Commits a catalog change. Returns a notice if some hosts still use older definitions after
+/// `wait`, or if no host is running to apply a new object.
 ///
 /// # Errors
-/// [`SqlState::CannotConnectNow`] without a majority: nothing has happened.
-/// [`SqlState::StatementCompletionUnknown`] if it may have happened: commit the same change again.
+/// - [`SqlState::CannotConnectNow`] if there is no quorum. The change had no effect.
+/// - [`SqlState::StatementCompletionUnknown`] if the outcome is unknown. Retry the same change.
 pub(super) fn commit(
     node: &Node,
     change: &mut CatalogChange,
@@ -184,7 +184,8 @@ pub(super) fn commit(
         return Ok(None);
     }
     let creates = change.creates_objects();
-    // A change that is sent without a majority may happen later. A read shows whether there is one.
+    // A change submitted without a quorum could still commit later. Probe with a read first, so
+    // that the caller gets a definite failure instead of an unknown outcome.
     if !change.may_have_happened()
         && let Err(error) = node.catalog_changes(0)
         && error.status() == Status::Unavailable

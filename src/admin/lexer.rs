@@ -1,14 +1,14 @@
-//! Words, texts and signs of a statement.
+//! Tokenizer for statements.
 
 use super::sqlstate::{SqlState, StatementError};
 
-/// Longest statement, bytes.
+/// Maximum statement length, in bytes.
 const STATEMENT_MAX: usize = 1 << 20;
 
-/// Part of a statement.
+/// A lexical token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Lexeme {
-    /// A keyword, a number, or a name without quotes. Names may contain `-`, `.`, `/` and `:`.
+    /// A keyword, number or unquoted name. Names may contain `-`, `.`, `/` and `:`.
     Word(String),
     /// `'text'`, `"text"`, `$$text$$` or `x'68657861'`.
     Text(Vec<u8>),
@@ -16,7 +16,7 @@ pub(super) enum Lexeme {
     Sign(char),
 }
 
-/// Lexeme with its offset in the statement, in bytes.
+/// A token and its byte offset in the statement.
 pub(super) type PlacedLexeme = (usize, Lexeme);
 
 fn wrong(at: usize, text: &str) -> StatementError {
@@ -27,7 +27,7 @@ fn is_word(c: char) -> bool {
     c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | '/' | ':')
 }
 
-/// Splits a statement. Comments and white space are left out.
+/// Tokenizes a statement, skipping comments and whitespace.
 pub(super) fn lexemes(text: &str) -> Result<Vec<PlacedLexeme>, StatementError> {
     if text.len() > STATEMENT_MAX {
         return Err(StatementError::new(
@@ -71,8 +71,8 @@ pub(super) fn lexemes(text: &str) -> Result<Vec<PlacedLexeme>, StatementError> {
     Ok(found)
 }
 
-/// Returns the text between the quotes at the beginning of `text`, in which a doubled quote stands
-/// for one, and the length with quotes; `None` without an end.
+/// Parses the quoted string at the start of `text`, where a doubled quote is an escaped quote.
+/// Returns the contents and the number of bytes consumed, or `None` if the string is unterminated.
 fn quoted(text: &str, quote: char) -> Option<(String, usize)> {
     let (mut inside, mut at) = (String::new(), 1);
     loop {

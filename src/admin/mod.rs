@@ -1,18 +1,18 @@
-//! Statements for operators: `SHOW LOCKS`, `DRAIN NODE db-1`.
+//! SQL-style administrative statements, such as `SHOW LOCKS` and `DRAIN NODE db-1`.
 //!
-//! [`Statement`] is the one grammar for them, and [`Table`] the one list of tables. Every match over
-//! either names all variants, so that a new one does not compile until each reader handles it.
-//! `docs/statements.md` explains them to users.
+//! [`Statement`] defines the grammar and [`Table`] lists the system tables. Wildcard match arms are
+//! denied, so a new variant does not compile until every consumer handles it. The user guide is
+//! `docs/statements.md`.
 //!
-//! | file | purpose |
+//! | module | purpose |
 //! |---|---|
-//! | `lexer`, `parser`, `statement` | text to [`Statement`] |
-//! | `table` | names, columns and types of the tables |
-//! | `rows` | rows of the tables |
-//! | `parameters` | what `SET` changes |
-//! | `definitions` | objects of the catalog, schedules, and blocks of such changes |
-//! | `orders` | orders to the cluster |
-//! | `sqlstate` | errors, with the codes of SQL |
+//! | `lexer`, `parser`, `statement` | parse text into a [`Statement`] |
+//! | `table` | table names, columns and types |
+//! | `rows` | table contents |
+//! | `parameters` | session parameters (`SET`) |
+//! | `definitions` | DDL for catalog objects and schedules; transaction blocks |
+//! | `orders` | cluster administration commands |
+//! | `sqlstate` | errors and their SQLSTATE codes |
 #![deny(clippy::wildcard_enum_match_arm)]
 
 mod definitions;
@@ -49,19 +49,19 @@ use crate::shards::ReadLevel;
 /// Result of a statement.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StatementResult {
-    /// The statement's first words, in capital letters: `SHOW`, `DRAIN NODE`.
+    /// Command tag, such as `SHOW` or `DRAIN NODE`.
     pub tag: &'static str,
-    /// Columns of the rows; empty for a statement without rows.
+    /// Result columns; empty if the statement returns no rows.
     pub columns: &'static [Column],
-    /// The rows, each with a value for every column.
+    /// Result rows, each with one value per column.
     pub rows: Vec<Vec<SqlValue>>,
-    /// Warning, for people.
+    /// Human-readable warning, if any.
     pub notice: Option<String>,
 }
 
 impl StatementResult {
     /// Returns the result as JSON: `{"tag", "columns": [{"name", "type"}], "rows": [[..]],
-    /// "notice"}`. Instants are UTC ms.
+    /// "notice"}`. Timestamps are UTC ms.
     pub fn to_json(&self) -> Value {
         let columns = self.columns.iter();
         let columns: Vec<Value> = columns
@@ -71,23 +71,23 @@ impl StatementResult {
     }
 }
 
-/// State that lasts from one statement to the next.
+/// Session state that persists across statements.
 #[derive(Default)]
 struct StatementState {
     parameters: ParameterValues,
-    /// Age of the oldest answer that the last query has used.
+    /// Staleness of the oldest read in the last query.
     read_age: Duration,
     block: Option<StatementBlock>,
 }
 
 impl StatementState {
-    /// Ends the block, whose savepoints and modes are gone.
+    /// Closes the transaction block and clears its read-only mode.
     fn take_block(&mut self) -> Option<StatementBlock> {
         self.parameters.switch(READ_ONLY_BLOCK, false);
         self.block.take()
     }
 
-    /// Ends the block as if nothing had happened since `BEGIN`.
+    /// Discards the transaction block and restores the parameters to their values at `BEGIN`.
     fn roll_back(&mut self) -> Option<StatementBlock> {
         let block = self.take_block();
         if let Some(block) = &block {
@@ -96,7 +96,7 @@ impl StatementState {
         block
     }
 
-    /// Returns whether statements that change something are refused.
+    /// Returns whether write statements are rejected.
     fn is_read_only(&self) -> bool {
         match self.block {
             Some(_) => self.parameters.is_on(READ_ONLY_BLOCK),
@@ -105,7 +105,7 @@ impl StatementState {
     }
 }
 
-/// Executes statements, and keeps what `SET` has changed. Any thread may use it.
+/// A session that executes statements and holds their parameter and transaction state. Thread-safe.
 pub struct Statements {
     node: WeakNode,
     class: UserClass,
@@ -119,52 +119,52 @@ impl std::fmt::Debug for Statements {
 }
 
 impl Statements {
-    /// Executes statements by this node, which it does not keep open: a member, a client of a
-    /// cluster, or a node of its own.
+    /// Creates a session with owner privileges on a cluster member, client or standalone node. The
+    /// session does not keep the node open.
     pub fn new(node: &Node) -> Statements {
         Statements::of_class(node, UserClass::Owner)
     }
 
-    /// As [`Statements::new`], for a user who may only say what `class` allows.
+    /// As [`Statements::new`], but limited to the privileges of `class`.
     pub fn of_class(node: &Node, class: UserClass) -> Statements {
         Statements { node: node.downgrade(), class, state: Mutex::default() }
     }
 
-    /// As [`Node::poison`], of the node that executes the statements.
+    /// Calls [`Node::poison`] on the underlying node.
     pub fn poison_node(&self, why: &str) {
         if let Some(node) = self.node.upgrade() {
             node.poison(why);
         }
     }
 
-    /// Executes one statement, such as `SHOW LOCKS`. Waits for the cluster for at most
-    /// `request_timeout_ms` at each step.
+    /// Executes one statement, such as `SHOW LOCKS`. Each request to the cluster waits for at most
+    /// `request_timeout_ms`.
     ///
     /// # Errors
-    /// [`SqlState::SyntaxError`] with the place in the text; the other codes of [`SqlState`] as
-    /// PostgreSQL uses them.
+    /// [`SqlState::SyntaxError`], with the byte offset. The other [`SqlState`] codes have their
+    /// PostgreSQL meanings.
     pub fn execute(&self, text: &str) -> Result<StatementResult, StatementError> {
         let node = self.node.upgrade().ok_or_else(|| Error::from(Status::Closed))?;
         let result = parser::parse(text).and_then(|statement| {
             self.check(&statement)?;
             self.carry_out(&node, &statement)
         });
-        // A misspelt statement must not be missing in a block that is committed.
+        // Parse errors also abort the transaction, or it could commit with a statement missing.
         if result.is_err() {
             self.fail_block();
         }
         result
     }
 
-    /// Reads a statement without executing it. Returns the columns that its answer will have.
+    /// Parses a statement without executing it and returns its result columns.
     ///
     /// # Errors
-    /// Those of the text, as [`Statements::execute`] has them.
+    /// The same parse errors as [`Statements::execute`].
     pub fn describe(&self, text: &str) -> Result<&'static [Column], StatementError> {
         Ok(parser::parse(text)?.columns())
     }
 
-    /// Makes the open block fail, as after a statement that has failed.
+    /// Marks the open transaction block as aborted, as if a statement had failed.
     pub fn fail_block(&self) {
         if let Some(block) = &mut lock(&self.state).block
             && block.stage == BlockStage::Open
@@ -173,12 +173,12 @@ impl Statements {
         }
     }
 
-    /// Returns the stage of the block; `None` outside a block.
+    /// Returns the transaction status; `None` outside a transaction block.
     pub fn block(&self) -> Option<BlockStage> {
         lock(&self.state).block.as_ref().map(|block| block.stage)
     }
 
-    /// Returns the value that `SHOW` has for a parameter. The name may be written in any case.
+    /// Returns a parameter's value as `SHOW` would display it. The name is case-insensitive.
     pub fn parameter(&self, name: &str) -> Option<String> {
         let parameter = parser::parameter(&name.to_ascii_lowercase())?;
         Some(match self.parameter_value(parameter) {
@@ -190,10 +190,10 @@ impl Statements {
         })
     }
 
-    /// Begins a query that an SQL engine answers from [`Statements::rows`].
+    /// Starts a query that an external SQL engine executes through [`Statements::rows`].
     ///
     /// # Errors
-    /// [`SqlState::InFailedBlock`].
+    /// [`SqlState::InFailedBlock`] if the transaction is aborted or in doubt.
     pub fn begin_query(&self) -> Result<(), StatementError> {
         let mut state = lock(&self.state);
         check_block(state.block.as_ref())?;
@@ -201,11 +201,11 @@ impl Statements {
         Ok(())
     }
 
-    /// Returns the rows of a table, as recent as `tenure.read_consistency` wants them.
+    /// Returns the rows of a table, at the consistency level set by `tenure.read_consistency`.
     ///
     /// # Errors
-    /// [`SqlState::ProgramLimitExceeded`] for more than 100 000 rows without a limit; errors of the
-    /// cluster.
+    /// [`SqlState::ProgramLimitExceeded`] if the result exceeds 100 000 rows, and any error from
+    /// the cluster.
     pub fn rows(
         &self,
         table: Table,
@@ -215,7 +215,7 @@ impl Statements {
         self.read(&node, |reader| rows::rows(&node, reader, table, filter))
     }
 
-    /// Reads the ledger, and notes how old the answer is.
+    /// Reads from the ledger and records the staleness of the result.
     fn read<T>(
         &self,
         node: &Node,
@@ -237,7 +237,7 @@ impl Statements {
         Ok(answer)
     }
 
-    /// Checks the user's class, the block and its mode.
+    /// Checks privileges, transaction status and read-only mode.
     fn check(&self, statement: &Statement) -> Result<(), StatementError> {
         let (tag, class) = (statement.tag(), statement.class());
         if class > self.class {
@@ -389,7 +389,8 @@ impl Statements {
         })
     }
 
-    /// Ends the block. A failed one is rolled back, and the tag says so.
+    /// Commits the transaction block. An aborted block is rolled back and returns the tag
+    /// `ROLLBACK`, as in PostgreSQL.
     fn commit(&self, node: &Node) -> Result<StatementResult, StatementError> {
         let answer = |tag, notice| StatementResult { tag, columns: &[], rows: Vec::new(), notice };
         let (block, wait) = {
@@ -404,12 +405,12 @@ impl Statements {
         if block.stage == BlockStage::Failed {
             return Ok(answer("ROLLBACK", None));
         }
-        // The lock is not held meanwhile: the change waits for the cluster.
+        // The state mutex is not held here, because the commit blocks on the cluster.
         let committed = definitions::commit(node, &mut block.change, wait);
         if let Err(failed) = &committed {
             let mut state = lock(&self.state);
             if failed.sqlstate == SqlState::StatementCompletionUnknown {
-                // Another COMMIT finds out, and has no second effect.
+                // Keep the block: retrying COMMIT is idempotent and resolves the outcome.
                 block.stage = BlockStage::InDoubt;
                 state.block = Some(block);
             } else {
@@ -420,7 +421,7 @@ impl Statements {
     }
 }
 
-/// Refuses a statement after a failure, and while a `COMMIT` is in doubt.
+/// Rejects statements while the transaction is aborted or its `COMMIT` is in doubt.
 fn check_block(block: Option<&StatementBlock>) -> Result<(), StatementError> {
     let text = match block.map(|block| block.stage) {
         Some(BlockStage::Failed) => {

@@ -1,4 +1,4 @@
-//! Statements that change something.
+//! Executes cluster administration commands, such as `DRAIN NODE` and `RELEASE LOCK`.
 
 use std::time::Duration;
 
@@ -15,15 +15,15 @@ use crate::shards::ReadLevel;
 
 /// Reason that holders see when an operator revokes a lock.
 const REVOKED: &str = "an operator asks for the lock";
-/// Number of locks among which a similar name is looked for.
+/// Maximum number of locks per scan when looking for a spelling suggestion.
 const SIMILAR_AMONG: usize = 1_000;
-/// Ttl of the session that gives an order to the orchestrator.
+/// TTL of the temporary session for a scheduler command.
 const SESSION_TTL: Duration = Duration::from_secs(30);
 
-/// Carries out a statement that changes something, and returns what has become of it.
+/// Executes a command and returns its result rows.
 ///
 /// # Errors
-/// Those of the cluster.
+/// Any error from the cluster.
 pub(super) fn carry_out(node: &Node, statement: &AdminStatement) -> Result<Vec<Row>> {
     let state = |name: &str, state: &str| vec![vec![SqlValue::text(name), SqlValue::text(state)]];
     let shards = || node.shards(None, &ShardOptions::default());
@@ -95,7 +95,7 @@ pub(super) fn carry_out(node: &Node, statement: &AdminStatement) -> Result<Vec<R
     })
 }
 
-/// Returns the row of a change that the rebalancer would make.
+/// Formats a planned rebalancing step as a row.
 fn planned(change: &RouteOrder) -> Row {
     let (shards, source, target) = if let RouteOrder::Move { runs, to, .. } = change {
         (format_runs(runs), "", to.as_str())
@@ -108,7 +108,7 @@ fn planned(change: &RouteOrder) -> Row {
     [SqlValue::Null].into_iter().chain(texts).collect()
 }
 
-/// Returns the moves under way that are wanted.
+/// Returns the migrations in progress that match `is_wanted`.
 fn begun(node: &Node, is_wanted: impl Fn(&MoveOverview) -> bool) -> Result<Vec<Row>> {
     let row = |moved: MoveOverview| {
         vec![
@@ -148,7 +148,7 @@ fn decommission(name: &str, plan: &ShardPlan) -> Vec<Row> {
     rows
 }
 
-/// Returns the holders that a lock has before an order.
+/// Returns a lock's current holders. Call it before the command that removes them.
 fn holders(node: &Node, key: &[u8]) -> Result<Vec<Row>> {
     let holders = node.session().contenders(key)?.holders.into_iter().map(|holder| {
         vec![SqlValue::bytes(key), SqlValue::integer(holder.token.0), SqlValue::text(holder.node)]
@@ -156,18 +156,18 @@ fn holders(node: &Node, key: &[u8]) -> Result<Vec<Row>> {
     Ok(holders.collect())
 }
 
-/// Checks that a lock had holders, unless the statement allows that it has none. A misspelt name would
-/// otherwise look like a free lock.
+/// Fails if the lock had no holders, unless the statement has `IF EXISTS`. Without this check, a
+/// misspelled name would look like a free lock.
 ///
 /// # Errors
-/// [`Status::NotFound`] with a similar name.
+/// [`Status::NotFound`], suggesting a similar name if there is one.
 fn check_held(node: &Node, lock: &NamedLock, had_holders: bool) -> Result<()> {
     if had_holders || lock.if_exists {
         return Ok(());
     }
     let name = String::from_utf8_lossy(&lock.key);
-    // Most mistakes are at the end of a name. With many locks, only those with the same beginning
-    // are looked at.
+    // Most typos are near the end of a name. Each scan is limited, so also scan the locks that
+    // share the first half of the name.
     let of = |prefix| node.locks(prefix, SIMILAR_AMONG).unwrap_or_default();
     let held = [of(&lock.key[..lock.key.len() / 2]), of(b"")].concat();
     let held = held.iter().filter(|found| !found.holders.is_empty());
@@ -176,7 +176,8 @@ fn check_held(node: &Node, lock: &NamedLock, had_holders: bool) -> Result<()> {
     Err(Error::new(Status::NotFound, format!("nobody holds the lock {name:?}{hint}")))
 }
 
-/// Session of one order to the orchestrator. The host's own session may have an orchestrator.
+/// Temporary session for one scheduler command. A session can have only one orchestrator, and the
+/// host's own session may already have one.
 struct OrderSession(Session);
 
 impl Drop for OrderSession {

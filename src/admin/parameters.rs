@@ -1,5 +1,5 @@
-//! Parameters of a session: those of PostgreSQL that its clients set and read when they begin, and
-//! the values of all.
+//! Session parameters: Tenure's own, and the PostgreSQL parameters that drivers set and read when
+//! they connect.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,31 +9,31 @@ use super::statement::Parameter;
 use super::table::{Column, text};
 use crate::shards::ReadLevel;
 
-/// Time that a change of definitions waits for the hosts, unless `SET` has changed it.
+/// Default for `tenure.ddl_wait`: how long DDL waits for the hosts to converge.
 const DEFINITION_WAIT: Duration = Duration::from_secs(10);
 
-/// Parameter that is on while the open block may change nothing.
+/// Parameter that makes the current transaction read-only.
 pub(super) const READ_ONLY_BLOCK: &str = "transaction_read_only";
-/// Parameter that is on if later blocks and single statements may change nothing.
+/// Parameter that makes later transactions and autocommit statements read-only.
 pub(super) const READ_ONLY_BLOCKS: &str = "default_transaction_read_only";
 
-/// Values that a parameter can have.
+/// The values that a parameter accepts.
 #[derive(Debug, PartialEq, Eq)]
 enum ValueRule {
     /// Any text.
     Any,
     /// `on` or `off`.
     Switch,
-    /// A time: ms, or a number with `ms`, `s` or `min`.
+    /// A duration: a number with the unit `ms` (the default), `s` or `min`.
     Time,
-    /// The default alone, which has these names, too, in small letters.
+    /// Only the default value, or one of these lowercase aliases for it.
     Fixed(&'static [&'static str]),
 }
 
-/// Parameter of PostgreSQL.
+/// A PostgreSQL session parameter.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SessionParameter {
-    /// Column of `SHOW`, whose name is the parameter's.
+    /// The single result column of `SHOW`, named after the parameter.
     pub(super) columns: &'static [Column],
     default: &'static str,
     rule: ValueRule,
@@ -51,7 +51,7 @@ macro_rules! parameter {
 
 use ValueRule::{Any, Fixed, Switch, Time};
 
-/// All of them, ordered by name.
+/// All supported PostgreSQL parameters, ordered by name.
 pub(super) static SESSION_PARAMETERS: &[SessionParameter] = &[
     parameter!("application_name", "name of the program", "", Any),
     parameter!("bytea_output", "form of bytes", "hex", Fixed(&[])),
@@ -84,21 +84,21 @@ pub(super) static SESSION_PARAMETERS: &[SessionParameter] = &[
     parameter!("transaction_read_only", "the block changes nothing", "off", Switch),
 ];
 
-/// Drivers read the number, people the rest.
+/// Drivers parse the leading PostgreSQL version number. The rest is informational.
 const VERSION: &str = concat!("15.0 (Tenure ", env!("CARGO_PKG_VERSION"), ")");
 
 impl SessionParameter {
-    /// Returns the parameter's name as PostgreSQL writes it.
+    /// Returns the parameter's name in PostgreSQL's spelling.
     pub fn name(&self) -> &'static str {
         self.columns.first().map_or("", |column| column.name)
     }
 
-    /// Finds a parameter, whose name may be written in any case.
+    /// Looks up a parameter by its case-insensitive name.
     pub fn find(name: &str) -> Option<&'static SessionParameter> {
         SESSION_PARAMETERS.iter().find(|known| known.name().eq_ignore_ascii_case(name))
     }
 
-    /// Returns the value as it is kept.
+    /// Validates a value and returns its canonical form.
     pub(super) fn accept(&self, value: String) -> Result<String, StatementError> {
         let lower = value.to_lowercase();
         let accepted = match self.rule {
@@ -142,7 +142,7 @@ fn milliseconds(text: &str) -> Option<u32> {
 pub(super) struct ParameterValues {
     pub read_level: ReadLevel,
     pub definition_wait: Duration,
-    /// Values of PostgreSQL's parameters that were set, by their names.
+    /// PostgreSQL parameters that have been set explicitly, by name.
     texts: BTreeMap<&'static str, String>,
 }
 
@@ -161,7 +161,7 @@ impl ParameterValues {
         self.texts.get(parameter.name()).map_or(parameter.default, String::as_str)
     }
 
-    /// Sets a parameter to a value that it has accepted.
+    /// Stores a value that `SessionParameter::accept` has validated.
     pub fn set_text(&mut self, parameter: &SessionParameter, value: String) {
         self.texts.insert(parameter.name(), value);
     }
@@ -181,7 +181,7 @@ impl ParameterValues {
         self.texts.get(name).is_some_and(|value| value == "on")
     }
 
-    /// Sets a parameter that is off by default.
+    /// Sets a Boolean parameter whose default is off.
     pub fn switch(&mut self, name: &'static str, is_on: bool) {
         self.texts.remove(name);
         if is_on {

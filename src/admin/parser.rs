@@ -1,4 +1,4 @@
-//! Reads a [`Statement`].
+//! Hand-written parser for [`Statement`].
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::table::Table;
 use crate::base::suggestions::did_you_mean;
 use crate::shards::ReadLevel;
 
-/// First words of the statements, for errors.
+/// Leading keywords of all statements, for spelling suggestions.
 const VERBS: &[&str] = &[
     "ABORT",
     "ALTER",
@@ -42,7 +42,7 @@ const VERBS: &[&str] = &[
     "UNDRAIN",
 ];
 
-/// Longest wait for the hosts of the catalog, s.
+/// Maximum `tenure.ddl_wait`, in seconds.
 const DEFINITION_WAIT_MAX_S: u64 = 3_600;
 
 type Parsed<T> = Result<T, StatementError>;
@@ -50,15 +50,16 @@ type Parsed<T> = Result<T, StatementError>;
 struct Parser {
     lexemes: Vec<PlacedLexeme>,
     next: usize,
-    /// Length of the statement, bytes.
+    /// Statement length, in bytes.
     length: usize,
 }
 
-/// Reads one statement, which may end with a semicolon.
+/// Parses one statement, with an optional trailing semicolon.
 ///
 /// # Errors
-/// [`SqlState::SyntaxError`] with the place; [`SqlState::UndefinedTable`],
-/// [`SqlState::UndefinedObject`] and [`SqlState::InvalidParameterValue`].
+/// [`SqlState::SyntaxError`], with the byte offset; [`SqlState::UndefinedTable`],
+/// [`SqlState::UndefinedObject`], [`SqlState::InvalidParameterValue`] and
+/// [`SqlState::FeatureNotSupported`].
 pub(super) fn parse(text: &str) -> Parsed<Statement> {
     let mut parser = Parser { lexemes: lexemes(text)?, next: 0, length: text.len() };
     let statement = parser.statement()?;
@@ -78,7 +79,7 @@ impl Parser {
         self.lexemes.get(self.next).map(|(_, lexeme)| lexeme)
     }
 
-    /// Returns the next lexeme as text, empty at the end, and its place.
+    /// Returns the offset and text of the next token. The text is empty at the end of input.
     fn found(&self) -> (usize, String) {
         let Some((at, lexeme)) = self.lexemes.get(self.next) else {
             return (self.length, String::new());
@@ -99,7 +100,7 @@ impl Parser {
         StatementError::new(SqlState::SyntaxError, text)
     }
 
-    /// Takes the next word if it is this keyword.
+    /// Consumes the next token if it is this keyword, ignoring case.
     fn has(&mut self, keyword: &str) -> bool {
         let found = matches!(self.peek(), Some(Lexeme::Word(w)) if w.eq_ignore_ascii_case(keyword));
         self.next += usize::from(found);
@@ -116,7 +117,7 @@ impl Parser {
         if self.has(keyword) { Ok(()) } else { Err(self.unexpected(keyword)) }
     }
 
-    /// Takes a word, in the case in which it was written, or a text.
+    /// Consumes a word or a string literal, preserving case.
     fn bytes(&mut self, wanted: &str) -> Parsed<Vec<u8>> {
         let bytes = match self.peek() {
             Some(Lexeme::Word(word)) => word.clone().into_bytes(),
@@ -144,7 +145,7 @@ impl Parser {
         })
     }
 
-    /// Takes `DRY RUN` if it comes next.
+    /// Consumes an optional `DRY RUN`.
     fn dry_run(&mut self) -> Parsed<bool> {
         if !self.has("DRY") {
             return Ok(false);
@@ -200,8 +201,8 @@ impl Parser {
         })
     }
 
-    /// Parses the rest of a statement whose first word, at lexeme `begin`, is `verb`. The word
-    /// `LOCK` after `RELEASE` has been read too.
+    /// Parses the rest of a statement whose first token, at index `begin`, is `verb`. For
+    /// `RELEASE`, the caller has also consumed `LOCK`.
     fn admin_statement(&mut self, verb: &str, begin: usize) -> Parsed<AdminStatement> {
         Ok(match verb {
             "DRAIN" => AdminStatement::DrainNode(self.node()?),
@@ -254,7 +255,7 @@ impl Parser {
         })
     }
 
-    /// Takes `IF EXISTS` if it comes next.
+    /// Consumes an optional `IF EXISTS`.
     fn if_exists(&mut self) -> Parsed<bool> {
         if !self.has("IF") {
             return Ok(false);
@@ -305,7 +306,7 @@ impl Parser {
         self.name("a node")
     }
 
-    /// Takes `[IF EXISTS] 'key'`.
+    /// Parses `[IF EXISTS] 'key'`.
     fn lock(&mut self) -> Parsed<NamedLock> {
         let if_exists = self.if_exists()?;
         Ok(NamedLock { if_exists, key: self.bytes("the name of a lock")? })
@@ -369,7 +370,7 @@ impl Parser {
         Ok(filter)
     }
 
-    /// Takes a parameter of PostgreSQL that has a name of several words if it comes next.
+    /// Consumes an optional multi-word parameter name, such as `TIME ZONE`.
     fn spelled_out(&mut self) -> Parsed<Option<Parameter>> {
         let name = if self.has("TRANSACTION") {
             self.keyword("ISOLATION")?;
@@ -392,19 +393,19 @@ impl Parser {
         })
     }
 
-    /// Takes `WORK` or `TRANSACTION`, which say nothing, if one of them comes next.
+    /// Consumes the optional noise word `WORK` or `TRANSACTION`.
     fn optional_transaction(&mut self) {
         let _ = self.has("WORK") || self.has("TRANSACTION");
     }
 
-    /// Takes `[SAVEPOINT] name`.
+    /// Parses `[SAVEPOINT] name`.
     fn savepoint(&mut self) -> Parsed<String> {
         self.has("SAVEPOINT");
         self.name("the name of a savepoint")
     }
 
-    /// Takes `ISOLATION LEVEL READ COMMITTED`, `READ ONLY` and the like. Returns whether the block
-    /// is read-only, if that is said.
+    /// Parses transaction modes such as `ISOLATION LEVEL READ COMMITTED` and `READ ONLY`. Returns
+    /// whether the transaction is read-only, or `None` if unspecified.
     fn transaction_modes(&mut self) -> Parsed<Option<bool>> {
         let mut read_only = None;
         loop {
@@ -488,7 +489,7 @@ impl Parser {
     }
 }
 
-/// Finds a parameter by its name in small letters.
+/// Looks up a parameter by its lowercase name.
 pub(super) fn parameter(name: &str) -> Option<Parameter> {
     match name {
         "tenure.read_consistency" => Some(Parameter::ReadConsistency),

@@ -1,4 +1,4 @@
-//! Rows of the tables, from the ledger and from the reports of the processes.
+//! Builds system table rows from the ledger and from process status reports.
 
 use std::collections::BTreeMap;
 
@@ -13,19 +13,19 @@ use crate::ledger::{LockMode, LockView};
 use crate::node::{LevelReader, Node, PeerState, RangeOverview, next_ticks};
 use crate::ops;
 
-/// Bounds of the number of locks that are read at once. Not each of them makes a row.
+/// Page size range for lock scans. A lock may yield no rows, hence the minimum.
 const LOCKS: std::ops::RangeInclusive<usize> = 64..=1_024;
-/// Schedules that are read at once.
+/// Page size for schedule scans.
 const PAGE: u32 = 200;
-/// Number of shards of a database that has the hash slots of Redis Cluster.
+/// Number of hash slots in Redis Cluster.
 const REDIS_SLOTS: u32 = 16_384;
 
 pub(super) type Row = Vec<SqlValue>;
 
-/// Returns the rows of a table that a filter lets through, in the table's order.
+/// Returns the rows of a table that match a filter, in the table's order.
 ///
 /// # Errors
-/// [`SqlState::ProgramLimitExceeded`] for more than 100 000 rows without a limit; errors of the
+/// [`SqlState::ProgramLimitExceeded`] if the result exceeds 100 000 rows, and any error from the
 /// cluster.
 pub(super) fn rows(
     node: &Node,
@@ -33,6 +33,7 @@ pub(super) fn rows(
     table: Table,
     filter: &RowFilter,
 ) -> std::result::Result<Vec<Row>, StatementError> {
+    // Fetch one extra row to detect an oversized result.
     let limit = filter.limit.unwrap_or(ROWS_MAX + 1).min(ROWS_MAX + 1);
     let prefix = &filter.prefix;
     let mut rows = match table {
@@ -59,7 +60,7 @@ pub(super) fn rows(
             let name = row.get(at);
             matches!(name, Some(SqlValue::Text(name)) if name.as_bytes().starts_with(prefix))
         };
-        // The ledger has compared the names of locks, which need not be texts.
+        // The ledger has already filtered lock keys, which may be binary and hex-encoded here.
         rows.retain(|row| matches!(table, Table::Locks | Table::Waiters) || begins(row));
     }
     rows.truncate(limit);
@@ -70,11 +71,11 @@ pub(super) fn rows(
     Ok(rows)
 }
 
-/// Returns the place to which a request for a key or a shard goes.
+/// Returns the route for a key or a shard.
 ///
 /// # Errors
-/// [`SqlState::UndefinedObject`] without such a shard; [`SqlState::FeatureNotSupported`] for a key of
-/// a database whose shards only the host can tell.
+/// [`SqlState::UndefinedObject`] if the shard does not exist; [`SqlState::FeatureNotSupported`] for
+/// a key if only the host knows the key-to-shard mapping.
 pub(super) fn routing(
     reader: &LevelReader<'_>,
     key: &RoutingKey,
@@ -108,8 +109,8 @@ pub(super) fn routing(
     ])
 }
 
-/// Returns the hash slot that Redis Cluster gives a key: the CRC-16 (XMODEM) of the key, or of the
-/// part between its first braces if that is not empty.
+/// Returns a key's Redis Cluster hash slot: the CRC-16 (XMODEM) of the key modulo 16384. If the
+/// first `{...}` in the key is not empty, only this hash tag is hashed.
 fn redis_slot(key: &[u8]) -> u32 {
     let tagged = key.iter().position(|byte| *byte == b'{').and_then(|open| {
         let inside = &key[open + 1..];
@@ -170,10 +171,10 @@ fn objects(node: &Node) -> Result<Vec<Row>> {
     Ok(objects.collect())
 }
 
-/// Returns how far each host of the catalog has followed.
+/// Returns the schema version that each catalog host has applied.
 ///
 /// # Errors
-/// Those of the cluster.
+/// Any error from the cluster.
 pub(super) fn schema_version(node: &Node) -> Result<Vec<Row>> {
     let (position, hosts) = (node.catalog_position()?, node.catalog_hosts()?);
     let least = hosts.iter().map(|host| host.applied).min().unwrap_or(position.version);
@@ -229,10 +230,10 @@ fn members(node: &Node) -> Vec<Row> {
     ops::status::view(node, true).members.iter().map(row).collect()
 }
 
-/// Returns the other processes: the members, which are asked, and those that gossip knows.
+/// Returns the other processes: probed members, merged with the peers known through gossip.
 fn peers(node: &Node) -> Result<Vec<Row>> {
     let gossip = match node.peers() {
-        // Gossip is off.
+        // Gossip is disabled.
         Err(error) if error.status() == Status::Misuse => Vec::new(),
         known => known?,
     };
@@ -298,8 +299,8 @@ fn sessions(reader: &LevelReader<'_>) -> Result<Vec<Row>> {
     Ok(sessions.collect())
 }
 
-/// Returns the rows that `each` makes of the locks whose names begin with `prefix`, at least `limit`
-/// of them if there are as many.
+/// Scans the locks whose keys start with `prefix` and converts them to rows with `each`. Stops
+/// after the page that reaches `limit` rows, so the result may exceed `limit`.
 fn of_locks(
     reader: &LevelReader<'_>,
     prefix: &[u8],
@@ -431,7 +432,7 @@ fn schedules(node: &Node, reader: &LevelReader<'_>) -> Result<Vec<Row>> {
 mod tests {
     use super::redis_slot;
 
-    /// The slots are those that the specification of Redis Cluster has as examples.
+    /// The test vectors come from the Redis Cluster specification.
     #[test]
     fn slots_are_those_of_redis() {
         assert_eq!(redis_slot(b"123456789"), 0x31c3);

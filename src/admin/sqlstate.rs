@@ -1,52 +1,52 @@
-//! Errors of statements, with the codes that clients of PostgreSQL know.
+//! Statement errors and their PostgreSQL SQLSTATE codes.
 
 use crate::base::{Error, Status};
 
-/// Code of an error, as PostgreSQL uses it.
+/// A PostgreSQL error code (SQLSTATE).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SqlState {
-    /// The text is no statement.
+    /// The statement cannot be parsed.
     SyntaxError,
-    /// No table has this name.
+    /// The table does not exist.
     UndefinedTable,
-    /// There is no such parameter, node, group, lock or schedule.
+    /// The parameter, node, group, lock or schedule does not exist.
     UndefinedObject,
-    /// There is an object of this name already.
+    /// An object with this name already exists.
     DuplicateObject,
-    /// A value is out of range or of the wrong form.
+    /// A value is malformed or out of range.
     InvalidParameterValue,
-    /// The node cannot do it.
+    /// The node does not support the operation.
     FeatureNotSupported,
-    /// The client has no right to do it.
+    /// The client lacks the required permission.
     InsufficientPrivilege,
-    /// Something else would break.
+    /// The operation would break something that depends on the object.
     DependentObjectsStillExist,
-    /// The object is in use: something under way comes first.
+    /// The object is in use by an operation in progress.
     ObjectInUse,
-    /// A statement of the block has failed: only `ROLLBACK` is left.
+    /// The transaction is aborted and must be rolled back, or its `COMMIT` is in doubt.
     InFailedBlock,
-    /// The statement cannot be part of a block.
+    /// The statement cannot run inside a transaction block.
     ActiveBlock,
-    /// The statement needs a block.
+    /// The statement can run only inside a transaction block.
     NoActiveBlock,
-    /// The block changes nothing.
+    /// The transaction is read-only.
     ReadOnlyBlock,
-    /// There is no such savepoint.
+    /// The savepoint does not exist.
     InvalidSavepoint,
-    /// The state has changed meanwhile.
+    /// The statement conflicts with a concurrent change.
     SerializationFailure,
-    /// A limit is reached.
+    /// A limit was exceeded.
     ProgramLimitExceeded,
-    /// No majority answers, or not in time.
+    /// No quorum is available, the request timed out, or the node is closed or poisoned.
     CannotConnectNow,
-    /// The statement may have taken effect, although the answer was lost.
+    /// The response was lost, so the statement may or may not have taken effect.
     StatementCompletionUnknown,
-    /// A defect in the library.
+    /// An internal error, or an error that has no more specific code.
     InternalError,
 }
 
 impl SqlState {
-    /// Returns the code of five characters.
+    /// Returns the five-character code.
     pub fn code(self) -> &'static str {
         match self {
             SqlState::SyntaxError => "42601",
@@ -72,17 +72,17 @@ impl SqlState {
     }
 }
 
-/// Error of a statement.
+/// Error returned by a statement.
 #[derive(Clone, Debug)]
 pub struct StatementError {
-    /// Code for clients of SQL.
+    /// Error code for SQL clients.
     pub sqlstate: SqlState,
-    /// The library's error.
+    /// The underlying library error.
     pub error: Error,
 }
 
 impl StatementError {
-    /// Makes an error of the caller.
+    /// Creates a caller error, with the status `InvalidArgument`.
     pub(super) fn new(sqlstate: SqlState, text: impl Into<String>) -> StatementError {
         let text: String = text.into();
         StatementError { sqlstate, error: Error::new(Status::InvalidArgument, text) }
@@ -133,7 +133,7 @@ impl From<Error> for StatementError {
     }
 }
 
-/// Returns the library's error, whose message ends with the code: `... (SQLSTATE 42601)`.
+/// Converts to a library error and appends the code to its message: `... (SQLSTATE 42601)`.
 impl From<StatementError> for Error {
     fn from(failed: StatementError) -> Error {
         let (error, code) = (failed.error, failed.sqlstate.code());

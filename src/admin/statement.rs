@@ -1,4 +1,4 @@
-//! [`Statement`]: everything that an operator can say.
+//! [`Statement`]: the syntax tree of administrative statements.
 
 use std::time::Duration;
 
@@ -9,42 +9,42 @@ use super::table::{
 };
 use crate::shards::ReadLevel;
 
-/// Most rows of an answer.
+/// Maximum number of rows in a result.
 pub(super) const ROWS_MAX: usize = 100_000;
 
-/// Rows that a `SHOW` asks for.
+/// The `LIKE` and `LIMIT` clauses of `SHOW`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowFilter {
-    /// Prefix of the names in the table's first column of text; `LIKE 'prefix%'`.
+    /// `LIKE 'prefix%'`: required prefix of the value in [`Table::name_column`].
     pub prefix: Vec<u8>,
-    /// Most rows; `LIMIT n`. Without it more than 100 000 rows are an error.
+    /// `LIMIT n`: maximum number of rows. A result of more than 100 000 rows is an error.
     pub limit: Option<usize>,
 }
 
-/// Subject of `SHOW ROUTING`.
+/// Argument of `SHOW ROUTING`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RoutingKey {
-    /// A key of a database with the 16 384 hash slots of Redis Cluster.
+    /// A key. Requires a database that uses the 16 384 hash slots of Redis Cluster.
     Key(Vec<u8>),
-    /// The number of a shard.
+    /// A shard number.
     Shard(u32),
 }
 
-/// Parameter that `SHOW` and `SET` know.
+/// A session parameter for `SHOW` and `SET`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Parameter {
-    /// `tenure.read_consistency`: how recent the rows of a table have to be.
+    /// `tenure.read_consistency`: the consistency level of table reads.
     ReadConsistency,
-    /// `tenure.ddl_wait`: how long a change of definitions waits for the hosts, in seconds.
+    /// `tenure.ddl_wait`: how long DDL waits for the hosts to converge, in seconds.
     DefinitionWait,
-    /// `tenure.read_age_ms`: the age of the rows that were read last. Cannot be set.
+    /// `tenure.read_age_ms`: the staleness of the last query's result. Read-only.
     ReadAge,
-    /// One of PostgreSQL.
+    /// A PostgreSQL parameter.
     Session(&'static SessionParameter),
 }
 
 impl Parameter {
-    /// Returns the one column of `SHOW`.
+    /// Returns the single result column of `SHOW` for this parameter.
     pub fn columns(self) -> &'static [Column] {
         match self {
             Parameter::ReadConsistency => READ_CONSISTENCY,
@@ -55,14 +55,14 @@ impl Parameter {
     }
 }
 
-/// Class of a user: each may say what those before it may.
+/// Privilege level of a user. Each level includes the privileges of the lower levels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum UserClass {
-    /// Reads.
+    /// Can only read.
     Viewer,
-    /// Keeps the cluster going: drains nodes, moves shards, releases locks.
+    /// Can operate the cluster: drain nodes, migrate shards and release locks.
     Operator,
-    /// Changes definitions, and takes nodes away.
+    /// Can also run DDL and decommission nodes.
     Owner,
 }
 
@@ -71,7 +71,7 @@ impl UserClass {
     pub const ALL: &'static [UserClass] =
         &[UserClass::Viewer, UserClass::Operator, UserClass::Owner];
 
-    /// Returns the name of the class, in small letters.
+    /// Returns the lowercase name of the class.
     pub fn as_str(self) -> &'static str {
         match self {
             UserClass::Viewer => "viewer",
@@ -81,25 +81,25 @@ impl UserClass {
     }
 }
 
-/// Change of a definition.
+/// A DDL action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DefinitionAction {
     /// `CREATE kind [IF NOT EXISTS] name [ON parent] AS payload`.
     Create {
-        /// Object to which it belongs.
+        /// Name of the parent object.
         parent: Option<String>,
-        /// Definition in the form of the hosts; of a schedule, its JSON.
+        /// The definition, in a host-defined format. JSON for a schedule.
         payload: Vec<u8>,
-        /// Leaves what exists as it is.
+        /// Does nothing if the object already exists.
         if_not_exists: bool,
     },
     /// `ALTER kind [IF EXISTS] name AS payload [EXPECT VERSION v]`.
     Replace {
         /// As in [`DefinitionAction::Create`].
         payload: Vec<u8>,
-        /// Version that the object has to have.
+        /// Expected current version of the object.
         expected: Option<u64>,
-        /// Does nothing if there is no such object.
+        /// Does nothing if the object does not exist.
         if_exists: bool,
     },
     /// `ALTER kind [IF EXISTS] name RENAME TO name [EXPECT VERSION v]`.
@@ -113,44 +113,44 @@ pub enum DefinitionAction {
     },
     /// `DROP kind [IF EXISTS] name [CASCADE]`.
     Drop {
-        /// Drops what belongs to it, too.
+        /// Also drops the object's children.
         cascade: bool,
         /// As in [`DefinitionAction::Replace`].
         if_exists: bool,
     },
 }
 
-/// Object or schedule, and its change.
+/// A DDL statement on a catalog object or a schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Definition {
-    /// Kind of the object, in small letters; `schedule` for a schedule.
+    /// Lowercase object kind; `schedule` for a schedule.
     pub kind: String,
-    /// Name of the object, or id of the schedule.
+    /// Object name or schedule ID.
     pub name: String,
-    /// The change.
+    /// The action to apply.
     pub action: DefinitionAction,
 }
 
-/// Lock that a statement takes from its holders.
+/// Argument of `RELEASE LOCK` and `REVOKE LOCK`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedLock {
     /// Name of the lock.
     pub key: Vec<u8>,
-    /// Does nothing if nobody holds it. Otherwise that is an error.
+    /// Does nothing, instead of failing, if the lock is not held.
     pub if_exists: bool,
 }
 
-/// A statement of an operator.
+/// A parsed administrative statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Statement {
     /// `SHOW LOCKS [LIKE 'prefix%'] [LIMIT n]`: the rows of a table.
     Show {
         /// The table.
         table: Table,
-        /// The rows.
+        /// The `LIKE` and `LIMIT` clauses.
         filter: RowFilter,
     },
-    /// `SHOW ROUTING 'key'` or `SHOW ROUTING 17`: the place to which a request for a shard goes.
+    /// `SHOW ROUTING 'key'` or `SHOW ROUTING 17`: where requests for a key or shard are routed.
     ShowRouting(RoutingKey),
     /// `SHOW tenure.read_consistency`.
     ShowParameter(Parameter),
@@ -162,27 +162,27 @@ pub enum Statement {
     SetSessionParameter {
         /// The parameter.
         parameter: &'static SessionParameter,
-        /// The value, as the parameter has accepted it.
+        /// The validated value, in canonical form.
         value: String,
     },
     /// `SET TRANSACTION READ ONLY`, and `SET SESSION CHARACTERISTICS AS TRANSACTION READ ONLY`.
     SetTransaction {
-        /// For all later blocks.
+        /// Sets the session default instead of the current transaction's mode.
         of_session: bool,
-        /// `None` leaves it.
+        /// The access mode; `None` leaves it unchanged.
         read_only: Option<bool>,
     },
     /// `RESET tenure.read_consistency`.
     ResetParameter(Parameter),
     /// `RESET ALL`.
     ResetParameters,
-    /// `DISCARD ALL`: everything is as in a new session.
+    /// `DISCARD ALL`: resets all session state.
     Discard,
-    /// `SHOW SCHEMA VERSION`: how far the hosts of the catalog have followed.
+    /// `SHOW SCHEMA VERSION`: the schema version that each catalog host has applied.
     ShowSchemaVersion,
     /// `CREATE`, `ALTER` and `DROP`.
     Define(Definition),
-    /// `BEGIN`: definitions up to `COMMIT` happen together, or none of them.
+    /// `BEGIN`: starts a transaction block, whose DDL statements commit atomically.
     Begin {
         /// `READ ONLY` or `READ WRITE`.
         read_only: Option<bool>,
@@ -197,54 +197,54 @@ pub enum Statement {
     ReleaseSavepoint(String),
     /// `ROLLBACK TO SAVEPOINT name`.
     RollbackTo(String),
-    /// A command that takes effect at once.
+    /// A command that takes effect immediately.
     Admin(AdminStatement),
 }
 
-/// A statement that changes the cluster at once, and so cannot be part of a transaction block.
+/// A command that changes the cluster immediately and cannot run inside a transaction block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdminStatement {
-    /// `DRAIN NODE n`: the node leads no group of shards until it is undrained.
+    /// `DRAIN NODE n`: the node is not the primary of any group until it is undrained.
     DrainNode(String),
     /// `UNDRAIN NODE n`.
     UndrainNode(String),
-    /// `TRANSFER LEADER [TO n]`: another member leads the cluster.
+    /// `TRANSFER LEADER [TO n]`: transfers Raft leadership to another member.
     TransferLeader(Option<String>),
-    /// `REBALANCE [DRY RUN]`: evens out the load of the nodes once.
+    /// `REBALANCE [DRY RUN]`: rebalances load across the nodes once.
     Rebalance {
-        /// Shows the moves, and begins none.
+        /// Shows the planned migrations without starting them.
         dry_run: bool,
     },
-    /// `MOVE SHARD s TO g`; `s` may be several, `'0-4095,5000'`.
+    /// `MOVE SHARD s TO g`, where `s` is a shard or a list of ranges such as `'0-4095,5000'`.
     MoveShards {
-        /// The shards.
+        /// The shards to migrate.
         shards: String,
-        /// The group that gets them.
+        /// The destination group.
         to: String,
     },
     /// `ABORT MIGRATION id`.
     AbortMigration(u64),
-    /// `DECOMMISSION NODE n [DRY RUN]`: the node's shards get other places, and it leaves.
+    /// `DECOMMISSION NODE n [DRY RUN]`: migrates the node's shards away and removes the node.
     DecommissionNode {
         /// The node.
         node: String,
-        /// Shows what forbids it and what would follow, and begins nothing.
+        /// Shows the planned steps, or what blocks them, without starting anything.
         dry_run: bool,
     },
-    /// `RELEASE LOCK [IF EXISTS] 'key'`: takes the lock from its holders at once.
+    /// `RELEASE LOCK [IF EXISTS] 'key'`: force-releases the lock immediately.
     ReleaseLock(NamedLock),
-    /// `REVOKE LOCK [IF EXISTS] 'key'`: asks the holders to give the lock back.
+    /// `REVOKE LOCK [IF EXISTS] 'key'`: requests that the holders release the lock.
     RevokeLock(NamedLock),
-    /// `PAUSE SCHEDULE 'id'`: no run of it begins until it is resumed.
+    /// `PAUSE SCHEDULE 'id'`: no run starts until the schedule is resumed.
     PauseSchedule(String),
     /// `RESUME SCHEDULE 'id'`.
     ResumeSchedule(String),
-    /// `RUN SCHEDULE 'id'`: one run now.
+    /// `RUN SCHEDULE 'id'`: triggers one manual run.
     RunSchedule(String),
 }
 
 impl Statement {
-    /// Returns the class that a user needs for it.
+    /// Returns the minimum privilege level that the statement requires.
     pub fn class(&self) -> UserClass {
         match self {
             Statement::Show { .. }
@@ -271,7 +271,7 @@ impl Statement {
         }
     }
 
-    /// Returns the columns of the answer; none for a statement without rows.
+    /// Returns the result columns; empty if the statement returns no rows.
     pub fn columns(&self) -> &'static [Column] {
         match self {
             Statement::Show { table, .. } => table.columns(),
@@ -296,7 +296,7 @@ impl Statement {
         }
     }
 
-    /// Returns the statement's first words.
+    /// Returns the command tag, such as `SHOW` or `DRAIN NODE`.
     pub fn tag(&self) -> &'static str {
         match self {
             Statement::Show { .. }

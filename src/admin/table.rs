@@ -1,11 +1,11 @@
-//! [`Table`]: the tables that operators read, with their columns.
+//! [`Table`]: the system tables and their schemas.
 
 use std::fmt::Write;
 use std::time::Duration;
 
 use serde::Serialize;
 
-/// Type of a column. The names are those of PostgreSQL.
+/// Column type. Each variant corresponds to a PostgreSQL type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ColumnType {
     /// `boolean`.
@@ -21,7 +21,7 @@ pub enum ColumnType {
 }
 
 impl ColumnType {
-    /// Returns the name that PostgreSQL has for the type.
+    /// Returns the PostgreSQL type name.
     pub fn as_str(self) -> &'static str {
         match self {
             ColumnType::Boolean => "boolean",
@@ -37,22 +37,22 @@ impl ColumnType {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(untagged)]
 pub enum SqlValue {
-    /// Nothing, or not known.
+    /// SQL `NULL`: absent or unknown.
     Null,
-    /// Of a column of [`ColumnType::Boolean`].
+    /// A [`ColumnType::Boolean`] value.
     Boolean(bool),
-    /// Of a column of [`ColumnType::Integer`].
+    /// A [`ColumnType::Integer`] value.
     Integer(i64),
-    /// Of a column of [`ColumnType::Real`].
+    /// A [`ColumnType::Real`] value.
     Real(f64),
-    /// Of a column of [`ColumnType::Text`].
+    /// A [`ColumnType::Text`] value.
     Text(String),
-    /// Of a column of [`ColumnType::Instant`]: UTC ms.
+    /// A [`ColumnType::Instant`] value, UTC ms.
     Instant(i64),
 }
 
 impl SqlValue {
-    /// Returns a number. Numbers above the largest `bigint` become it.
+    /// Converts to `bigint`, saturating at `i64::MAX`.
     pub(super) fn integer(number: impl TryInto<i64>) -> SqlValue {
         SqlValue::Integer(number.try_into().unwrap_or(i64::MAX))
     }
@@ -61,8 +61,8 @@ impl SqlValue {
         SqlValue::integer(time.as_millis())
     }
 
-    /// Returns a text; null for an empty one. As [`SqlValue::bytes`] if it has a zero byte, which no
-    /// text of PostgreSQL has.
+    /// Converts to `text`, mapping an empty string to `NULL`. PostgreSQL text cannot contain NUL,
+    /// so such strings fall back to [`SqlValue::bytes`].
     pub(super) fn text(text: impl Into<String>) -> SqlValue {
         let text: String = text.into();
         match text.as_str() {
@@ -72,8 +72,8 @@ impl SqlValue {
         }
     }
 
-    /// Returns a name or other bytes of users. What is no text is written as PostgreSQL writes
-    /// `bytea`: `\x00ff`.
+    /// Converts user-supplied bytes to `text`. Invalid UTF-8 and data that contains NUL use
+    /// PostgreSQL's `bytea` hex format: `\x00ff`.
     pub(super) fn bytes(bytes: &[u8]) -> SqlValue {
         match std::str::from_utf8(bytes) {
             Ok(text) if !bytes.contains(&0) => SqlValue::text(text),
@@ -92,7 +92,7 @@ pub struct Column {
     pub name: &'static str,
     /// Type of its values.
     pub column_type: ColumnType,
-    /// Meaning, in a few words.
+    /// Short description.
     pub text: &'static str,
 }
 
@@ -116,38 +116,38 @@ const fn instant(name: &'static str, text: &'static str) -> Column {
     Column { name, column_type: ColumnType::Instant, text }
 }
 
-/// A table that `SHOW` reads.
+/// A system table that `SHOW` can read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Table {
-    /// Everything that needs somebody.
+    /// Alerts that need operator action.
     Attention,
-    /// Latest changes of the catalog.
+    /// Recent catalog changes.
     Changes,
-    /// Gates of all processes that answer.
+    /// Write gates of all reachable processes.
     Gates,
-    /// Hosts of the catalog.
+    /// Catalog hosts.
     Hosts,
-    /// Offices that granters give away, and what they have promised.
+    /// Leases issued by granters.
     Leases,
-    /// Locks that are held, a row for each holder.
+    /// Held locks, one row per holder.
     Locks,
-    /// Members of the cluster.
+    /// Cluster members.
     Members,
-    /// Moves of shards that are under way.
+    /// Shard migrations in progress.
     Migrations,
-    /// Objects of the catalog.
+    /// Catalog objects.
     Objects,
-    /// Other processes of the cluster, and whether they answer.
+    /// Other processes in the cluster and their health.
     Peers,
-    /// Shards that follow each other and belong to one group.
+    /// Contiguous shard ranges and the groups that own them.
     Ranges,
-    /// Runs of schedules that have not ended.
+    /// Active scheduler runs.
     Runs,
-    /// Schedules of the orchestrator.
+    /// Schedules.
     Schedules,
-    /// Living sessions.
+    /// Live sessions.
     Sessions,
-    /// Requests that wait for a lock.
+    /// Requests waiting for a lock.
     Waiters,
 }
 
@@ -171,7 +171,7 @@ impl Table {
         Table::Waiters,
     ];
 
-    /// Returns the table's name, in small letters.
+    /// Returns the lowercase table name.
     pub fn name(self) -> &'static str {
         match self {
             Table::Attention => "attention",
@@ -192,7 +192,7 @@ impl Table {
         }
     }
 
-    /// Returns what the table shows, in a few words.
+    /// Returns a short description of the table.
     pub fn text(self) -> &'static str {
         match self {
             Table::Changes => "Latest changes of the catalog, the latest first",
@@ -213,7 +213,7 @@ impl Table {
         }
     }
 
-    /// Returns the name of the column that `LIKE` looks at.
+    /// Returns the name of the column that `LIKE` filters on.
     pub fn name_column(self) -> &'static str {
         match self {
             Table::Attention | Table::Schedules => "id",
@@ -229,7 +229,7 @@ impl Table {
         }
     }
 
-    /// Returns the table's columns. More may be added at the end.
+    /// Returns the table's columns. Future versions may append columns.
     pub fn columns(self) -> &'static [Column] {
         match self {
             Table::Attention => ATTENTION,
@@ -426,7 +426,7 @@ pub(super) const DEFINITION_WAIT: &[Column] =
 pub(super) const READ_AGE: &[Column] =
     &[integer("tenure.read_age_ms", "age of the rows that were read last")];
 
-/// Columns of the answers to orders.
+// Result columns of the administration commands.
 pub(super) const NODE_STATE: &[Column] =
     &[text("node", "name of the node"), text("state", "state after the order")];
 pub(super) const LOCK_HOLDER: &[Column] = &[

@@ -1,10 +1,10 @@
-//! Tests of the statements, from text to rows.
+//! End-to-end statement tests, from text to result rows.
 
 use super::lexer::lexemes;
 use super::*;
 use crate::base::{Config, Error};
 
-/// A statement of each kind, in all its forms.
+/// Examples of every statement kind and syntax variant.
 const STATEMENTS: &[&str] = &[
     "SHOW LOCKS LIKE 'orders/%' LIMIT 10",
     "show tenure.members;",
@@ -62,7 +62,7 @@ fn every_prefix_of_a_statement_is_42601() {
                 assert_eq!(failed.sqlstate, SqlState::SyntaxError, "{prefix:?}: {failed:?}");
             }
         }
-        // Another word behind a whole statement is one too many.
+        // A trailing word after a complete statement is a syntax error.
         let more = format!("{} surplus", text.trim_end_matches(';').split("--").next().unwrap());
         assert_eq!(code(&more), "42601", "{more:?}");
     }

@@ -1,4 +1,4 @@
-//! Access to the operations endpoint: who may ask for what.
+//! Access control for the operations endpoint.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -8,18 +8,18 @@ use ring::digest::{SHA256, digest};
 use super::{OpsRequest, OpsResponse, page};
 use crate::base::{Config, secret_file};
 
-/// Checks a request that has come by the listener. Returns the refusal, if it may not be answered.
+/// Authorizes a request from the built-in listener. Returns the error response if access is denied.
 ///
-/// On loopback every user of the machine may ask, but no web page: one whose name was made to
-/// resolve to this machine is known by the header `Host`. Elsewhere everybody may see the health
-/// and the metrics, and the rest wants the token.
+/// A loopback listener serves any local user, but checks the `Host` header to block DNS rebinding
+/// attacks from web pages. Any other listener serves health checks, metrics and the status page's
+/// static files to everyone, and requires the bearer token for all other routes.
 pub(super) fn check(
     settings: &Config,
     request: &OpsRequest<'_>,
     is_loopback: bool,
 ) -> Option<OpsResponse> {
     let path = request.path();
-    // The page has no figures. It asks for the token, and for the status with it.
+    // The page's files contain no cluster data. The page prompts for the token to fetch the status.
     let is_public = path.starts_with("/health") || path == "/metrics" || page::file(path).is_some();
     match (is_loopback, is_public) {
         (false, true) => None,
@@ -32,8 +32,7 @@ pub(super) fn check(
     }
 }
 
-/// Returns whether `Host` has `localhost` or an IP address, and no name that a DNS server may
-/// resolve to anything.
+/// Returns whether `Host` is `localhost` or an IP address, which an attacker's DNS cannot rebind.
 fn is_no_site(host: &str) -> bool {
     let name = match host.strip_prefix('[') {
         Some(v6) => v6.split(']').next(),
@@ -42,7 +41,7 @@ fn is_no_site(host: &str) -> bool {
     name.is_some_and(|n| n.eq_ignore_ascii_case("localhost") || n.parse::<IpAddr>().is_ok())
 }
 
-/// Returns the refusal, if the request does not show the token of `ops_token_file`.
+/// Returns an error response unless the request carries the bearer token from `ops_token_file`.
 pub(super) fn check_token(settings: &Config, request: &OpsRequest<'_>) -> Option<OpsResponse> {
     let path = settings.get("ops_token_file").unwrap_or_default();
     if path.is_empty() {
@@ -58,7 +57,7 @@ pub(super) fn check_token(settings: &Config, request: &OpsRequest<'_>) -> Option
     };
     let shown = request.authorization.and_then(|text| text.split_once(' '));
     let shown = shown.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-    // Compared as digests, so that the time tells nothing about the token.
+    // Compare digests, so that the comparison's timing reveals nothing about the token.
     let is_right = shown.is_some_and(|(_, shown)| {
         digest(&SHA256, shown.trim().as_bytes()).as_ref() == digest(&SHA256, &token).as_ref()
     });

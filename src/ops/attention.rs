@@ -1,5 +1,5 @@
-//! Table of what needs somebody, which the status page, `tenure status`, the metric
-//! `tenure_attention` and the alerts read. `docs/operations.md` has a section for each row.
+//! Alert rules, shared by the status page, `tenure status`, the `tenure_attention` metric and the
+//! alerts based on that metric. `docs/operations.md` has a section for each rule.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,28 +9,28 @@ use super::view::{GateRow, MemberRow, ScheduleRow, StatusView};
 use super::words::{answers, argument, count, list, span};
 use crate::node::catalog::CatalogHostRow;
 
-/// Time before the end of a certificate in which it needs attention, s.
+/// Alert when a certificate expires in fewer than this many seconds.
 const CERTIFICATE_S: i64 = 14 * 86_400;
-/// Longest time that a disk may take for 99 % of its syncs, us.
+/// Alert when p99 fsync latency exceeds this many microseconds.
 const SYNC_US: u64 = 50_000;
 
-/// Urgency.
+/// Alert severity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AttentionLevel {
-    /// Nothing is wrong.
+    /// No problem.
     #[default]
     Ok,
-    /// Worth knowing. Nobody has to act.
+    /// Informational: no action is required.
     Off,
-    /// Somebody has to act in the next days or hours.
+    /// Warning: action is required within hours or days.
     Warn,
-    /// Somebody has to act now.
+    /// Critical: immediate action is required.
     Bad,
 }
 
 impl AttentionLevel {
-    /// Returns the name of the level, as in JSON.
+    /// Returns the level's name as it appears in JSON.
     pub fn as_str(self) -> &'static str {
         match self {
             AttentionLevel::Ok => "ok",
@@ -41,28 +41,28 @@ impl AttentionLevel {
     }
 }
 
-/// Something that needs attention.
+/// An active alert.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct AttentionItem {
-    /// Id of the table's row.
+    /// ID of the rule that raised the alert.
     pub id: &'static str,
-    /// Urgency, the same for all items of a row.
+    /// Severity, which is fixed per rule.
     pub level: AttentionLevel,
-    /// Short sentence without a full stop.
+    /// One-line summary, without a trailing period.
     pub title: String,
-    /// Explanation, and the remedy.
+    /// Explanation and remedy.
     pub text: String,
-    /// Time at which the item was first seen, UTC ms.
+    /// When the alert was first seen, in Unix milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<u64>,
-    /// Command that helps, or the setting to change.
+    /// Suggested command or setting change.
     pub fix: String,
-    /// Subject, which tells two items of a row apart.
+    /// The affected object. Distinguishes alerts from the same rule.
     #[serde(skip)]
     pub subject: String,
 }
 
-/// Item of a row, without what the row adds.
+/// An alert without its rule's ID and severity.
 struct Finding {
     subject: String,
     title: String,
@@ -70,11 +70,11 @@ struct Finding {
     fix: String,
 }
 
-/// Row of the table: finds its items in a status.
+/// A rule that derives alerts from a status.
 pub struct AttentionRule {
-    /// Id, which never changes.
+    /// Stable ID.
     pub id: &'static str,
-    /// Urgency.
+    /// Severity of the rule's alerts.
     pub level: AttentionLevel,
     find: fn(&StatusView) -> Vec<Finding>,
 }
@@ -87,7 +87,7 @@ const fn rule(
     AttentionRule { id, level, find }
 }
 
-/// The table, the most urgent rows first.
+/// All alert rules, most severe first.
 pub const RULES: [AttentionRule; 22] = [
     rule("no_majority", AttentionLevel::Bad, no_majority),
     rule("node_poisoned", AttentionLevel::Bad, node_poisoned),
@@ -113,7 +113,7 @@ pub const RULES: [AttentionRule; 22] = [
     rule("weaker_mode", AttentionLevel::Off, weaker_mode),
 ];
 
-/// Returns everything that needs attention, in the order of the table.
+/// Evaluates all rules and returns the active alerts, in the order of [`RULES`].
 pub fn items(status: &StatusView) -> Vec<AttentionItem> {
     let of = |rule: &AttentionRule| {
         let (id, level) = (rule.id, rule.level);
@@ -130,14 +130,14 @@ pub fn items(status: &StatusView) -> Vec<AttentionItem> {
     RULES.iter().flat_map(of).collect()
 }
 
-/// Numbers of the voters that answer, of those that are needed, and of all.
+/// Returns the number of reachable voters, the quorum size and the total number of voters.
 pub(super) fn votes(status: &StatusView) -> (usize, usize, usize) {
     let voters = status.members.iter().filter(|member| member.role != "learner");
     let all = voters.clone().count();
     (voters.filter(|member| member.answers()).count(), all / 2 + 1, all)
 }
 
-/// Returns the command that examines the connection to a member.
+/// Returns the command that diagnoses the connection to a member.
 fn doctor(member: Option<&MemberRow>) -> String {
     match member.filter(|member| member.address.contains(':')) {
         Some(member) => format!("tenure doctor --connect {}", argument(&member.address)),
@@ -204,7 +204,8 @@ fn member_silent(status: &StatusView) -> Vec<Finding> {
 }
 
 fn writes_refused(status: &StatusView) -> Vec<Finding> {
-    // A stand-by refuses writes, too. That is an error of its clients while another server is open.
+    // Standbys also reject writes. While another server has the gate open, that is a client error
+    // and not an outage.
     let is_served =
         |name: &str| status.gates.iter().any(|gate| gate.name == name && gate.phase != "closed");
     let refusing = status.gates.iter().filter(|g| g.refused_lately > 0 && !is_served(&g.name));
@@ -384,8 +385,8 @@ fn probes_unanswered(status: &StatusView) -> Vec<Finding> {
     status.members.iter().filter_map(finding).collect()
 }
 
-/// Returns an item for each schedule whose last run ended in one of these ways. Somebody who has
-/// paused a schedule knows of its trouble.
+/// Returns an alert for each schedule whose last run finished in one of `states`. Skips paused
+/// schedules, on the assumption that the operator already knows about the problem.
 fn ended(status: &StatusView, states: &[&str], words: impl Fn(&str) -> String) -> Vec<Finding> {
     let active = status.schedules.iter().filter(|schedule| schedule.paused.is_none());
     let concerned = active.filter(|schedule| states.contains(&schedule.ended.as_str()));
@@ -504,7 +505,7 @@ fn weaker_mode(status: &StatusView) -> Vec<Finding> {
     status.members.iter().flat_map(of).collect()
 }
 
-/// Returns the setting that ends a weaker mode.
+/// Returns the setting change that disables an unsafe option.
 fn stronger(mode: &str) -> String {
     let setting = mode.split([' ', ':']).find_map(|word| word.split_once('='));
     match setting {

@@ -1,4 +1,4 @@
-//! Each row of the table appears with its cause, and disappears with it.
+//! Checks that each alert fires exactly when its condition holds.
 
 use super::*;
 use crate::base::SessionId;
@@ -29,7 +29,7 @@ fn gate(name: &str, node: &str, phase: &str) -> GateRow {
     }
 }
 
-/// A cluster of three in which nothing is wrong.
+/// A healthy three-member cluster.
 fn well() -> StatusView {
     StatusView {
         form: "raft".to_owned(),
@@ -69,7 +69,7 @@ fn ids(status: &StatusView) -> Vec<&'static str> {
     items(status).into_iter().map(|item| item.id).collect()
 }
 
-/// Change of a status that is well, and the rows that it makes appear.
+/// A change to the healthy status, and the IDs of the alerts that it must raise.
 type Case = (fn(&mut StatusView), &'static [&'static str]);
 
 const CASES: &[Case] = &[

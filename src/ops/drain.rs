@@ -1,4 +1,4 @@
-//! Drain by HTTP: `POST` begins one and waits for it, `DELETE` undoes it.
+//! Node drain over HTTP. `POST` starts a drain and waits for it to finish; `DELETE` undoes it.
 
 use std::time::Duration;
 
@@ -6,12 +6,12 @@ use super::{OpsRequest, OpsResponse, access};
 use crate::base::{Error, Status};
 use crate::node::Node;
 
-/// Time for the writes in flight, in seconds, unless the request has another.
+/// Default time allowed for in-flight writes to finish, in seconds.
 const TIMEOUT: u64 = 30;
-/// Longest such time, in seconds.
+/// Maximum value of the `timeout` parameter, in seconds.
 const TIMEOUT_MAX: u64 = 3_600;
 
-/// Begins or ends a drain, if the request shows the token.
+/// Starts or undoes a drain. Always requires the bearer token.
 pub(super) fn answer(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
     if let Some(refusal) = access::check_token(node.settings(), request) {
         return refusal;

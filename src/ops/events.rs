@@ -1,6 +1,7 @@
-//! Events of a cluster: those that its ledger remembers, and those that its members report. They
-//! are joined by their times. Clocks of different members may differ, so that only the numbers of
-//! the ledger's events say for certain which was first.
+//! Cluster event history: merges the events recorded in the ledger with those reported by members.
+//!
+//! Events are sorted by wall-clock time, which is subject to clock skew between members. Only the
+//! sequence numbers of ledger events give a reliable order.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -12,24 +13,24 @@ use super::reported::ReportedNode;
 use super::words::{count, span};
 use crate::node::{LedgerEvent, Node};
 
-/// Time within which the members report the same change of the cluster, ms.
+/// Identical cluster-wide events within this many milliseconds are treated as duplicates.
 const SAME_CHANGE_MS: u64 = 60_000;
 
-/// Event as the status shows it: UTC ms, level and text.
+/// An event formatted for the status: Unix time in milliseconds, level and text.
 pub(super) type EventLine = (u64, String, String);
 
-/// Event that members have reported.
+/// An event reported by a member.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct MemberEvent {
     at_ms: u64,
     level: String,
     text: String,
-    /// Member that it concerns; `None` for a change of the whole cluster.
+    /// The affected member, or `None` for a cluster-wide event.
     member: Option<String>,
 }
 
 impl MemberEvent {
-    /// Returns the event as the status shows it, with the name of its member if there are several.
+    /// Formats the event for the status. Prefixes the member's name unless it is the only member.
     pub fn line(self, is_only_member: bool) -> EventLine {
         let text = match self.member {
             Some(member) if !is_only_member => format!("{member}: {}", self.text),
@@ -39,8 +40,8 @@ impl MemberEvent {
     }
 }
 
-/// Returns the events that members report, oldest first. Those that the ledger remembers are left
-/// out, and a change of the cluster that several members report is there once.
+/// Returns the events reported by members, oldest first. Omits events that the ledger records, and
+/// deduplicates cluster-wide events reported by several members.
 pub(super) fn of_members<'a>(
     reports: impl Iterator<Item = (&'a str, &'a ReportedNode)>,
 ) -> Vec<MemberEvent> {
@@ -67,7 +68,7 @@ pub(super) fn of_members<'a>(
     events
 }
 
-/// Returns an event of the ledger as the status shows it.
+/// Formats a ledger event for the status.
 pub(super) fn line(event: &LedgerEvent) -> EventLine {
     let LedgerEvent { name, holder, token, reason, successor, .. } = event;
     let (level, text) = match event.kind {
@@ -114,15 +115,18 @@ pub(super) fn line(event: &LedgerEvent) -> EventLine {
     (event.at_ms, level.to_owned(), text)
 }
 
-/// Returns the latest events as JSON, oldest first: `{"last", "events", "error"}`. Of the ledger's
-/// events only those after the number `after`. Each has `at_ms`, `level` and `text`; an event of
-/// the ledger also the fields of [`LedgerEvent`], and one of a member its name as `member`.
+/// Returns recent events as the JSON object `{"last", "events", "error"}`. Waits up to `limit` for
+/// members to respond.
 ///
-/// `last` is the number of the ledger's last event. `error` is the reason for which those of the
-/// ledger are missing, or null. Members have `limit` to answer.
+/// `events` is sorted oldest first, and includes ledger events only if their sequence number is
+/// greater than `after`. Every event has `at_ms`, `level` and `text`. A ledger event also has the
+/// fields of [`LedgerEvent`], and a member event has the member's name in `member`.
+///
+/// `last` is the sequence number of the latest ledger event. `error` is null, or the reason why the
+/// ledger's events could not be read.
 pub fn events(node: &Node, after: u64, limit: Duration) -> Value {
     let own = ReportedNode::read(serde_json::to_value(node.report()).unwrap_or_default());
-    // A node without a cluster has nobody to ask.
+    // A node outside a cluster has no members to query.
     let answers = node.member_answers(limit).unwrap_or_default().into_iter();
     let mut reports: Vec<(String, ReportedNode)> = answers
         .filter_map(|answer| Some((answer.name, ReportedNode::read(answer.report?))))

@@ -1,10 +1,11 @@
-//! Health of a node, for probes and load balancers.
+//! Node health checks for probes and load balancers.
 
 use super::{OpsRequest, OpsResponse};
 use crate::gate::GatePhase;
 use crate::node::{Node, NotReady};
 
-/// Returns the line that names a reason. Anybody may read it, so it has no names or addresses.
+/// Describes why a node is not ready. The route is unauthenticated, so the text must not contain
+/// names or addresses.
 fn line(reason: NotReady) -> &'static str {
     match reason {
         NotReady::Ended => "ended: the node is poisoned or closed; its status has the cause",
@@ -15,8 +16,8 @@ fn line(reason: NotReady) -> &'static str {
     }
 }
 
-/// Answers whether the node should get work. With `majority=any` the lack of a majority does not
-/// count: members that are started one after the other need each other to get one.
+/// Readiness probe. With `majority=any`, a missing quorum is ignored. This is needed when each
+/// member is started only after the previous one is ready, because the first has no quorum alone.
 pub(super) fn ready(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
     let any_majority = request.parameter("majority").as_deref() == Some("any");
     let mut reasons = node.not_ready();
@@ -28,8 +29,8 @@ pub(super) fn ready(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
     OpsResponse::text(503, &lines.join("\n"))
 }
 
-/// Answers whether the gate `name` of this process is open by a lease. A weaker mode, which lets
-/// writes in without one, does not count.
+/// Reports whether this process's gate `name` is open under a valid lease. A gate that admits
+/// writes only because of an unsafe option is reported as closed.
 pub(super) fn gate(node: &Node, name: &str) -> OpsResponse {
     let Some(gate) = node.gate_status(name) else {
         return OpsResponse::text(404, "this process has no gate of this name");

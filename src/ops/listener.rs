@@ -1,4 +1,5 @@
-//! Listener for operations: HTTP/1.1 on a thread of its own, one request per connection.
+//! Built-in HTTP/1.1 server for the operations endpoint. It runs on a dedicated thread and serves
+//! one request per connection.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -26,24 +27,26 @@ use crate::base::sync::lock;
 use crate::base::{Config, Error, Result, process};
 use crate::node::{Node, WeakNode};
 
-/// Connections served at once. Further ones wait to be accepted.
+/// Maximum number of concurrent connections. Further connections wait to be accepted.
 const CONNECTIONS: usize = 64;
-/// Longest request without its body, in bytes.
+/// Maximum size of the request line and headers, in bytes.
 const HEAD_MAX: usize = 8 << 10;
-/// Time that a client has to send its request, and then to take the response.
+/// Timeout for reading the request head, and again for writing the response.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Pause after a connection could not be accepted, as without free descriptors.
+/// Backoff after `accept` fails, for example when file descriptors are exhausted.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Pause before the next attempt to listen at an address that is taken.
+/// Interval between attempts to bind an address that is in use.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// Opens a node by `open`. If the setting `ops_listen` has an address, the node's health can be
-/// asked there from before the opening until the node is closed. An address that is taken is tried
-/// again: it must not keep a database from starting.
+/// Opens a node by calling `open`. If `ops_listen` is set to an address, the operations endpoint is
+/// served there from before `open` is called until the node is closed.
+///
+/// If the address is in use, binding is retried in the background, so that a port conflict does not
+/// prevent the database from starting.
 ///
 /// # Errors
-/// Errors of `open`; [`crate::base::Status::InvalidArgument`] for an address that is none, and
-/// [`crate::base::Status::Io`] when the system gives no thread.
+/// The errors of `open`, [`crate::base::Status::InvalidArgument`] if the address is invalid, and
+/// [`crate::base::Status::Io`] if the listener thread cannot be spawned.
 pub fn open(config: &Config, open: impl FnOnce() -> Result<Node>) -> Result<Node> {
     let listener = OpsListener::start(config)?;
     let node = open()?;
@@ -55,7 +58,6 @@ pub fn open(config: &Config, open: impl FnOnce() -> Result<Node>) -> Result<Node
     Ok(node)
 }
 
-/// Node that the requests are about, and its settings.
 struct ServedNode {
     settings: Config,
     /// Empty until the node is open.
@@ -63,10 +65,10 @@ struct ServedNode {
     is_loopback: bool,
 }
 
-/// Running listener. Dropping it frees the address.
+/// A running listener. Dropping it releases the address.
 struct OpsListener {
     served: Arc<ServedNode>,
-    /// Reason for which the address cannot be used.
+    /// The bind error, for as long as the address is unavailable.
     failure: Arc<Mutex<Option<String>>>,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
@@ -74,7 +76,7 @@ struct OpsListener {
 }
 
 impl OpsListener {
-    /// Starts the listener. Returns `None` if there is to be none.
+    /// Starts the listener. Returns `None` if `ops_listen` is `off`.
     fn start(config: &Config) -> Result<Option<OpsListener>> {
         let address = config.get("ops_listen")?;
         if address == "off" {
@@ -118,11 +120,11 @@ impl OpsListener {
 fn bind(addresses: &[SocketAddr]) -> std::io::Result<TcpListener> {
     let listener = TcpListener::bind(addresses)?;
     listener.set_nonblocking(true)?;
-    // A copy has a descriptor above 2, whatever the host has closed.
+    // The duplicate gets a descriptor above 2, even if the host has closed its standard streams.
     listener.try_clone()
 }
 
-/// Waits until an address that is taken is free, and listens there.
+/// Retries binding until it succeeds.
 async fn bind_later(addresses: &[SocketAddr], failure: &Mutex<Option<String>>) -> TcpListener {
     loop {
         tokio::time::sleep(AGAIN).await;
@@ -142,7 +144,7 @@ impl Drop for OpsListener {
             return;
         }
         drop(self.stop.take());
-        // The last handle of the node may be dropped by a request.
+        // A request handler may drop the last node handle, and a thread cannot join itself.
         let other = self.thread.take().filter(|t| t.thread().id() != std::thread::current().id());
         if other.is_some_and(|thread| thread.join().is_err()) {
             tracing::error!("the thread of ops_listen panicked");
@@ -150,7 +152,7 @@ impl Drop for OpsListener {
     }
 }
 
-/// Body of the listener's thread.
+/// Main function of the listener thread.
 fn run(stopped: oneshot::Receiver<()>, serve: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -167,7 +169,7 @@ fn run(stopped: oneshot::Receiver<()>, serve: impl Future<Output = ()>) {
             _ = stopped => {}
         }
     });
-    // A drain that a client waits for goes on without it.
+    // Do not wait for blocking handlers. A drain in progress continues without its client.
     runtime.shutdown_background();
 }
 
@@ -200,7 +202,8 @@ async fn accept(listener: TcpListener, served: &Arc<ServedNode>) {
                     drop(place);
                 });
                 open.push_back((task.abort_handle(), has_request));
-                // Lets the connection read a request that has already arrived.
+                // Let the new task read a request that has already arrived, so that it is not
+                // evicted as idle.
                 tokio::task::yield_now().await;
             }
             Err(error) => {
@@ -211,7 +214,7 @@ async fn accept(listener: TcpListener, served: &Arc<ServedNode>) {
     }
 }
 
-/// Returns the same connection under a descriptor above 2.
+/// Moves the connection to a descriptor above 2, away from the standard streams.
 fn raised(stream: tokio::net::TcpStream) -> std::io::Result<tokio::net::TcpStream> {
     if stream.as_raw_fd() > libc::STDERR_FILENO {
         return Ok(stream);
@@ -241,7 +244,7 @@ async fn serve(
     http.timer(TokioTimer::new()).header_read_timeout(PATIENCE).max_buf_size(HEAD_MAX);
     http.keep_alive(false).half_close(true);
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
-    // Dropped before the connection.
+    // Rebound here so that it is dropped before the connection closes the descriptor.
     let _kept = kept;
     tokio::select! {
         _ = &mut connection => {}
@@ -253,7 +256,7 @@ async fn respond(served: Arc<ServedNode>, head: Parts) -> Response<String> {
     let response = if head.uri.path().starts_with("/health") && head.method != "POST" {
         served.answer(&head)
     } else {
-        // May wait, and the health of the node must be known meanwhile.
+        // These routes may block, and health probes must stay responsive in the meantime.
         let answered = tokio::task::spawn_blocking(move || served.answer(&head)).await;
         answered.unwrap_or_else(|_| OpsResponse::text(500, "the request has caused a panic"))
     };
@@ -269,7 +272,7 @@ async fn respond(served: Arc<ServedNode>, head: Parts) -> Response<String> {
 
 impl ServedNode {
     fn answer(&self, head: &Parts) -> OpsResponse {
-        // A value that is no text stands for a header that nothing allows.
+        // A non-text value becomes an empty string, which fails every access check.
         let header = |name| head.headers.get(name).map(|v| v.to_str().unwrap_or_default());
         let request = OpsRequest {
             method: head.method.as_str(),

@@ -1,5 +1,5 @@
-//! Metrics for Prometheus. Durations are in seconds, and the names of counters end in `_total`. Labels
-//! have few values: gates, members, reasons and states, never the names of locks.
+//! Prometheus metrics. Durations are in seconds, and counter names end in `_total`. Labels have low
+//! cardinality: gates, members, reasons and states, but never lock names.
 
 use std::fmt::{self, Write};
 
@@ -15,10 +15,9 @@ use super::view::StatusView;
 use crate::base::histogram::DurationSummary;
 use crate::node::{Node, NodeFigures};
 
-/// Values of a metric, each with its labels.
+/// The samples of one metric, each with its labels.
 type Series<T> = Vec<(Vec<(&'static str, String)>, T)>;
 
-/// Metric with its values.
 #[derive(Debug)]
 enum MetricValues {
     Gauge(Series<f64>),
@@ -26,7 +25,7 @@ enum MetricValues {
     Histogram(DurationSummary),
 }
 
-/// Metrics in the order of their names' groups: name without the prefix, help, values.
+/// Metrics in output order: name without the `tenure_` prefix, help text and values.
 #[derive(Debug, Default)]
 struct MetricTable(Vec<(&'static str, &'static str, MetricValues)>);
 
@@ -39,7 +38,7 @@ impl MetricTable {
         self.gauges(name, help, value.into_iter().map(|value| (Vec::new(), value)).collect());
     }
 
-    /// Adds a counter. The encoder adds `_total` to its name.
+    /// Adds a counter. The encoder appends `_total` to its name.
     fn counters(&mut self, name: &'static str, help: &'static str, series: Series<u64>) {
         self.0.push((name, help, MetricValues::Counter(series)));
     }
@@ -99,8 +98,10 @@ fn counter(encoder: &mut MetricEncoder<'_>, value: u64) -> fmt::Result {
     encoder.encode_counter::<NoLabelSet, u64, f64>(&value, None)
 }
 
-/// Returns the metrics of this process, in OpenMetrics 1.0 or else in Prometheus' text format 0.0.4.
-/// What needs attention is that of the whole cluster, whose members have half a second to answer.
+/// Returns this process's metrics, in OpenMetrics 1.0 format if `open_metrics` is set and in
+/// Prometheus text format 0.0.4 otherwise.
+///
+/// Alert metrics cover the whole cluster, so the call waits up to 500 ms for members to respond.
 pub fn metrics(node: &Node, open_metrics: bool) -> String {
     let report = ReportedNode::read(serde_json::to_value(node.report()).unwrap_or_default());
     let table = table(&report, &status::view(node, true), node.figures());
@@ -116,8 +117,8 @@ fn encode(table: MetricTable) -> String {
     encoded
 }
 
-/// Converts OpenMetrics into the text format 0.0.4, in which a counter's description has the name of
-/// its samples.
+/// Converts OpenMetrics to text format 0.0.4, where a counter's `HELP` and `TYPE` lines must also
+/// carry the `_total` suffix.
 fn plain(open_metrics: &str) -> String {
     let mut text = String::with_capacity(open_metrics.len());
     let mut lines = open_metrics.lines().filter(|line| *line != "# EOF").peekable();
@@ -127,7 +128,7 @@ fn plain(open_metrics: &str) -> String {
             Some(rest.split(' ').next()?.to_owned())
         };
         let is_counter = |line: &str| line.starts_with("# TYPE ") && line.ends_with(" counter");
-        // A description is followed by its type.
+        // A `HELP` line precedes its `TYPE` line, so look ahead for the type.
         let counts = is_counter(line)
             || line.starts_with("# HELP ") && lines.peek().is_some_and(|next| is_counter(next));
         let line = match described(line).filter(|_| counts) {
@@ -254,7 +255,7 @@ fn of_gates(table: &mut MetricTable, report: &ReportedNode) {
     );
 }
 
-/// Returns the name of a weaker mode, without the gate that has it and without its explanation.
+/// Extracts an unsafe option's name, without the gate name and the explanation.
 fn mode_name(mode: &str) -> &str {
     match mode.rsplit_once(": gate.") {
         Some((gate, _)) => &mode[gate.len() + 2..],

@@ -1,4 +1,4 @@
-//! The text of the metrics, from made-up figures.
+//! Tests of metric encoding, using synthetic values.
 
 use super::*;
 

@@ -1,19 +1,19 @@
-//! Operations endpoint: the HTTP requests of probes, load balancers and operators.
+//! Operations endpoint: HTTP routes for probes, load balancers and operators.
 //!
-//! [`answer`] turns a request into a response, and knows nothing of sockets. Requests come by the
-//! listener of the setting `ops_listen`, which [`open`] starts, or by the host's own HTTP server
+//! [`answer`] maps a request to a response and is independent of the transport. Requests come from
+//! the built-in listener, which [`open`] starts on `ops_listen`, or from the host's own HTTP server
 //! (`tenure_node_ops` in C, `Node.ops` in Python). `docs/probes.md` lists the routes.
 //!
-//! | file | purpose |
+//! | module | purpose |
 //! |---|---|
-//! | `listener`, `access` | the listener, and who may ask it for what |
-//! | `health`, `drain` | probes, and the way out of service |
-//! | `status` | the status of a process or of its cluster, from the reports of the members |
-//! | `view` | the form of the status |
-//! | `events` | events of the cluster |
-//! | `attention` | the one table of what needs somebody |
-//! | `metrics` | the same figures for Prometheus |
-//! | `page` | the status page |
+//! | `listener`, `access` | built-in HTTP server and access control |
+//! | `health`, `drain` | health probes and node drain |
+//! | `status` | process or cluster status, built from member reports |
+//! | `view` | JSON schema of the status |
+//! | `events` | cluster event history |
+//! | `attention` | alert rules |
+//! | `metrics` | Prometheus metrics |
+//! | `page` | status page |
 
 mod access;
 pub mod attention;
@@ -36,26 +36,26 @@ use percent_encoding::percent_decode_str;
 
 use crate::node::Node;
 
-/// Number of locks in the answer to a search, unless the request has another.
+/// Default `limit` for a lock search.
 const LOCKS: usize = 50;
 
-/// HTTP request, as far as it matters here.
+/// The parts of an HTTP request that the endpoint uses.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OpsRequest<'a> {
-    /// Method, in capital letters.
+    /// The method, in upper case.
     pub method: &'a str,
-    /// Path and query: `/health/ready?majority=any`.
+    /// Path and query, such as `/health/ready?majority=any`.
     pub target: &'a str,
-    /// Header `Host`.
+    /// The `Host` header.
     pub host: Option<&'a str>,
-    /// Header `Authorization`.
+    /// The `Authorization` header.
     pub authorization: Option<&'a str>,
-    /// Header `Accept`.
+    /// The `Accept` header.
     pub accept: Option<&'a str>,
 }
 
 impl<'a> OpsRequest<'a> {
-    /// Makes a request with header lines, `Name: value`. Only those that matter here are read.
+    /// Builds a request from header lines of the form `Name: value`. Unused headers are ignored.
     pub fn with_lines(method: &'a str, target: &'a str, lines: &'a str) -> OpsRequest<'a> {
         let header = |wanted: &str| {
             let mut headers = lines.lines().filter_map(|line| line.split_once(':'));
@@ -82,7 +82,7 @@ impl<'a> OpsRequest<'a> {
         pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")))
     }
 
-    /// Returns the value of a parameter of the query; empty for one without a value.
+    /// Returns a query parameter's decoded value, which is empty if the parameter has no `=`.
     fn parameter(&self, name: &str) -> Option<Cow<'a, str>> {
         self.parameters().find(|(found, _)| *found == name).map(|(_, value)| decoded(value))
     }
@@ -101,7 +101,6 @@ impl<'a> OpsRequest<'a> {
     }
 }
 
-/// Decodes the `%` sequences in a part of a path or a query.
 fn decoded(text: &str) -> Cow<'_, str> {
     percent_decode_str(text).decode_utf8_lossy()
 }
@@ -111,7 +110,7 @@ fn decoded(text: &str) -> Cow<'_, str> {
 pub struct OpsResponse {
     /// Status code.
     pub status: u16,
-    /// Headers, without those of the connection and the body's length.
+    /// Headers, excluding `Connection` and `Content-Length`.
     pub headers: Vec<(&'static str, String)>,
     /// Body.
     pub body: String,
@@ -127,7 +126,7 @@ impl OpsResponse {
         OpsResponse { status, headers, body: body.into() }
     }
 
-    /// Returns a response of one or more lines of text.
+    /// Builds a plain-text response. Appends a trailing newline.
     fn text(status: u16, lines: &str) -> OpsResponse {
         OpsResponse::new(status, "text/plain; charset=utf-8", format!("{lines}\n"))
     }
@@ -137,7 +136,7 @@ impl OpsResponse {
         self
     }
 
-    /// Returns the whole response as HTTP/1.1 sends it, for a connection that is closed after it.
+    /// Serializes the response as HTTP/1.1, with `Connection: close`.
     pub fn to_http(&self) -> String {
         let reason = hyper::StatusCode::from_u16(self.status).ok();
         let reason = reason.and_then(|code| code.canonical_reason()).unwrap_or_default();
@@ -152,14 +151,16 @@ impl OpsResponse {
     }
 }
 
-/// Answers a request about a node. Only a drain waits.
+/// Handles a request for `node`. A drain blocks until it finishes or times out. Status and metrics
+/// requests may wait briefly for other members. Health checks do not block.
 ///
-/// The caller decides who may ask. A drain wants the token of `ops_token_file` in any case.
+/// The caller is responsible for access control, except that a drain always requires the token from
+/// `ops_token_file`.
 pub fn answer(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
     answer_for(Some(node), request)
 }
 
-/// As [`answer`]; `None` is a node that is still being opened.
+/// Like [`answer`], but `node` is `None` while the node is still opening.
 fn answer_for(node: Option<&Node>, request: &OpsRequest<'_>) -> OpsResponse {
     let path = request.path();
     let methods: &[&str] =
@@ -198,8 +199,8 @@ fn json(value: &serde_json::Value) -> OpsResponse {
     OpsResponse::new(200, "application/json", value.to_string())
 }
 
-/// Returns the metrics as OpenMetrics, if the request accepts that, and otherwise in Prometheus's
-/// own format.
+/// Serves metrics as OpenMetrics if the request accepts it, and in Prometheus text format
+/// otherwise.
 fn metrics_page(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
     let is_open =
         request.accept.is_some_and(|types| types.contains("application/openmetrics-text"));
@@ -211,7 +212,7 @@ fn metrics_page(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
     OpsResponse::new(200, content_type, metrics::metrics(node, is_open))
 }
 
-/// Returns the locks whose names begin with the parameter `prefix`, at most `limit`.
+/// Serves up to `limit` locks whose names start with the `prefix` parameter.
 fn locks(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
     let prefix = request.parameter("prefix").unwrap_or_default();
     match request.parameter("limit").map_or(Ok(LOCKS), |text| text.parse()) {

@@ -1,17 +1,18 @@
-//! The status page: static files, which a browser loads and which then ask `/status` by themselves.
+//! The status page: static files whose scripts fetch `/status` from the browser.
 //!
-//! They name each other by relative paths, so that a host may serve them below any folder.
+//! The files use relative paths, so a host can serve them under any path prefix.
 
-/// `Content-Security-Policy` with which the files are to be served: the page talks to its own server
-/// and to nobody else, and runs nothing but these files.
+/// The `Content-Security-Policy` to serve the files with. The page may load scripts and styles
+/// from, and connect to, only its own origin.
 pub const CONTENT_SECURITY_POLICY: &str =
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'";
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// Returns the content type and the text of a file of the page; `None` if `path` names none. The
-/// files are the same for everybody and tell nothing about the cluster, so they need no token; the
-/// page itself asks for one when `/status` wants it.
+/// Returns the content type and contents of the static file at `path`, if there is one.
+///
+/// The files contain no cluster data, so they need no token. The page prompts for the token if
+/// `/status` requires it.
 pub fn file(path: &str) -> Option<(&'static str, &'static str)> {
     Some(match path {
         "/" => ("text/html; charset=utf-8", include_str!("page/index.html")),

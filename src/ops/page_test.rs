@@ -1,4 +1,4 @@
-//! Files of the status page.
+//! Tests of the status page's static files.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::fs;
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::*;
 
-/// Most bytes of all files together.
+/// Size budget for all files together, in bytes.
 const LARGEST: usize = 60_000;
 
 fn files(folder: &Path, found: &mut Vec<PathBuf>) {

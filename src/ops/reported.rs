@@ -1,4 +1,5 @@
-//! Reports of members as they arrive. Members of other versions may leave fields out, or have more.
+//! Lenient deserialization of member reports. A member running another version may omit or add
+//! fields.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -86,7 +87,7 @@ pub(super) struct ReportedMember {
     pub log_end: Option<u64>,
 }
 
-/// State of the network in a [`ReportedCluster`].
+/// Network status within a [`ReportedCluster`].
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct ReportedNet {
@@ -95,7 +96,7 @@ pub(super) struct ReportedNet {
 }
 
 impl ReportedNode {
-    /// Reads a report. One that cannot be read counts as empty.
+    /// Parses a report. A malformed report is treated as empty.
     pub fn read(report: Value) -> ReportedNode {
         serde_json::from_value(report).unwrap_or_else(|error| {
             tracing::debug!(%error, "a member's report cannot be read");
@@ -103,7 +104,7 @@ impl ReportedNode {
         })
     }
 
-    /// Returns whether the node leads its cluster.
+    /// Returns whether the node is the Raft leader.
     pub fn leads(&self) -> bool {
         self.status.cluster.as_ref().is_some_and(|cluster| cluster.role == "leader")
     }

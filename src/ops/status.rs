@@ -1,5 +1,5 @@
-//! The status of a process or of its cluster. Each member reports for itself; locks, schedules and
-//! shards are read from this process's copy of the ledger.
+//! Builds the status of a process or its cluster. Each member reports its own state. Locks,
+//! schedules and shards are read from this process's replica of the ledger.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -23,50 +23,51 @@ use crate::node::{
     ScheduleOverview,
 };
 
-/// Longest time that members have to answer.
+/// Timeout for collecting member reports.
 const ANSWER: Duration = Duration::from_millis(500);
-/// Time for which a status is returned again: it is made at most 4 times a second.
+/// How long a status is cached, which limits rebuilds to four per second.
 const FRESH_MS: u64 = 250;
-/// Locks in a status.
+/// Maximum number of locks in a status.
 const LOCKS_SHOWN: usize = 50;
-/// Most locks in one answer to a search.
+/// Maximum number of locks in a search result.
 const LOCKS_MAX: usize = 1_000;
-/// Waiters of a lock in a status.
+/// Maximum number of waiters listed per lock.
 const WAITERS_SHOWN: usize = 100;
-/// Events in a status.
+/// Maximum number of events in a status.
 const EVENTS_SHOWN: usize = 30;
-/// Number of ticks a day above which a schedule is shown by its interval.
+/// A schedule with more ticks per day than this is shown as an interval.
 const TICKS_SHOWN: usize = 48;
-/// Time without progress after which a move counts as stuck.
+/// A migration is reported as stuck after this long without progress.
 const STUCK: Duration = Duration::from_secs(60);
 const DAY_MS: i64 = 86_400_000;
 
-/// Knowledge from former looks of one kind.
+/// State carried over from earlier status requests.
 #[derive(Default)]
 struct PastLooks {
-    /// The last status, and the time at which it was made, by the monotonic clock in ms.
+    /// The cached status and its build time, in monotonic milliseconds.
     last: Option<(u64, Arc<StatusView>)>,
-    /// Time of each member's last answer, UTC ms, and the gates that it had open then.
+    /// For each member, the time of its last response in Unix milliseconds, and the gates that it
+    /// had open at that time.
     heard: BTreeMap<String, (u64, Vec<GateRow>)>,
-    /// Time at which each item of attention appeared, UTC ms, by row and subject.
+    /// When each active alert first appeared, in Unix milliseconds, keyed by rule ID and subject.
     since: BTreeMap<(&'static str, String), u64>,
 }
 
-/// State between two requests, for each kind of status.
+/// Separate state for process status and cluster status.
 #[derive(Default)]
 struct StatusMemory {
     own: Mutex<PastLooks>,
     cluster: Mutex<PastLooks>,
 }
 
-/// Returns the status of this process, or with `whole_cluster` that of all members, in the form of
-/// [`StatusView`]. Members have half a second to answer. A status is made at most 4 times a second.
+/// Returns a [`StatusView`] as JSON, for this process or, if `whole_cluster` is set, for all
+/// members. Waits up to 500 ms for members to respond. The result is cached for 250 ms.
 pub fn status(node: &Node, whole_cluster: bool) -> Value {
     serde_json::to_value(&*view(node, whole_cluster)).unwrap_or_default()
 }
 
-/// Returns the locks whose names begin with `prefix`, those with the longest queues first, at most
-/// `limit`: `{"schema", "locks"}`, or `{"schema", "error"}`.
+/// Returns up to `limit` locks whose names start with `prefix`, longest wait queue first. The JSON
+/// is `{"schema", "locks"}` on success and `{"schema", "error"}` on failure.
 pub fn locks(node: &Node, prefix: &str, limit: usize) -> Value {
     match node.busiest_locks(prefix.as_bytes(), limit.min(LOCKS_MAX)) {
         Ok(locks) => {
@@ -76,10 +77,10 @@ pub fn locks(node: &Node, prefix: &str, limit: usize) -> Value {
     }
 }
 
-/// As [`status`], for the other readers of the same figures.
+/// Like [`status`], but returns the typed view instead of JSON.
 pub fn view(node: &Node, whole_cluster: bool) -> Arc<StatusView> {
     let memory = node.attached::<StatusMemory>();
-    // Locked while the status is made, so that all who ask meanwhile get the same one.
+    // Hold the lock while building, so that concurrent requests share one result.
     let mut past = lock(if whole_cluster { &memory.cluster } else { &memory.own });
     let now_ms = || node.clock().monotonic_ns() / NS_PER_MS;
     if let Some((made_ms, status)) = &past.last
@@ -96,11 +97,11 @@ fn make(node: &Node, whole_cluster: bool, past: &mut PastLooks) -> StatusView {
     let report = node.report();
     let own = ReportedNode::read(serde_json::to_value(&report).unwrap_or_default());
     let asks = whole_cluster && own.status.cluster.is_some();
-    // A node that has ended, or a caller inside a callback, asks nobody.
+    // Fails if the node has stopped or this runs in a callback. The status is then local only.
     let answers = if asks { node.member_answers(ANSWER).ok() } else { None };
     let mut status = of_members(&own, answers.as_deref(), past);
     status.whole_cluster = whole_cluster && (answers.is_some() || !asks);
-    // A client has no copy of the ledger: without a majority it would wait.
+    // A client has no replica, so reading the ledger without a quorum would block.
     if status.leader.is_some()
         && (asks || own.status.form != "client")
         && let Ok(overview) = node.ledger_overview(LOCKS_SHOWN)
@@ -119,8 +120,8 @@ fn make(node: &Node, whole_cluster: bool, past: &mut PastLooks) -> StatusView {
     status
 }
 
-/// Makes the status of the members from their reports. `answers` is `None` if only this process
-/// reports.
+/// Builds the member part of the status from member reports. `answers` is `None` if the other
+/// members were not queried.
 fn of_members(
     own: &ReportedNode,
     answers: Option<&[MemberAnswer]>,
@@ -144,7 +145,8 @@ fn of_members(
         Some(cluster) => {
             let leaders = reports.iter().filter(|(_, (report, _))| report.leads());
             let leader = leaders.max_by_key(|(_, (report, _))| term(report));
-            // Members tell a client without the right to read nothing of themselves.
+            // Members send no report to a client that lacks read permission. In that case, fall
+            // back to the leader that the client knows.
             let is_untold =
                 |answer: &MemberAnswer| answer.round_trip.is_some() && answer.report.is_none();
             let untold = answers.unwrap_or_default().iter().any(is_untold);
@@ -191,7 +193,7 @@ fn of_members(
     }
 }
 
-/// Returns the newest of these events, the latest one first.
+/// Returns the most recent events, newest first.
 fn newest(events: impl Iterator<Item = EventLine>) -> Vec<EventLine> {
     let mut events: Vec<EventLine> = events.collect();
     events.sort_by_key(|(at_ms, ..)| std::cmp::Reverse(*at_ms));
@@ -209,7 +211,7 @@ fn members(
     answers: Option<&[MemberAnswer]>,
     leader: Option<&str>,
 ) -> Vec<MemberRow> {
-    // The leader knows best who the members are and how far they have got, then whoever is ahead.
+    // Take membership and replication progress from the leader, or else from the highest term.
     let known = reports.values().map(|(report, _)| report).chain([own]);
     let known = known.filter(|report| report.status.cluster.is_some());
     let best = known.max_by_key(|report| (report.leads(), term(report)));
@@ -234,7 +236,7 @@ fn members(
         })
         .collect();
     if rows.is_empty() {
-        // Nobody knows of members: this process is alone, or has not heard of its cluster yet.
+        // No member list: this process is standalone, or has not contacted its cluster yet.
         let own_row = |role: &str| MemberRow {
             name: own.status.node_id.clone(),
             address: "this process".to_owned(),
@@ -303,7 +305,7 @@ fn gate_row(node: &str, gate: &ReportedGate) -> GateRow {
     }
 }
 
-/// Returns the gates that a silent member had open when it last answered.
+/// Returns the gates that an unreachable member had open at its last response.
 fn last_gates(member: &MemberRow, past: &PastLooks) -> Vec<GateRow> {
     let silent_ms = member.silent_ms.unwrap_or(0);
     let open = past.heard.get(&member.name).map_or(&[][..], |(_, open)| open);
@@ -325,7 +327,7 @@ fn last_gates(member: &MemberRow, past: &PastLooks) -> Vec<GateRow> {
     open.iter().map(aged).collect()
 }
 
-/// Removes gates that are closed because another server has them open.
+/// Removes standby gates: those that are closed here and open on another server.
 fn drop_stand_bys(gates: &mut Vec<GateRow>) {
     let served: Vec<String> =
         gates.iter().filter(|g| g.phase != "closed").map(|g| g.name.clone()).collect();
@@ -333,7 +335,7 @@ fn drop_stand_bys(gates: &mut Vec<GateRow>) {
     gates.sort_by(|a, b| (&a.name, &a.node).cmp(&(&b.name, &b.node)));
 }
 
-/// Adds what the ledger knows.
+/// Adds counts, locks, schedules, hosts, shards and events from the ledger.
 fn add_ledger(status: &mut StatusView, overview: LedgerOverview) {
     status.counts = CountsRow {
         locks: Some(overview.held),
@@ -445,7 +447,7 @@ fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
     }
 }
 
-/// Returns the kind of end that a history shows.
+/// Maps a final run state to the coarser label shown in the history.
 fn end_of(state: RunState) -> &'static str {
     match state {
         RunState::TimedOut | RunState::Stuck => "failed",
@@ -496,7 +498,7 @@ fn shard_map(routes: &RouteOverview, members: &[MemberRow]) -> ShardMap {
     nodes.sort();
     nodes.dedup();
     let place = |node: &String| nodes.binary_search(node).ok();
-    // The group of each column.
+    // Each column's label and group index.
     let (columns, groups): (Vec<String>, Vec<Option<usize>>) = if routes.owners.is_empty() {
         let groups = routes.groups.iter().enumerate();
         groups.map(|(at, group)| (group.name.clone(), Some(at))).unzip()
@@ -531,7 +533,7 @@ fn shard_map(routes: &RouteOverview, members: &[MemberRow]) -> ShardMap {
     }
 }
 
-/// Returns whether a run such as `7` or `0-4095` has this shard.
+/// Returns whether a shard range such as `7` or `0-4095` contains `shard`.
 fn run_has(run: &str, shard: &str) -> bool {
     let (first, last) = run.split_once('-').unwrap_or((run, run));
     match (first.parse::<u32>(), last.parse::<u32>(), shard.parse::<u32>()) {
@@ -540,7 +542,7 @@ fn run_has(run: &str, shard: &str) -> bool {
     }
 }
 
-/// Returns the answer in words.
+/// Builds the human-readable health summary.
 fn health(status: &StatusView) -> HealthRow {
     let (up, needed, all) = votes(status);
     let has = |id: &str| status.attention.iter().any(|item| item.id == id);

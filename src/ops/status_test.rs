@@ -1,10 +1,10 @@
-//! The status of a cluster, from made-up reports of its members.
+//! Tests of cluster status, using synthetic member reports.
 
 use serde_json::json;
 
 use super::*;
 
-/// Report of the member `name` of a cluster of three, with one gate.
+/// Builds the report of member `name` in a three-member cluster with one gate.
 fn report(name: &str, role: &str, phase: &str) -> Value {
     let member = |name: &str, end: u64| {
         json!({"name": name, "address": format!("{name}:1"),

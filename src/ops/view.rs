@@ -1,5 +1,5 @@
-//! The status in the form of `GET /status`. Fields are only ever added. A value that is not known is
-//! null or left out.
+//! JSON schema of `GET /status`. Fields may be added but are never removed. Unknown values are null
+//! or omitted.
 
 use std::collections::BTreeMap;
 
@@ -8,63 +8,63 @@ use serde::Serialize;
 use super::attention::{AttentionItem, AttentionLevel};
 use crate::node::catalog::CatalogHostRow;
 
-/// Version of the form.
+/// Schema version.
 pub const SCHEMA: u32 = 1;
 
-/// Status of one process, or of its whole cluster as one process sees it.
+/// Status of one process, or of the whole cluster as seen from that process.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct StatusView {
-    /// [`SCHEMA`].
+    /// Always [`SCHEMA`].
     pub schema: u32,
-    /// The cluster's name; the node's id without a cluster.
+    /// The cluster's name, or the node ID if there is no cluster.
     pub cluster_id: String,
-    /// Node id of the process that answers.
+    /// Node ID of the responding process.
     pub node_id: String,
-    /// Version of the library in that process.
+    /// Library version of the responding process.
     pub version: String,
-    /// Kind of its ledger: `memory`, `durable`, `raft`, `client` or `plugged`.
+    /// Engine type: `memory`, `durable`, `raft`, `client` or `plugged`.
     pub form: String,
-    /// Wall clock of that process, UTC ms.
+    /// Wall-clock time of the responding process, in Unix milliseconds.
     pub now_ms: u64,
-    /// Always true. Pages set it to false in the last answer of a server that is silent.
+    /// Always true in a response from a node.
     pub answered: bool,
-    /// Oldest release that can read the ledger: the members can go back to it. It changes when an
-    /// operation of a newer one is used.
+    /// The oldest release that can read the ledger, and thus the oldest downgrade target. It
+    /// advances when an operation from a newer release is used.
     pub oldest_release: Option<String>,
-    /// Set if all members were asked.
+    /// Whether all members were queried.
     pub whole_cluster: bool,
-    /// Member that leads, if a majority answers it.
+    /// The Raft leader, if it can reach a quorum.
     pub leader: Option<String>,
-    /// The answer in words.
+    /// Human-readable health summary.
     pub health: HealthRow,
-    /// Numbers of the ledger.
+    /// Ledger counts.
     pub counts: CountsRow,
-    /// Runs of schedules by their ends, since the ledger was made.
+    /// Number of scheduled runs per final state, since the ledger was created.
     pub runs: BTreeMap<String, u64>,
-    /// Everything that needs attention, the most urgent first.
+    /// Active alerts, most severe first.
     pub attention: Vec<AttentionItem>,
-    /// The members.
+    /// Cluster members.
     pub members: Vec<MemberRow>,
-    /// The gates. One that is closed because another server has it open is left out.
+    /// Gates, excluding closed gates that another server has open.
     pub gates: Vec<GateRow>,
-    /// Locks, those with the longest queues first.
+    /// Locks, longest wait queue first.
     pub locks: Vec<LockRow>,
-    /// The schedules.
+    /// Schedules.
     pub schedules: Vec<ScheduleRow>,
-    /// The shards; null if none are defined.
+    /// Shard placement, or null if no shards are defined.
     pub shards: Option<ShardMap>,
-    /// Hosts of the catalog.
+    /// Hosts that use the catalog.
     pub hosts: Vec<CatalogHostRow>,
-    /// Moves of shards under way.
+    /// Shard migrations in progress.
     pub migrations: Vec<MigrationRow>,
-    /// Latest events, newest first: UTC ms, level and text.
+    /// Recent events, newest first: Unix time in milliseconds, level and text.
     pub events: Vec<(u64, String, String)>,
 }
 
-/// The answer in words.
+/// Human-readable health summary.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct HealthRow {
-    /// Level of the headline.
+    /// Severity of the headline.
     pub level: AttentionLevel,
     /// One or two short sentences.
     pub headline: String,
@@ -72,110 +72,110 @@ pub struct HealthRow {
     pub text: String,
 }
 
-/// Numbers of the ledger; null while there is no majority.
+/// Ledger counts. All are null while there is no quorum.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct CountsRow {
-    /// Grants of locks.
+    /// Number of granted locks.
     pub locks: Option<u64>,
-    /// Requests that wait for a lock.
+    /// Number of requests waiting for a lock.
     pub waiting: Option<u64>,
-    /// Runs of schedules that have not ended.
+    /// Number of active scheduled runs.
     pub runs: Option<u64>,
-    /// Last fencing token.
+    /// Last fencing token issued.
     pub last_token: Option<u64>,
 }
 
-/// Member of the cluster.
+/// A cluster member.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct MemberRow {
-    /// Node id.
+    /// Node ID.
     pub name: String,
-    /// Address for the other members.
+    /// Address used by the other members.
     pub address: String,
     /// `leader`, `voter` or `learner`.
     pub role: String,
-    /// `answers`, `silent`, or `unknown` for a member that was not asked.
+    /// `answers` (healthy), `silent` (unreachable), or `unknown` if the member was not queried.
     pub state: String,
-    /// Time until the answer came, us; 0 for the process that answers.
+    /// Round-trip time of the status query in microseconds, or 0 for the responding process.
     pub rtt_us: Option<u64>,
-    /// Time since the last answer, ms.
+    /// Milliseconds since an unreachable member last responded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub silent_ms: Option<u64>,
-    /// Log entries that the member lacks.
+    /// Replication lag in log entries.
     pub behind: Option<u64>,
     /// See [`crate::node::NodeReport::fsync_p99_us`].
     pub fsync_p99_us: Option<u64>,
-    /// Set while the member's disk has too little space for new sessions and locks.
+    /// Whether the member's disk is too full to accept new sessions and locks.
     pub disk_full: bool,
-    /// Reason for which the member answers no probes at the address of `ops_listen`.
+    /// Why the member cannot listen on its `ops_listen` address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ops_listen_error: Option<String>,
     /// See [`crate::node::NodeReport::hanging_checks`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hanging_checks: Vec<String>,
-    /// Seconds until the member's certificate expires; negative afterwards.
+    /// Seconds until the member's certificate expires. Negative if it has expired.
     pub certificate_expires_s: Option<i64>,
-    /// Reason for which changed certificate files are not in use.
+    /// Why the member could not reload its changed certificate files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reload_error: Option<String>,
-    /// Version of the library.
+    /// Library version.
     pub version: Option<String>,
     /// Feature level of that version.
     pub level: Option<u16>,
     /// Number of open gates.
     pub gates: usize,
-    /// Cause for which the member refuses every call; empty if it does not.
+    /// Why the member is poisoned and rejects all calls. Empty if it is not.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub poisoned: String,
-    /// Log entries that could not be read and were left out.
+    /// Number of log entries skipped because they could not be decoded.
     pub skipped_entries: u64,
-    /// Weaker modes that are on.
+    /// Unsafe options that are enabled.
     pub weaker_modes: Vec<String>,
 }
 
 impl MemberRow {
-    /// Returns whether the member answers.
+    /// Returns whether the member responded.
     pub fn answers(&self) -> bool {
         self.state == "answers"
     }
 
-    /// Returns whether the member was asked and does not answer.
+    /// Returns whether the member was queried and did not respond.
     pub fn is_silent(&self) -> bool {
         self.state == "silent"
     }
 }
 
-/// Gate of one server.
+/// A gate on one server.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct GateRow {
     /// Name of the gate.
     pub name: String,
-    /// Server that has it.
+    /// The server that owns the gate.
     pub node: String,
-    /// `open`, `draining`, `closed`, or `unknown` on a silent server.
+    /// `open`, `draining`, `closed`, or `unknown` if the server is unreachable.
     pub phase: String,
-    /// Reason for which it is not open.
+    /// Why the gate is not open.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// Epoch of the lease, or of the last one.
+    /// Epoch of the current or most recent lease.
     pub epoch: u64,
-    /// Time that the lease has left, ms.
+    /// Remaining lease time in milliseconds.
     pub remaining_ms: u64,
-    /// Length of the lease, ms.
+    /// Lease TTL in milliseconds.
     pub ttl_ms: u64,
     /// Writes in flight.
     pub in_flight: Option<u64>,
-    /// Writes refused in the last hour.
+    /// Writes rejected in the last hour.
     pub refused_1h: Option<u64>,
-    /// Writes refused in the last one to two minutes.
+    /// Writes rejected in the last one to two minutes.
     pub refused_lately: u64,
-    /// Writes that passed a closed gate in the last one to two minutes.
+    /// Writes admitted through a closed gate in the last one to two minutes.
     pub passed_lately: u64,
-    /// Least time that was left of the lease when a renewal came in the last one to two minutes, ms.
+    /// Minimum remaining lease time at renewal over the last one to two minutes, in milliseconds.
     pub least_ms: Option<u64>,
-    /// `block-write`, or a weaker mode.
+    /// `block-write`, or the name of an unsafe mode.
     pub mode: String,
-    /// Set if less than a third of the lease was left when a renewal came.
+    /// Whether a recent renewal arrived with less than a third of the TTL remaining.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub low: bool,
 }
@@ -187,133 +187,134 @@ impl GateRow {
     }
 }
 
-/// Lock with its queue.
+/// A lock and its wait queue.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct LockRow {
     /// Name of the lock.
     pub key: String,
-    /// First holder; empty for none.
+    /// The first holder, or empty if the lock is not held.
     pub holder: String,
     /// Metadata of the grant.
     pub metadata: String,
     /// Fencing token of the grant.
     pub token: u64,
-    /// `exclusive`, `shared by 4`, or `semaphore 2 of 3`.
+    /// For example `exclusive`, `shared by 4` or `semaphore 2 of 3`.
     pub mode: String,
-    /// Time that the grant has left, ms.
+    /// Remaining time of the grant in milliseconds.
     pub remaining_ms: u64,
-    /// Ttl of the grant, ms.
+    /// TTL of the grant in milliseconds.
     pub ttl_ms: u64,
-    /// Time since the grant, ms.
+    /// Milliseconds since the lock was granted.
     pub held_ms: u64,
-    /// Waiters in the order of the queue: name, metadata, and time waited in ms. At most 100.
+    /// The first 100 waiters in queue order: name, metadata and milliseconds waited.
     pub waiters: Vec<(String, String, u64)>,
 }
 
-/// Ticks to come.
+/// A schedule's upcoming ticks.
 #[derive(Clone, Debug, Serialize)]
 #[serde(untagged)]
 pub enum NextTicks {
-    /// Times within a day, UTC ms.
+    /// Tick times within the next day, in Unix milliseconds.
     Times(Vec<i64>),
-    /// Interval of a schedule with many ticks a day.
+    /// Used for a schedule with too many ticks per day to list.
     Every {
-        /// The interval, ms.
+        /// Interval between ticks in milliseconds.
         every_ms: i64,
     },
 }
 
-/// Run of a schedule that goes on.
+/// An active run of a schedule.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct RunRow {
-    /// Server that has it.
+    /// The server executing the run.
     pub node: String,
     /// Progress from 0 to 1.
     pub progress: f64,
-    /// Time since its start, ms.
+    /// Milliseconds since the run started.
     pub for_ms: u64,
 }
 
-/// Schedule.
+/// A schedule.
 #[derive(Clone, Debug, Serialize)]
 pub struct ScheduleRow {
-    /// Id of the schedule.
+    /// Schedule ID.
     pub id: String,
-    /// Its timetable, in words.
+    /// Human-readable description of when the schedule fires.
     pub fires: String,
     /// `one node`, `each node` or `each shard`.
     pub scope: String,
-    /// Names of its tasks.
+    /// Comma-separated task names.
     pub tasks: String,
-    /// Next ticks.
+    /// Upcoming ticks.
     pub next: NextTicks,
-    /// Time until the next tick if that is more than a day away, ms.
+    /// Milliseconds until the next tick, if it is more than a day away.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub far_ms: Option<i64>,
-    /// Ends of the latest runs, the newest last: `succeeded`, `failed`, `lost`, `missed` or `skipped`.
+    /// Results of recent runs, oldest first: `succeeded`, `failed`, `lost`, `missed` or `skipped`.
     pub history: Vec<String>,
-    /// Duration of the last run that was started, in words.
+    /// Human-readable duration of the last run that started.
     pub last: String,
-    /// Run that goes on.
+    /// The active run, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub run: Option<RunRow>,
-    /// Note of its pause.
+    /// The pause note, if the schedule is paused or disabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub paused: Option<String>,
-    /// Trouble of the last run, in words.
+    /// The last run's error, if it did not succeed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
-    /// Exact end of the last run, such as `timed_out` or `stuck`; empty before the first.
+    /// Exact final state of the last run, such as `timed_out` or `stuck`. Empty if there is none.
     pub ended: String,
-    /// Reason for which no worker can do its runs; empty otherwise.
+    /// Why no worker can execute the schedule's runs. Empty if one can.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub unable: String,
 }
 
-/// Owners and copies of the shards. Above 64 shards a column is a group.
+/// Shard primaries and replicas. Each column is one shard, or one group if there are more than 64
+/// shards.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct ShardMap {
-    /// Nodes that keep shards.
+    /// Nodes that host shards.
     pub members: Vec<String>,
     /// Number of shards.
     pub count: u32,
-    /// Names of the columns if these are groups.
+    /// Column names, if the columns are groups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub groups: Option<Vec<String>>,
-    /// Place in `members` of the node that leads each column.
+    /// Each column's primary, as an index into `members`.
     pub owner: Vec<Option<usize>>,
-    /// Places in `members` of all nodes that keep each column.
+    /// All nodes that host each column, as indexes into `members`.
     pub replicas: Vec<Vec<usize>>,
-    /// Nodes that keep a column, at most.
+    /// The highest replication factor of any group.
     pub copies: u32,
-    /// Place in `members` of the node to which a column moves, by the number of the column.
+    /// Maps each migrating column to its destination, as an index into `members`.
     pub moving: BTreeMap<usize, usize>,
-    /// Place in `members` of a silent node.
+    /// Index into `members` of an unreachable node, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost: Option<usize>,
 }
 
-/// Move of shards, or of a member of a group.
+/// A migration of shards, or of one replica of a group.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct MigrationRow {
-    /// Number of the move.
+    /// Migration ID.
     pub id: u64,
-    /// Shards such as `7` or `0-4095`; `member` if a member moves.
+    /// Shard ranges such as `7` or `0-4095`, or `member` for a replica migration.
     pub shard: String,
-    /// Group or node that gives.
+    /// Source group or node.
     pub from: String,
-    /// Group or node that takes.
+    /// Destination group or node.
     pub to: String,
-    /// Present step: 0 plan, 1 add learner, 2 copy, 3 promote, 4 fence old owner, 5 cut over, 6 clean
-    /// up.
+    /// Current step: 0 plan, 1 add learner, 2 copy, 3 promote, 4 fence old owner, 5 cut over,
+    /// 6 clean up.
     pub step: u32,
     /// Progress of the step, from 0 to 1.
     pub progress: f64,
-    /// Time since the order, ms.
+    /// Milliseconds since the migration was requested.
     pub for_ms: u64,
     /// Explanation.
     pub text: String,
-    /// Set if nothing has progressed for a minute.
+    /// Whether the migration has made no progress for a minute.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stuck: bool,
 }

@@ -1,11 +1,11 @@
-//! Quantities, lists and commands in words.
+//! Formatting of durations, counts, lists and shell arguments for operators.
 
 const SECOND: u64 = 1_000;
 const MINUTE: u64 = 60 * SECOND;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
 
-/// Returns a duration, as `0.4 s`, `41 s`, `6 min`, `3 h` or `61 days`.
+/// Formats a duration, such as `0.4 s`, `41 s`, `6 min`, `3 h` or `61 days`.
 pub(super) fn span(ms: u64) -> String {
     let rounded = |unit: u64| (ms + unit / 2) / unit;
     match ms {
@@ -18,7 +18,7 @@ pub(super) fn span(ms: u64) -> String {
     }
 }
 
-/// Returns a list, as `a, b and c`.
+/// Formats a list as `a, b and c`.
 pub(super) fn list<'a>(items: impl IntoIterator<Item = &'a str>) -> String {
     let items: Vec<&str> = items.into_iter().collect();
     match items.split_last() {
@@ -28,17 +28,17 @@ pub(super) fn list<'a>(items: impl IntoIterator<Item = &'a str>) -> String {
     }
 }
 
-/// Returns a number with its noun, as `1 write` or `3 writes`.
+/// Formats a count with a singular or plural noun, such as `1 write` or `3 writes`.
 pub(super) fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Returns how many members answer, as `1 of 3 members answers`.
+/// Formats the number of reachable members out of the total.
 pub(super) fn answers(up: usize, all: usize) -> String {
     format!("{up} of {all} members answer{}", if up == 1 { "s" } else { "" })
 }
 
-/// Returns a word of a command line. Names that a shell would take apart are quoted.
+/// Quotes a shell argument if needed, so that a name cannot inject into a suggested command.
 pub(super) fn argument(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-/:@,+=".contains(c);
     if !word.is_empty() && word.chars().all(is_plain) {
