@@ -1,7 +1,9 @@
-//! Simulates the catalog: the real ledger, with hosts, transactions, changes and faults around it.
+//! Deterministic simulation of the catalog: the real ledger, with modelled hosts, transactions,
+//! schema changes and faults.
 //!
-//! The hosts keep the rules of `node/catalog`. Their clocks are up to 1 % apart, messages are late,
-//! and processes are cut off, stopped and killed. Everything follows from the seed.
+//! The hosts follow the protocol of `node/catalog`. Their clock rates differ by up to 1%, messages
+//! are delayed, and processes are partitioned, paused and killed. The assertions are labelled K1 to
+//! K7, after the rules listed in `ledger/catalog`.
 
 mod hosts;
 
@@ -22,65 +24,65 @@ use crate::ledger::{
 };
 
 const HOSTS: usize = 4;
-/// Time that a session lives without a renewal, us.
+/// Session TTL.
 const SESSION_US: u64 = 2_000_000;
 const RENEWAL_US: u64 = 500_000;
-/// Duration of the faults in a story, us.
+/// Duration of the fault injection phase.
 const TROUBLE_US: u64 = 20_000_000;
-/// Random number of the catalog.
+/// The catalog's incarnation ID.
 const LINEAGE: u128 = 7;
 
 type Action = Box<dyn FnOnce(&mut CatalogStory)>;
 
-/// One run of a host's process.
+/// Identifies a process by host index and start count.
 type HostPid = (usize, u32);
 
-/// Host of the catalog. Faults last until the given times.
+/// A catalog host. `stopped_us` and `cut_us` are the end times of a pause and a partition.
 struct CatalogMachine {
-    /// Speed of its clock, in thousandths of the true one.
+    /// Clock rate, in thousandths of real time.
     pace: u64,
     starts: u32,
     process: Option<HostProcess>,
-    /// Definitions and position that it has made durable.
+    /// The host's persisted definitions, as of `position`.
     table: CatalogTable,
     position: Option<CatalogPosition>,
-    /// True if it knows the kind `index`.
+    /// Whether the host supports the object kind `index`.
     is_upgraded: bool,
     stopped_us: u64,
     cut_us: u64,
 }
 
-/// Report of a host: the applied schema version, and the older versions in use.
+/// A host's progress report: its applied schema version, and the older versions still in use.
 type SeenReport = (u64, Vec<FamilyVersion>);
 
 #[derive(Default)]
 struct HostProcess {
     session: SessionId,
-    /// Sending time of the latest renewal that was answered, us.
+    /// Send time of the last acknowledged renewal.
     renewed_us: u64,
-    /// Number of the registration, and the schema version from which it gives leases.
+    /// Registration ID, and the schema version that the host must apply before it issues leases.
     registered: Option<(u64, u64)>,
-    /// True while the answer to a registration is on its way.
+    /// Whether a registration request is in flight.
     is_registering: bool,
     must_reset: bool,
     reported: Option<SeenReport>,
-    /// Families and versions in use, each with the session of the lease.
+    /// Schema leases of running transactions: the session, and the family version in use.
     leases: BTreeMap<u64, (SessionId, FamilyVersion)>,
 }
 
 struct CatalogStory {
     now_us: u64,
     queue: BTreeMap<(u64, u64), Action>,
-    /// Number of the last event, lease, request or batch.
+    /// Shared ID counter for events, leases, requests and batches.
     number: u64,
     rng: SeededRng,
     ledger: Ledger,
-    /// Another replica of the ledger.
+    /// A second replica, to check that applying the log is deterministic.
     replica: Ledger,
     hosts: Vec<CatalogMachine>,
     /// Objects at each schema version.
     tables: BTreeMap<u64, CatalogTable>,
-    /// Latest versions of all families, dropped ones too.
+    /// Latest version of every family, including dropped ones.
     families: BTreeMap<u64, u64>,
     batches: BTreeSet<u128>,
     is_troubled: bool,
@@ -145,7 +147,8 @@ impl CatalogStory {
         self.queue.insert((self.now_us + delay_us, number), Box::new(act));
     }
 
-    /// Lets a process do something, unless it has ended by then. A stopped one does it afterwards.
+    /// Schedules an action on a process. It is dropped if the process has exited, and deferred
+    /// while the process is paused.
     fn on(&mut self, pid: HostPid, delay_us: u64, act: impl FnOnce(&mut CatalogStory) + 'static) {
         self.later(delay_us, move |s| {
             if s.process(pid).is_none() {
@@ -194,7 +197,7 @@ impl CatalogStory {
     fn catalog(&mut self, session: SessionId, op: CatalogOp) -> CatalogOutcome {
         match self.apply(session, Op::Component(ComponentOp::Catalog(op))) {
             Outcome::Component(ComponentOutcome::Catalog(outcome)) => outcome,
-            // The session has ended.
+            // The session has expired.
             _ => CatalogOutcome::Refused { step: 0, why: CatalogObjection::NotOpen },
         }
     }
@@ -210,12 +213,12 @@ impl CatalogStory {
         self.tables.last_key_value().map_or(0, |(version, _)| *version)
     }
 
-    /// Time of a message between a host and the ledger, us.
+    /// Returns a one-way message delay between a host and the ledger, including any partition.
     fn way_us(&mut self, host: usize) -> u64 {
         self.hosts[host].cut_us.saturating_sub(self.now_us) + self.between(100, 5_000)
     }
 
-    /// Sends an operation of a process's session.
+    /// Sends an operation in the process's session, and calls `then` with the response.
     fn ask(
         &mut self,
         pid: HostPid,
@@ -235,7 +238,7 @@ impl CatalogStory {
         host.process.as_mut().filter(|_| host.starts == start)
     }
 
-    /// K4: checks the versions that hosts use and believe in.
+    /// K4: a host that considers its session valid uses only the latest two versions of a family.
     fn check_versions(&self) {
         for (at, host) in self.hosts.iter().enumerate() {
             for (session, used) in host.process.iter().flat_map(|process| process.leases.values()) {
@@ -250,7 +253,7 @@ impl CatalogStory {
 
     // ---- changes -------------------------------------------------------------------------------
 
-    /// Makes a change at random, and plans the next one.
+    /// Submits a random schema change and schedules the next one.
     fn change(&mut self) {
         let pause_us = self.between(5_000, 150_000);
         self.later(pause_us, |s| {
@@ -285,7 +288,7 @@ impl CatalogStory {
             4 => CatalogStep::Drop { name: name.clone(), cascade: true, if_exists: false },
             _ => alter(ObjectEdit::Payload(payload.clone())),
         };
-        // The second step is refused now and then.
+        // The second step is sometimes rejected, which tests that a batch is atomic.
         let second = alter(ObjectEdit::Payload(payload.iter().rev().copied().collect()));
         let steps = if number.is_multiple_of(3) { vec![first, second] } else { vec![first] };
         self.commit(steps, 0);
@@ -300,7 +303,7 @@ impl CatalogStory {
         match outcome {
             CatalogOutcome::Committed { version } => {
                 self.count("commit");
-                // The answer is lost, and the same is asked for again.
+                // Retry as if the response had been lost. The result must be the same.
                 self.later(200_000, move |s| {
                     let op = CatalogOp::Commit { id, steps, seed: LINEAGE };
                     let (before, again) = (s.version(), s.catalog(SessionId(0), op));
@@ -313,7 +316,7 @@ impl CatalogStory {
                 ..
             } => {
                 self.count("wait");
-                // Some give up, so that others get their turn.
+                // Occasionally stop retrying, so that other changes can proceed.
                 if !self.is_troubled || self.rng.below(8) > 0 {
                     self.later(50_000, move |s| s.commit(steps, id));
                 }
@@ -322,7 +325,7 @@ impl CatalogStory {
         }
     }
 
-    /// Checks the ledger after a batch.
+    /// Checks the ledger against the model after a commit attempt.
     fn look(&mut self, before: u64) {
         let CatalogQueryResult::Batches(later) =
             CatalogStory::query(&self.ledger, CatalogQuery::Batches(before))
@@ -356,7 +359,7 @@ impl CatalogStory {
         self.check_versions();
     }
 
-    /// K6: checks that all hosts know the kinds of new objects.
+    /// K6: an object can be created only if every active host supports its kind.
     fn check_kinds(&self, record: &CatalogRecord) {
         let is_index = |effect: &CatalogEffect| matches!(effect, CatalogEffect::Create(object) if *object.name.kind == *"index");
         let has_index = record.effects.iter().any(is_index);
@@ -395,8 +398,8 @@ impl CatalogStory {
         }
     }
 
-    /// K7: ends the faults, and checks that a host which is gone for good delays changes by no more
-    /// than its session.
+    /// K7: stops the faults, then checks that a permanently dead host delays schema changes by no
+    /// more than its session TTL.
     fn come_to_rest(&mut self) {
         self.is_troubled = false;
         self.run(3 * SESSION_US);
@@ -413,7 +416,7 @@ impl CatalogStory {
         for step in [create, alter] {
             let commits = self.counts["commit"];
             self.commit(vec![step], 0);
-            // The ledger looks for ended sessions now and then, and leases of others may be long.
+            // Add slack for the ledger's periodic expiry check and for other hosts' long leases.
             self.run(SESSION_US + 3_500_000);
             assert!(self.counts["commit"] > commits, "K7: a dead host delays a change");
         }
@@ -423,7 +426,7 @@ impl CatalogStory {
     }
 }
 
-// K1 to K7 of the catalog, which `ledger/catalog` lists as its rules.
+// Checks the catalog rules K1 to K7, listed in `ledger/catalog`.
 #[test]
 fn two_neighbouring_versions_at_most() {
     let (mut all, seeds) = (BTreeMap::<_, u64>::new(), seeds(0..10));

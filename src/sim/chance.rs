@@ -1,10 +1,9 @@
-//! Makes the randomness of the libraries follow the seed: the order in which hash maps are
-//! walked, and the order in which tokio wakes tasks.
+//! Makes third-party randomness deterministic: hash map iteration order, and the order in which
+//! tokio wakes tasks.
 //!
-//! Both are seeded with the standard library's keys for hash maps. The standard library draws
-//! these keys once per thread, through a symbol that a program may define itself. So each run
-//! has a thread of its own, whose random bytes come from the run's seed. Other threads use the
-//! system's randomness.
+//! Both derive from the standard library's hash map keys, which it fetches once per thread through
+//! the overridable `getrandom` symbol. Each simulation run therefore gets its own thread, on which
+//! `getrandom` returns bytes derived from the run's seed. Other threads get system randomness.
 #![allow(unsafe_code)]
 
 use std::cell::Cell;
@@ -16,7 +15,7 @@ thread_local! {
     static SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// Replaces the system's function of this name, in test builds only.
+/// Overrides libc's `getrandom`, in test builds only.
 ///
 /// # Safety
 /// `buffer` must be valid for writes of `length` bytes.
@@ -24,12 +23,12 @@ thread_local! {
 unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, flags: c_uint) -> isize {
     match SEED.get() {
         None => {
-            // SAFETY: the caller's contract, passed on.
+            // SAFETY: the caller guarantees that `buffer` is valid for `length` bytes.
             unsafe { libc::syscall(libc::SYS_getrandom, buffer, length, flags) as isize }
         }
         Some(seed) => {
             let mut rng = SeededRng::new(seed);
-            // SAFETY: the caller's contract.
+            // SAFETY: the caller guarantees that `buffer` is valid for `length` bytes.
             let bytes = unsafe { std::slice::from_raw_parts_mut(buffer.cast::<u8>(), length) };
             bytes.iter_mut().for_each(|byte| *byte = rng.next_u64() as u8);
             SEED.set(Some(rng.next_u64()));
@@ -38,13 +37,12 @@ unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, flags: c_uint
     }
 }
 
-/// Derives all randomness of this thread from `seed`, from now on.
+/// Derives all of this thread's subsequent randomness from `seed`.
 pub fn follow(seed: u64) {
     SEED.set(Some(seed));
 }
 
-/// Runs `body` on a new thread whose randomness follows from `seed`. A panic in `body` is passed
-/// on.
+/// Runs `body` on a new thread whose randomness derives from `seed`. Propagates panics.
 pub fn on_a_thread_of_its_own<T: Send>(seed: u64, body: impl FnOnce() -> T + Send) -> T {
     let seeded = move || {
         follow(seed);

@@ -1,5 +1,5 @@
-//! Checks histories of lock operations that were written down as JSON lines: `check-history
-//! FILE...`, see [`history`].
+//! `check-history FILE...`: checks recorded histories of lock operations for linearizability. See
+//! [`history`] for the JSON Lines format.
 #![allow(clippy::print_stdout, clippy::print_stderr, clippy::unwrap_used)]
 
 #[path = "history.rs"]
@@ -9,8 +9,7 @@ pub mod linear;
 
 use std::process::ExitCode;
 
-/// Number of choices that the search tries for one key. A search that is given up counts as a
-/// failure.
+/// Maximum number of search steps per key. Exhausting the budget counts as a failure.
 const BUDGET: u64 = 5_000_000;
 
 fn main() -> ExitCode {

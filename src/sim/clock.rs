@@ -1,4 +1,4 @@
-//! Clocks of one simulated machine: their rate can change, and they can stand still.
+//! The clocks of one simulated machine, which can drift, jump and stop.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -6,25 +6,25 @@ use tokio::time::Instant;
 
 use crate::base::Clock;
 
-/// Movement of a machine's clocks.
+/// Which of a machine's clocks are advancing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stand {
-    /// The clocks run.
+    /// All clocks advance.
     Runs,
-    /// The machine is suspended: only CLOCK_BOOTTIME and the wall clock go on.
+    /// The machine is suspended: only CLOCK_BOOTTIME and the wall clock advance.
     Suspended,
-    /// The virtual machine is frozen: all clocks stand still, and the guest is not told.
+    /// The virtual machine is frozen: all clocks stop, and the guest is not notified.
     Frozen,
 }
 
 #[derive(Debug)]
 struct Hands {
     at: Instant,
-    /// BOOTTIME, RAW, MONOTONIC and REALTIME, ns.
+    /// BOOTTIME, RAW, MONOTONIC and REALTIME, in nanoseconds.
     now: [u64; 4],
-    /// Number of the machine that the clocks belong to.
+    /// Identifies the machine that the clocks belong to.
     run: u64,
-    /// Rate of the clocks, in millionths of true time.
+    /// Clock rate, in millionths of real time.
     rate: u64,
     stand: Stand,
 }
@@ -34,7 +34,7 @@ struct Hands {
 pub struct HostClock(Arc<Mutex<Hands>>);
 
 impl HostClock {
-    /// Creates the clocks of a machine that has been up for `up_ns`, with its own wall clock.
+    /// Creates clocks with an uptime of `up_ns` and a wall-clock time of `wall_ns`.
     pub fn new(up_ns: u64, wall_ns: u64) -> HostClock {
         let hands = Hands {
             at: Instant::now(),
@@ -64,17 +64,17 @@ impl HostClock {
         hands
     }
 
-    /// Sets the rate of the clocks, in millionths of true time.
+    /// Sets the clock rate, in millionths of real time.
     pub fn set_rate(&self, rate: u64) {
         self.hands().rate = rate;
     }
 
-    /// Stops the clocks, or lets them run again.
+    /// Suspends, freezes or resumes the clocks.
     pub fn set_stand(&self, stand: Stand) {
         self.hands().stand = stand;
     }
 
-    /// Moves the wall clock by `by_ms`.
+    /// Steps the wall clock by `by_ms`.
     pub fn set_wall(&self, by_ms: i64) {
         let mut hands = self.hands();
         hands.now[3] = hands.now[3].saturating_add_signed(by_ms * 1_000_000);

@@ -1,64 +1,64 @@
-//! Counts of a run's faults and results, by kind. A run in which too little happens fails
-//! (I-35).
+//! Coverage counters for injected faults and observed results. A simulation run fails if it
+//! exercises too little (I-35).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-/// Kind of fault.
+/// A kind of injected fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// A process is killed. What it wrote is kept.
+    /// A process is killed. Its writes survive, even if unsynced.
     Kill,
     /// A machine loses power, sometimes in the middle of a write. Unsynced writes are lost in
     /// part or entirely.
     PowerCut,
-    /// A process is stopped (SIGSTOP) and continued.
+    /// A process is paused (SIGSTOP) and resumed.
     Pause,
     /// A machine is suspended and resumed.
     Suspend,
-    /// A virtual machine is frozen with all of its clocks.
+    /// A virtual machine is frozen, including all of its clocks.
     Freeze,
-    /// Clocks run at another rate.
+    /// A machine's clock rate changes.
     Rate,
-    /// A wall clock is set.
+    /// A wall clock is stepped.
     Wall,
-    /// The members are divided into two sides that do not hear each other.
+    /// The network is partitioned into two sides.
     Partition,
-    /// One member does not hear another.
+    /// One direction of a link is cut.
     OneWay,
     /// A message is lost because a link is cut.
     Cut,
-    /// A message is late.
+    /// A message is delayed.
     Delay,
     /// A message is lost.
     Loss,
-    /// A message comes twice.
+    /// A message is duplicated.
     Duplicate,
-    /// A message is overtaken.
+    /// A message is reordered.
     Reorder,
     /// A write or sync fails.
     Eio,
     /// A disk is full.
     Enospc,
-    /// A bit of the state file is flipped.
+    /// A bit in the state file is flipped.
     Flip,
-    /// A bit of the log is flipped.
+    /// A bit in the log is flipped.
     FlipOfLog,
-    /// A copy of a disk is started on another machine, beside the original.
+    /// A second machine boots from a clone of a member's disk while the original is running.
     Twin,
-    /// The leadership is handed over.
+    /// Raft leadership is transferred.
     HandOver,
     /// A member is removed from the cluster.
     Removal,
-    /// A machine with an empty disk joins the cluster, and becomes a voter.
+    /// A machine with an empty disk joins the cluster and becomes a voter.
     Joining,
     /// Each sync of a member's log takes hundreds of milliseconds.
     SlowDisk,
-    /// All links of a member have a long round trip.
+    /// All of a member's links have high latency.
     Distance,
-    /// The link between two members is cut, and their other links work.
+    /// The link between two members is cut, but their other links work.
     PartialPartition,
-    /// The gate's lease is revoked by force.
+    /// The gate's lease is forcibly revoked.
     Revocation,
 }
 
@@ -98,7 +98,7 @@ impl Fault {
 struct Counted {
     faults: BTreeMap<Fault, u64>,
     done: BTreeMap<&'static str, u64>,
-    /// Shortest time that was left of a lease when a write under it was acknowledged, us.
+    /// Minimum remaining lease time at any write acknowledgement.
     margin_us: Option<u64>,
 }
 
@@ -111,7 +111,7 @@ impl Counts {
         *self.0.lock().unwrap().faults.entry(fault).or_default() += 1;
     }
 
-    /// Counts a result.
+    /// Counts one occurrence of a result.
     pub fn done(&self, what: &'static str) {
         *self.0.lock().unwrap().done.entry(what).or_default() += 1;
     }
@@ -120,7 +120,7 @@ impl Counts {
         *self.0.lock().unwrap().done.entry(what).or_default() += count;
     }
 
-    /// Records the time that was left of a lease when a write under it was acknowledged, us.
+    /// Records the remaining lease time at a write acknowledgement, in microseconds.
     pub fn margin(&self, us: Option<u64>) {
         let mut counted = self.0.lock().unwrap();
         counted.margin_us = counted.margin_us.into_iter().chain(us).min();
@@ -134,7 +134,7 @@ impl Counts {
         self.0.lock().unwrap().done.get(what).copied().unwrap_or(0)
     }
 
-    /// Adds the counts of another run.
+    /// Merges in the counts of another run.
     pub fn take(&self, other: &Counts) {
         let other = other.0.lock().unwrap().clone();
         self.margin(other.margin_us);

@@ -1,4 +1,4 @@
-//! Liveness in conditions that a cluster must tolerate with its default timeouts.
+//! Liveness tests for conditions that a cluster must tolerate with its default timeouts.
 //!
 //! Each of three members holds a gate's lease and watches a lock. A scenario then applies one
 //! condition, and checks that no gate closes and that every watch still fires.
@@ -102,7 +102,7 @@ impl Cluster {
         }
     }
 
-    /// Lets time pass, and checks that no gate closes meanwhile.
+    /// Advances time, and asserts that no gate closes in the meantime.
     async fn pass(&self, time: Duration) {
         let start = Instant::now();
         while start.elapsed() < time {
@@ -113,7 +113,7 @@ impl Cluster {
         }
     }
 
-    /// Acquires a lock on each member at once, and checks that all requests succeed.
+    /// Acquires a lock on every member concurrently, and asserts that all requests succeed.
     async fn acquire_everywhere(&self, round: u32) {
         let results: Arc<Mutex<Vec<Result<Token>>>> = Arc::default();
         for member in 0..MEMBERS {
@@ -131,7 +131,7 @@ impl Cluster {
         session.submit_acquire(key, &LockOptions::default(), None, done).unwrap();
     }
 
-    /// Keeps acquiring locks for a while, and checks that no call fails and no election happens.
+    /// Acquires locks for `time`, and asserts that no call fails and no election occurs.
     async fn serve_without_election(&self, time: Duration) {
         let (term, start) = (self.term(), Instant::now());
         for round in 0.. {
@@ -172,7 +172,8 @@ fn round_trips_of_400_ms_cause_no_election() {
             let [one, other] = [1, 2].map(|step| (leader + step) % MEMBERS);
             cluster.set_round_trip(leader, one, Duration::from_millis(400));
             cluster.set_round_trip(leader, other, Duration::from_millis(400));
-            // In the second run only the leader is far away, so the followers could agree quickly.
+            // In the second run only the leader is distant, so the followers could quickly elect a
+            // new one.
             if seed == 0 {
                 cluster.set_round_trip(one, other, Duration::from_millis(400));
             }
@@ -193,7 +194,7 @@ fn follower_cut_off_from_the_leader_keeps_its_lease_and_its_watches() {
 
 #[test]
 fn lease_of_60_s_survives_an_outage_of_32_s() {
-    // The worst case: the outage begins just before the renewal at 20 s.
+    // Worst case: the outage starts just before the renewal at 20 s.
     Cluster::run(3, 60 * SECOND, async |cluster| {
         cluster.pass(19 * SECOND).await;
         cluster.isolate((cluster.leader() + 1) % MEMBERS);

@@ -1,4 +1,4 @@
-//! Faults of a run: injects one after the other, as the seed decides, and ends them for good.
+//! Fault injection: applies a seeded random sequence of faults, then heals them all.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,26 +18,26 @@ use crate::net::AdminCommand;
 use crate::store::crash_disk;
 use crate::store::disk::Disk;
 
-/// Time within which a process starts, unless its disk has failed.
+/// Timeout for a process to start. Only a disk failure should exceed it.
 const START: Duration = Duration::from_secs(20);
 
-/// Interval between two checks whether a process is known or has ended.
+/// Polling interval for process and membership state.
 const LOOK: Duration = Duration::from_millis(10);
-/// Time within which the other members know a new process, if they can hear it.
+/// Time allowed for the other members to learn of a new process, if they can reach it.
 const KNOWN: Duration = Duration::from_secs(2);
-/// Time for which an operator waits for an answer before the command is given again.
+/// Timeout for an administrative command, after which the operator retries.
 const ORDERED: Duration = Duration::from_millis(400);
-/// Longest time after the faults until a member is replaced.
+/// Time allowed for a member replacement to finish after the faults stop.
 const REPLACED: Duration = Duration::from_secs(20);
 
-/// Step in the replacement of a member by one with an empty disk.
+/// Phase of replacing a member with one that has an empty disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Replacement {
-    /// An operator removes the member, and repeats the command until it is answered.
+    /// The operator is retrying the removal command until it is acknowledged.
     Leaving,
-    /// The member is removed. Its process may still run.
+    /// The member has been removed. Its process may still be running.
     Gone,
-    /// The machine has an empty disk, and its node asks to be let in.
+    /// The machine has an empty disk, and its node is joining the cluster.
     Joining,
 }
 
@@ -51,10 +51,9 @@ pub struct Site {
     pub net: Net,
     pub rng: SeededRng,
     names: Vec<String>,
-    /// Machine with a copy of another machine's disk. The cluster has refused it, and it must
-    /// stay silent.
+    /// A machine booted from a cloned disk. The cluster has rejected it, and it must stay inactive.
     twin: Option<Host>,
-    /// Machine whose member is being replaced.
+    /// The machine whose member is being replaced.
     replaced: Option<(usize, Replacement)>,
 }
 
@@ -69,7 +68,7 @@ impl Site {
         self.rng.below(self.hosts.len() as u64) as usize
     }
 
-    /// Starts a process on a machine that has none, together with its load.
+    /// Starts a process and its workload on a machine that has none.
     pub async fn boot(&mut self, i: usize) {
         let (world, host) = (self.world.clone(), &mut self.hosts[i]);
         world.trace.note(format_args!("boot {}", host.name));
@@ -102,15 +101,15 @@ impl Site {
             Err(error) => {
                 world.trace.note(format_args!("{} does not start: {error}", host.name));
                 world.counts.done("start refused");
-                // A removed member is refused as well.
+                // A removed member fails with the same errors, so exclude it.
                 if self.replaced.is_none_or(|(replaced, _)| replaced != i)
                     && matches!(
                         error.status(),
                         Status::DataCorrupt | Status::DataLost | Status::DataForeign
                     )
                 {
-                    // A reported damage does no harm: the member stays away, as an operator
-                    // would want.
+                    // Detected corruption is safe: the member stays down. It must not be reported
+                    // unless corruption was injected.
                     assert!(
                         world.counts.of(Fault::Flip) + world.counts.of(Fault::FlipOfLog) > 0,
                         "I-16: {} refuses a disk without a fault in it: {error}",
@@ -125,14 +124,14 @@ impl Site {
     fn kill(&mut self, i: usize) -> bool {
         let had = self.hosts[i].up.is_some();
         self.world.look_at_logs();
-        // Since the last check the machine may have told other nodes a later time.
+        // The machine may have sent other nodes a later wall-clock time since the last check.
         self.world.ticks.lock().unwrap().hears(wall_ms(&self.hosts[i].clock));
         self.world.up.lock().unwrap()[i] = None;
         self.hosts[i].kill(&self.net);
         had
     }
 
-    /// Kills the process on a machine, if there is one. What it wrote is kept.
+    /// Kills the process on a machine, if there is one. Its writes survive.
     pub fn kill_process(&mut self, i: usize) {
         if self.kill(i) {
             self.hosts[i].disk = self.hosts[i].disk.kill_process();
@@ -141,8 +140,7 @@ impl Site {
         }
     }
 
-    /// Ends the faults of the network and of all machines, and starts every machine that can
-    /// start.
+    /// Heals the network and all machines, and restarts every machine that can start.
     pub async fn mend(&mut self) {
         self.net.heal();
         for i in 0..self.hosts.len() {
@@ -167,8 +165,8 @@ impl Site {
         }
     }
 
-    /// Sets all wall clocks to the latest time that any machine has shown, or up to 40 ms later.
-    /// Until that time comes again, no tick would be due.
+    /// Sets all wall clocks to the latest time that any machine has seen, plus up to 40 ms.
+    /// Otherwise no schedule tick would be due until the clocks reached that time again.
     fn set_walls(&mut self) {
         let latest_ms = {
             let mut ticks = self.world.ticks.lock().unwrap();
@@ -180,15 +178,15 @@ impl Site {
         }
     }
 
-    /// Ends all faults for good.
+    /// Heals all faults permanently, and finishes any member replacement.
     pub async fn calm_down(&mut self) {
         self.hosts.iter().for_each(|host| host.clock.set_rate(1_000_000));
         self.set_walls();
         self.mend().await;
         self.twin_is_nobody();
         self.kill_twin();
-        // Repeated for members whose end was not noticed yet, and for those that could not start
-        // on a full disk.
+        // Repeat for members whose failure has not been detected yet, and for those that could not
+        // start because their disk was full.
         for _ in 0..20 {
             sleep(Duration::from_millis(100)).await;
             self.mend().await;
@@ -207,7 +205,7 @@ impl Site {
         }
     }
 
-    /// Ends all processes.
+    /// Kills all processes.
     pub fn close(&mut self) {
         self.kill_twin();
         for i in 0..self.hosts.len() {
@@ -215,8 +213,8 @@ impl Site {
         }
     }
 
-    /// Injects one more fault, or ends the present ones. Returns the time for which the fault
-    /// had to be alone.
+    /// Injects one random fault, or heals the current ones. Returns how long the fault needed to
+    /// run without other faults being injected, which is usually zero.
     pub async fn trouble(&mut self) -> Duration {
         let (i, counts, calm) = (self.pick(), self.world.counts.clone(), self.world.calm);
         let other =
@@ -242,8 +240,8 @@ impl Site {
                 counts.add(Fault::Rate);
             }
             10 => {
-                // Mostly by up to 2 s: if one clock is an hour ahead, the other machines have no
-                // ticks for that hour.
+                // Usually step by at most 2 s. If one clock jumps an hour ahead, the other machines
+                // have no schedule ticks for that hour.
                 let by_ms = if self.rng.below(4) == 0 { 3_600_000 } else { 2_000 };
                 let clock = &self.hosts[i].clock;
                 let mut ticks = self.world.ticks.lock().unwrap();
@@ -321,8 +319,8 @@ impl Site {
         }
     }
 
-    /// Revokes the gate's lease through another member. Half of the time its holder is partitioned
-    /// first, and so does not learn of it.
+    /// Revokes the gate's lease through another member. In half of the cases the holder is
+    /// partitioned first, so it does not learn of the revocation.
     fn revoke_lease(&mut self) {
         let is_primary = |host: &Host| host.up.as_ref().is_some_and(|up| up.gate.check().is_ok());
         let Some(primary) = self.hosts.iter().position(is_primary) else { return };
@@ -340,13 +338,12 @@ impl Site {
         self.world.counts.add(Fault::Revocation);
     }
 
-    /// Returns whether no disk has been damaged.
+    /// Returns whether no disk has been corrupted.
     fn is_whole(&self) -> bool {
         self.flips() == 0 && self.hosts.iter().all(|host| host.lost.is_none())
     }
 
-    /// Gives an operator's command to the member on a machine, and waits for the answer for a
-    /// while.
+    /// Sends an administrative command to the member on machine `i`, with a timeout.
     async fn order(&self, i: usize, command: AdminCommand) -> Result<()> {
         let Some(up) = self.hosts[i].up.clone() else { return Err(Status::Closed.into()) };
         let access = up.access.clone();
@@ -354,8 +351,8 @@ impl Site {
         timeout(ORDERED, ordered).await.unwrap_or_else(|_| Err(Status::Timeout.into()))
     }
 
-    /// Takes the next step in the replacement of a member, or begins to replace the one on
-    /// machine `i`.
+    /// Advances the replacement in progress by one step, or starts replacing the member on machine
+    /// `i`.
     async fn replace(&mut self, i: usize) {
         let (i, step) = self.replaced.unwrap_or((i, Replacement::Leaving));
         self.world.trace.note(format_args!("{} is {step:?}", self.names[i]));
@@ -365,7 +362,7 @@ impl Site {
                 let by = (i + 1 + self.rng.below(self.hosts.len() as u64 - 1) as usize)
                     % self.hosts.len();
                 let done = self.order(by, AdminCommand::RemoveMember(self.names[i].clone())).await;
-                // No such member: an earlier command was carried out, and its answer was lost.
+                // "No such member" means that an earlier attempt succeeded without a response.
                 if done.map_or_else(|e| e.status() == Status::InvalidArgument, |()| true) {
                     self.world.counts.add(Fault::Removal);
                     self.replaced = Some((i, Replacement::Gone));
@@ -388,9 +385,9 @@ impl Site {
         }
     }
 
-    /// Delays the answers to a member's renewals until much of the lease is over, and then stops
-    /// them for longer than a lease. A holder that counted from the answer would believe in a
-    /// lease that has expired (F03).
+    /// Delays the responses to a member's renewals by a large part of the TTL, then blocks them for
+    /// longer than the TTL. A holder that measured its lease from the response, and not from the
+    /// request, would keep using an expired lease (F03).
     async fn answers_late_and_no_more(&mut self, i: usize, other: usize) -> Duration {
         let began = Instant::now();
         let leads = |at: &usize| {
@@ -406,7 +403,7 @@ impl Site {
         began.elapsed()
     }
 
-    /// Cuts the power of a machine, at once or during one of its next writes.
+    /// Cuts a machine's power, either immediately or during one of its next writes.
     async fn cut_power(&mut self, i: usize) {
         if self.hosts[i].up.is_none() {
             return;
@@ -427,7 +424,7 @@ impl Site {
         self.world.counts.add(Fault::PowerCut);
     }
 
-    /// Stops a machine, or only the process on it, for a while.
+    /// Pauses a process, or suspends or freezes its machine, for a random time.
     async fn stand(&mut self, i: usize, how: Fault) {
         let Some(up) = self.hosts[i].up.clone() else { return };
         let clock = self.hosts[i].clock.clone();
@@ -440,7 +437,7 @@ impl Site {
         let size = self.rng.below(9);
         let time = Duration::from_millis(20 + self.rng.below(16 << size));
         self.world.counts.add(how);
-        // Other faults are injected meanwhile.
+        // Resume in the background, so that other faults can overlap with this one.
         drop(tokio::spawn(async move {
             sleep(time).await;
             clock.set_stand(Stand::Runs);
@@ -448,9 +445,9 @@ impl Site {
         }));
     }
 
-    /// Starts a copy of a machine's disk on another machine. The disk is copied while the
-    /// machine is off. The copy starts when all other members know the machine's new process,
-    /// because members that do not know it cannot refuse the copy.
+    /// Boots a second machine from a clone of machine `i`'s disk, taken while `i` is down. The
+    /// clone starts only after all other members know `i`'s new process, because until then they
+    /// cannot tell that the clone is stale.
     async fn twin(&mut self, i: usize) {
         let busy = self.twin.is_some() || self.replaced.is_some();
         if busy || self.hosts[i].lost.is_some() || !self.kill(i) {
@@ -493,14 +490,14 @@ impl Site {
             self.world.counts.add(Fault::Twin);
             self.twin = Some(twin);
         } else {
-            // The member that had to refuse the twin stood still.
+            // The member that would have rejected the clone was paused.
             twin.kill(&self.net);
             self.world.counts.done("twin not heard");
         }
         self.twin_is_nobody();
     }
 
-    /// I-19: checks that the cluster has not accepted the twin as a member.
+    /// I-19: checks that the cluster has not accepted the clone as a member.
     fn twin_is_nobody(&self) {
         let Some(up) = self.twin.as_ref().and_then(|twin| twin.up.as_ref()) else { return };
         assert!(
@@ -520,15 +517,15 @@ impl Site {
         self.world.counts.of(Fault::Flip) + self.world.counts.of(Fault::FlipOfLog)
     }
 
-    /// Flips a bit on the disk of a machine that is off. Only one machine in a run is damaged,
-    /// so that the others still know everything.
+    /// Stops a machine and flips a bit on its disk. At most one machine per run is corrupted, so
+    /// the others retain all committed data.
     async fn flip(&mut self, i: usize) {
         let lost = self.hosts.iter().any(|h| h.lost.is_some());
         if lost || self.flips() > 0 || self.replaced.is_some() {
             return;
         }
-        // After a power cut, damage at the end of a log cannot be told from a write that was cut
-        // short. So logs are damaged only where the process was killed.
+        // After a power cut, corruption at the log's tail is indistinguishable from a torn write.
+        // The log is therefore corrupted only after a process kill.
         let log = self.kill(i) && self.rng.below(2) == 0;
         let disk = &mut self.hosts[i].disk;
         *disk = if log { disk.kill_process() } else { disk.power_cycle() };
@@ -536,7 +533,7 @@ impl Site {
         let disk = &self.hosts[i].disk;
         let mut files = disk.list().unwrap();
         files.retain(|name| if log { name.starts_with("wal-") } else { name == "state.redb" });
-        // One of the last two segments of a log, and only the used part of a file.
+        // Pick one of the last two log segments, and only the used part of the file.
         let Some(name) =
             files.iter().rev().nth(self.rng.below(files.len().clamp(1, 2) as u64) as usize)
         else {
@@ -548,7 +545,7 @@ impl Site {
             .rposition(|byte| *byte != 0)
             .map_or(0, |last| last as u64 + 1);
         if used > 0 {
-            // Near the end of a log, or near the beginning of the state file, where the data is.
+            // Bias towards live data: the tail of a log, or the start of the state file.
             let within = 1 + self.rng.below(used * 8);
             let bit = self.rng.below(within);
             let bit = if log { used * 8 - 1 - bit } else { bit };

@@ -1,29 +1,29 @@
-//! Histories of lock operations as JSON lines, one operation per line. Simulations and real
-//! processes write them, and [`super::linear`] checks them.
+//! Histories of lock operations in JSON Lines format, one operation per line. Simulations and real
+//! processes record them, and [`super::linear`] checks them.
 //!
 //! ```json
 //! {"key":"a","by":"w1","op":"acquire","call":10,"ret":25,"result":"granted","token":7,"ttl":1000}
 //! ```
 //!
-//! | field | |
+//! | field | meaning |
 //! |---|---|
-//! | `key`, `by` | the lock; the session that asked |
-//! | `op`, `result` | the operation and its answer, see below |
-//! | `call`, `ret` | times of call and answer, ns of one clock; no `ret` without an answer |
-//! | `token` | that of the grant, or of the first holder |
-//! | `left` | how often the lock is still held after a release |
-//! | `mode` | of an acquisition: `exclusive` if left out, `shared` or `permits` |
-//! | `count`, `limit` | permits that an acquisition takes, and permits that exist |
-//! | `reentrant` | whether the same owner may take the lock again |
-//! | `ttl` | of a grant or renewal, ns; it may expire 2 % earlier, for the error of the clocks |
+//! | `key`, `by` | the lock and the calling session |
+//! | `op`, `result` | the operation and its result, see below |
+//! | `call`, `ret` | invocation and response time in ns, on one clock; no `ret` if no response |
+//! | `token` | the grant's token or, for a read, the first holder's token |
+//! | `left` | hold count remaining after a release |
+//! | `mode` | acquire mode: `exclusive` (the default), `shared` or `permits` |
+//! | `count`, `limit` | semaphore units requested, and the semaphore's capacity |
+//! | `reentrant` | whether the holder may acquire the lock again |
+//! | `ttl` | TTL of a grant or renewal in ns; it may expire 2% early to allow for clock error |
 //!
 //! | `op` | `result` |
 //! |---|---|
-//! | `acquire` | `granted`, `refused` (at once, because of others), `unknown` |
+//! | `acquire` | `granted`, `refused` (immediately, due to contention), `unknown` |
 //! | `release` | `released`, `stale`, `unknown` |
 //! | `renew` | `held`, `stale` |
-//! | `holder` | `read`: the first holder was read |
-//! | `held` | `held`: the holder's own view at the time `call` |
+//! | `holder` | `read`: a read of the first holder |
+//! | `held` | `held`: the holder considered the grant valid at time `call` |
 
 use std::collections::BTreeMap;
 
@@ -37,29 +37,29 @@ use super::linear::{Call, Mode, Op, Verdict, check};
 pub struct Line {
     /// Name of the lock.
     pub key: String,
-    /// Session that asked.
+    /// The calling session.
     pub by: String,
     /// Kind of operation.
     pub op: String,
-    /// Kind of answer.
+    /// Kind of result.
     pub result: String,
-    /// Time of the call, ns.
+    /// Invocation time in nanoseconds.
     pub call: u64,
-    /// Time of the answer, ns; `None` if there was none.
+    /// Response time in nanoseconds, or `None` if there was no response.
     pub ret: Option<u64>,
     /// Token of the grant.
     pub token: Option<u64>,
-    /// Number of times that the lock is still held after a release.
+    /// Hold count remaining after a release.
     pub left: Option<u32>,
-    /// Mode of the acquisition.
+    /// Acquire mode.
     pub mode: Option<String>,
-    /// Permits that the acquisition takes.
+    /// Semaphore units requested.
     pub count: Option<u32>,
-    /// Permits that exist.
+    /// Semaphore capacity.
     pub limit: Option<u32>,
-    /// The same owner may take the lock again.
+    /// Whether the holder may acquire the lock again.
     pub reentrant: bool,
-    /// Ttl of the grant or renewal, ns.
+    /// TTL of the grant or renewal in nanoseconds.
     pub ttl: u64,
 }
 
@@ -76,7 +76,8 @@ impl Line {
         })
     }
 
-    /// Returns the operation for the checker; `None` for a holder's own view.
+    /// Converts the line to a checker operation. Returns `None` for a `held` line, which only
+    /// extends the grant's known lifetime.
     fn step(&self, lives: &BTreeMap<u64, u64>) -> Result<Option<Op>, String> {
         let token = self.token.ok_or("no token");
         Ok(Some(match (self.op.as_str(), self.result.as_str()) {
@@ -104,7 +105,7 @@ impl Line {
     }
 }
 
-/// Parses the lines of a text.
+/// Parses a history, skipping blank lines.
 ///
 /// # Errors
 /// The number of the first invalid line, and the reason.
@@ -115,15 +116,16 @@ pub fn read(text: &str) -> Result<Vec<Line>, String> {
         .collect()
 }
 
-/// Returns the operations of each key.
+/// Groups a history's operations by key.
 ///
 /// # Errors
-/// The first line that makes no sense, and the reason.
+/// The first invalid line, and the reason.
 pub fn by_key(lines: &[Line]) -> Result<BTreeMap<String, Vec<Call>>, String> {
+    // For each token, the earliest time at which its lease can expire.
     let mut lives: BTreeMap<u64, u64> = BTreeMap::new();
     for line in lines {
         let until = match (line.op.as_str(), line.result.as_str()) {
-            // Taking a lock again does not extend its lease.
+            // A reentrant acquire does not extend the lease.
             ("acquire", "granted") if line.reentrant => 0,
             ("acquire", "granted") | ("renew", "held") => line.call + line.ttl / 100 * 98,
             ("held", "held") => line.call,
@@ -149,11 +151,11 @@ pub fn by_key(lines: &[Line]) -> Result<BTreeMap<String, Vec<Call>>, String> {
     Ok(keys)
 }
 
-/// Checks all keys, and returns the number of operations.
+/// Checks every key for linearizability, and returns the number of operations checked.
 ///
 /// # Errors
-/// A line that makes no sense, a key without a possible order, or a key whose search was given
-/// up.
+/// A line is invalid, a key's history is not linearizable, or the search for a key exceeded
+/// `budget`.
 pub fn judge(lines: &[Line], budget: u64) -> Result<usize, String> {
     let mut count = 0;
     for (key, calls) in by_key(lines)? {
@@ -180,7 +182,7 @@ pub fn judge(lines: &[Line], budget: u64) -> Result<usize, String> {
 mod tests {
     use super::*;
 
-    /// Both histories are made up. In the second one, two sessions hold the same lock.
+    /// Both histories are synthetic. In the second, two sessions hold the same lock.
     const GOOD: &str = include_str!("histories/good.jsonl");
     const BAD: &str = include_str!("histories/bad.jsonl");
 

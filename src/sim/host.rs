@@ -1,5 +1,5 @@
-//! A simulated machine: a disk that can fail, clocks of its own, and at times a process that
-//! runs a whole node.
+//! A simulated machine: a fallible disk, its own clocks, and at most one process running a full
+//! node.
 
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -24,23 +24,23 @@ use crate::node::{self, Env, Gate, Node};
 use crate::store::crash_disk::CrashDisk;
 use crate::store::{ClockMarkFile, RedbState, Wal};
 
-/// Size of a log segment, bytes. Small, so that logs have many segments.
+/// Log segment size in bytes. Kept small so that logs span many segments.
 const SEGMENT: u64 = 128 << 10;
-/// Time within which an operation is answered.
+/// Request timeout.
 pub const TIMEOUT: Duration = Duration::from_millis(800);
-/// Ttl of a node's session.
+/// TTL of a node's session.
 pub const SESSION_TTL: Duration = Duration::from_millis(3_000);
-/// Office that every gate holds or waits for.
+/// Name of the lease that all gates compete for.
 pub const OFFICE: &str = "office";
 pub const OFFICE_TTL: Duration = Duration::from_millis(2_000);
-/// Time for which a node starts few runs after it has begun to distribute work.
+/// Period during which a newly started orchestrator limits the number of runs that it starts.
 const RAMP_UP: Duration = Duration::from_millis(500);
-/// Longest pause between two rounds of the node's own work.
+/// Maximum sleep between iterations of the node's background loop.
 const STEP: Duration = Duration::from_millis(10);
-/// Pause between two rounds from which on the machine counts as stopped, ns.
+/// A gap of this length between background iterations means that the machine was paused.
 const GAP_NS: u64 = 50_000_000;
 
-/// Passes the engine's events to the node, which is created after the engine.
+/// Forwards engine events to the node, which is created after the engine.
 #[derive(Default)]
 struct LateSink {
     sink: OnceLock<Arc<dyn EventSink>>,
@@ -70,9 +70,9 @@ impl EventSink for LateSink {
     }
 }
 
-/// A process that runs a node.
+/// A running node process.
 pub struct Up {
-    /// `a#3`: the third process on machine `a`. `a.2#1`: the first one with its second disk.
+    /// `a#3` is the third process on machine `a`. `a.2#1` is the first process on its second disk.
     pub name: String,
     pub machine: SimulatedMachine,
     pub node: Node,
@@ -80,37 +80,37 @@ pub struct Up {
     pub gate: Gate,
     clock: HostClock,
     pub access: ConsensusHandle,
-    /// Time of the last round of the node's own work, by the machine's clocks, and the pause
-    /// before that round, ns.
+    /// Start time of the last background iteration by the machine's clocks, and the gap before it
+    /// in nanoseconds.
     round: Mutex<(Moment, u64)>,
-    /// Reason why the member has ended.
+    /// The error that stopped the member, if any.
     pub ended: Arc<Mutex<Option<Error>>>,
 }
 
 impl Up {
-    /// Returns the name of the machine, which is also the name of the node.
+    /// Returns the machine's name, which is also the node's name.
     pub fn host(&self) -> &str {
         self.name.split(['#', '.']).next().unwrap()
     }
 
-    /// Records the beginning of a round of the node's own work.
+    /// Records the start of a background iteration.
     fn begins(&self) {
         let (now, mut round) = (Moment::now(&self.clock), self.round.lock().unwrap());
         *round = (now, round.0.elapsed_ns(now));
     }
 
-    /// Returns whether the last rounds followed each other without a long pause.
+    /// Returns whether the background loop has been running without a recent pause.
     pub fn has_run(&self) -> bool {
         let round = self.round.lock().unwrap();
         round.1.max(round.0.elapsed_ns(Moment::now(&self.clock))) < GAP_NS
     }
 
-    /// Returns the time of the machine's wall clock, UTC ms.
+    /// Returns the machine's wall-clock time in Unix milliseconds.
     pub fn wall_ms(&self) -> i64 {
         (self.clock.realtime_ns() / 1_000_000) as i64
     }
 
-    /// Returns whether the process lives. A stopped process does.
+    /// Returns whether the process is alive. A paused process counts as alive.
     pub fn lives(&self) -> bool {
         !self.machine.is_dead() && self.ended.lock().unwrap().is_none()
     }
@@ -125,23 +125,23 @@ pub struct Timeouts {
 
 pub struct Host {
     pub name: String,
-    /// Address of the machine: its name, except for a twin.
+    /// Network address. Equal to the name, except for a clone.
     address: String,
     pub disk: CrashDisk,
     disk_id: u128,
-    /// Number of the disk among those that the machine has had.
+    /// Number of disks that the machine has had, including the current one.
     disks: u64,
     pub opens: u64,
     pub clock: HostClock,
     rng: SeededRng,
     pub up: Option<Arc<Up>>,
-    /// Error with which the damaged disk was refused. The machine takes no further part.
+    /// The startup error from a corrupted disk. Once this is set, the machine stays down.
     pub lost: Option<Error>,
     pub timeouts: Timeouts,
 }
 
 impl Host {
-    /// Creates a machine whose wall clock is wrong by less than 40 ms.
+    /// Creates a machine whose wall clock is less than 40 ms ahead of `wall_ms`.
     pub fn new(name: &str, wall_ms: i64, rng: &mut SeededRng) -> Host {
         let mut rng = SeededRng::new(rng.next_u64());
         Host {
@@ -162,7 +162,7 @@ impl Host {
         }
     }
 
-    /// Creates another machine with a copy of this one's disk from before the present process.
+    /// Creates a clone of this machine from a disk copy taken before the current process started.
     pub fn twin(&mut self, disk: CrashDisk, wall_ms: i64) -> Host {
         let twin = Host::new(&self.name, wall_ms, &mut self.rng);
         Host {
@@ -175,14 +175,14 @@ impl Host {
         }
     }
 
-    /// Gives the machine an empty disk, with which its node is another member.
+    /// Replaces the machine's disk with an empty one, which makes its node a new member.
     pub fn renew(&mut self) {
         self.disk = CrashDisk::new(self.rng.next_u64());
         self.disk_id = self.rng.next_u128();
         (self.disks, self.opens) = (self.disks + 1, 0);
     }
 
-    /// Returns the name of the member, which differs for each disk: `a`, then `a.2`.
+    /// Returns the member's name, which is unique per disk: `a`, then `a.2`.
     pub fn member(&self) -> String {
         match self.disks {
             1 => self.address.clone(),
@@ -194,9 +194,8 @@ impl Host {
         Box::new(SeededRng::new(self.rng.next_u64()))
     }
 
-    /// Starts a process: a node of the product over the machine's disk and clocks and the
-    /// network. A node with the machine's first disk founds the cluster with the others. Later
-    /// ones ask to be let in.
+    /// Starts a real node on the simulated disk, clocks and network. On the machine's first disk,
+    /// the node bootstraps the cluster with the other initial members. On later disks, it joins.
     pub async fn boot(
         &mut self,
         founders: &[String],
@@ -257,7 +256,7 @@ impl Host {
             loop {
                 served.begins();
                 let next = served.node.step().min(STEP);
-                // Fails once the node has ended.
+                // Fails once the node has stopped.
                 let _ = served.node.dispatch(usize::MAX);
                 let next = served.orchestrator.step().min(next);
                 sleep(next.max(Duration::from_micros(100))).await;
@@ -267,9 +266,10 @@ impl Host {
         Ok(up)
     }
 
-    /// Checks what is left on the disk of a machine that is off.
+    /// Passes the disk contents of a stopped machine to the Raft checker.
     pub fn read_disk(&self, world: &World) {
-        // Opening a disk writes to it. So a copy is read, with random numbers of its own.
+        // Opening a disk writes to it, so read a copy. A separate RNG leaves the run's random
+        // sequence unchanged.
         let (copy, rng) = (self.disk.copy(), Box::new(SeededRng::new(1)));
         let read = Wal::open(Arc::new(copy.clone()), self.disk_id, SEGMENT, rng).and_then(
             |(log, recovery)| {
@@ -277,18 +277,18 @@ impl Host {
                 LogView::of_disk(Box::new(log), &state)
             },
         );
-        // A damaged disk is reported when the machine boots.
+        // Ignore errors: corruption is reported when the machine boots.
         if let Ok((log, snapshot)) = read {
             world.raft.lock().unwrap().falls(&self.member(), Arc::new(log), snapshot);
         }
     }
 
-    /// Kills the process. What it had not written is lost.
+    /// Kills the process. Data that it had not yet written to the disk is lost.
     pub fn kill(&mut self, net: &Net) {
         net.leave(&self.address);
         if let Some(up) = self.up.take() {
             up.machine.die();
-            // Ends the node too, so that nothing waits for it when it is dropped.
+            // Poison the node too, so that dropping it does not block.
             up.node.poison("killed");
             up.access.end(&Status::Closed.into());
             let _ = up.node.dispatch(usize::MAX);
@@ -319,8 +319,8 @@ async fn open(
     let (ended, address) = (late.ended.clone(), options.address.clone());
     let own_clock = clock.clone();
     let clock: Arc<dyn crate::base::Clock> = Arc::new(clock);
-    // Only a lone member needs these marks. On other members their writes would take disk faults
-    // away from the log.
+    // Only a single-member cluster needs clock marks. On other members, writing them would absorb
+    // disk faults meant for the log.
     let marks = if lone { ClockMarkFile::open(&disk) } else { None };
     let engine = RaftEngine::open_here(
         options,

@@ -1,5 +1,17 @@
-//! Checks the invariants that hold at every moment of a run. The checker sees all machines at
-//! once, and the true time.
+//! Checks the safety invariants that must hold throughout a simulation run. The checker has a
+//! global view: it sees every machine's state and the true time.
+//!
+//! - Tokens are unique, and exceed every token received before they were requested (I-05).
+//! - Each lock respects its mode: one exclusive holder, or a semaphore's limit (I-07).
+//! - The ledger clock is monotonic and never runs faster than the fastest machine clock (I-12).
+//! - Replicas have the same state hash at the same log index (I-13).
+//!
+//! The lease invariants assume bounded clock error, so they are checked only if `World::calm` is
+//! set:
+//!
+//! - The epochs of acknowledged writes never decrease (I-01).
+//! - No write is acknowledged after any replica has granted the lease to a successor (I-02).
+//! - A grant that its holder considers valid has not been removed from any replica (I-03).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +22,7 @@ use super::world::World;
 use crate::base::Key;
 use crate::ledger::{Ledger, LockMode};
 
-/// State of a process when it was last checked.
+/// A process's state at the previous check.
 #[derive(Default)]
 struct Shown {
     clock_ms: u64,
@@ -18,20 +30,19 @@ struct Shown {
     last_token: u64,
 }
 
-/// Checker of ledgers, grants and writes.
+/// Invariant checker for ledgers, grants and gated writes.
 #[derive(Default)]
 pub struct Judge {
-    /// Hash of the state at each index, from the first process that reached the index.
+    /// State hash at each log index, from the first process checked at that index.
     states: BTreeMap<u64, u64>,
     shown: BTreeMap<String, Shown>,
-    /// Tokens that were granted.
+    /// All tokens granted so far.
     tokens: BTreeSet<u64>,
-    /// Largest token that a holder has received.
+    /// Highest token that any holder has received.
     told: u64,
-    /// Epoch of the last write that was acknowledged through a gate, and the name of its
-    /// process.
+    /// Epoch and process name of the last acknowledged gated write.
     written: (u64, String),
-    /// Highest rate of a leader's clock, in millionths of true time.
+    /// Upper bound on a leader's clock rate, in millionths of real time.
     fastest: u64,
 }
 
@@ -39,7 +50,7 @@ fn key(name: &str) -> Key {
     Key::new(name.as_bytes()).unwrap()
 }
 
-/// Calls `look` with each living process and its ledger.
+/// Calls `look` with each live process and its ledger.
 pub fn ledgers(world: &World, mut look: impl FnMut(&Arc<Up>, &Ledger)) {
     for up in world.processes() {
         if up.lives() {
@@ -53,8 +64,8 @@ impl Judge {
         Judge { fastest, ..Judge::default() }
     }
 
-    /// Checks a grant that its holder receives. `told` was the largest token that any holder
-    /// knew when the holder asked. `again` is set if the holder may have had this grant already.
+    /// Checks a grant when its holder receives it. `told` is the highest token that any holder had
+    /// received when the request was sent. Set `again` if the holder may already have this grant.
     pub fn granted(&mut self, token: u64, told: u64, again: bool) {
         let known = !self.tokens.insert(token);
         assert!(!known || again, "I-05: token {token} was granted twice");
@@ -65,7 +76,7 @@ impl Judge {
         self.told = self.told.max(token);
     }
 
-    /// Returns the largest token that a holder has received.
+    /// Returns the highest token that any holder has received.
     pub fn told(&self) -> u64 {
         self.told
     }
@@ -93,8 +104,8 @@ impl Judge {
         });
     }
 
-    /// Checks all living processes. With `whole` also the invariants that are expensive to
-    /// check.
+    /// Checks all live processes. If `whole` is set, also compares state hashes, which is
+    /// expensive.
     pub fn look(&mut self, world: &World, whole: bool) {
         let passed_ms = world.trace.now() / 1_000_000;
         let bound_ms = passed_ms * self.fastest / 1_000_000 + 5;
@@ -141,8 +152,8 @@ impl Judge {
         }
     }
 
-    /// I-03: a holder that counts a lock as its own is right, in every copy of the ledger that
-    /// knows the token.
+    /// I-03: if a holder considers a grant valid, every replica that has issued its token must
+    /// still contain the grant.
     fn views(&self, world: &World) {
         let believed = {
             let mut believed = world.believed.lock().unwrap();

@@ -1,16 +1,17 @@
-//! I-17: checks whether a history of lock operations is linearizable. Each key is checked for
-//! itself. An operation without an answer may have taken effect or not.
+//! I-17: linearizability checker for histories of lock operations. Each key is checked
+//! independently.
 //!
-//! The search is that of Wing and Gong with the memory of Lowe. An operation may take effect at
-//! any time between its call and its answer. The search tries one order after the other. It does
-//! not try a set of operations again from a state of the lock to which that set has already led.
-//! Sources: Wing, Gong, "Testing and verifying concurrent objects", 1993; Lowe, "Testing for
-//! linearizability", 2017; the tool porcupine.
+//! An operation may take effect at any point between its invocation and its response. An operation
+//! without a response may or may not have taken effect. The checker searches for a valid order with
+//! Wing and Gong's backtracking algorithm. It uses Lowe's memoization to skip any pair of
+//! linearized set and lock state that it has already visited. Sources: Wing and Gong, "Testing and
+//! verifying concurrent objects", 1993; Lowe, "Testing for linearizability", 2017; the Porcupine
+//! checker.
 //!
-//! The model includes what the lock does by itself. A lease may expire at any time from
-//! [`Op::Grant::lives_until`] on, or never; the search lets it expire only when an operation
-//! needs that. An acquisition with an unknown outcome may have been granted for a while. So it
-//! can explain why another one was refused, but it cannot explain a second holder.
+//! The model includes lease expiry. A lease may expire at any time from
+//! [`Op::Grant::lives_until`] onwards, or never. The search expires it only when an operation
+//! requires that. An acquire with an unknown outcome may have held the lock temporarily, so it can
+//! explain a rejected acquire, but never a second holder.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -20,84 +21,84 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 pub enum Mode {
     /// One holder at a time.
     Exclusive {
-        /// The holder may take the lock again, and must then release it as often.
+        /// Whether the holder may acquire the lock again. Each acquire then needs its own release.
         reentrant: bool,
     },
     /// Any number of shared holders.
     Shared,
-    /// Permits of a semaphore.
+    /// Units of a semaphore.
     Permits {
-        /// Permits that the grant takes.
+        /// Units held by the grant.
         count: u32,
-        /// Permits that exist.
+        /// Capacity of the semaphore.
         limit: u32,
     },
 }
 
-/// An operation and its answer.
+/// An operation and its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Op {
-    /// An acquisition that was granted.
+    /// A successful acquire.
     Grant {
         /// Mode of the grant.
         mode: Mode,
         /// Token of the grant.
         token: u64,
-        /// Earliest time at which the lease can have expired.
+        /// Earliest time at which the lease may expire.
         lives_until: u64,
     },
-    /// An acquisition that was refused at once, because others held or wanted the lock.
+    /// An acquire that was rejected immediately, because the lock had other holders or waiters.
     Refused,
-    /// An acquisition with an unknown outcome.
+    /// An acquire with an unknown outcome.
     Lost,
-    /// A release that was answered.
+    /// A release that received a response.
     Release {
         /// Token of the grant.
         token: u64,
-        /// Number of times that the lock is still held; `None` if the token held nothing.
+        /// Remaining hold count, or `None` if the token did not hold the lock.
         left: Option<u32>,
     },
-    /// A release without an answer.
+    /// A release with an unknown outcome.
     LostRelease {
         /// Token of the grant.
         token: u64,
     },
-    /// A renewal that was answered. One without an answer does not belong in a history.
+    /// A renewal that received a response. Renewals without a response must be omitted.
     Renew {
         /// Token of the grant.
         token: u64,
-        /// The answer was that the grant is held.
+        /// Whether the response confirmed that the grant is held.
         held: bool,
     },
     /// A read of the first holder's token.
     Read {
-        /// Token in the answer; `None` for a free lock.
+        /// The token returned, or `None` if the lock was free.
         token: Option<u64>,
     },
 }
 
-/// An operation on one key, with its times. All times are of one clock, in any unit.
+/// A timed operation on one key. All times must come from the same clock, in any unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Call {
-    /// Session that made the operation.
+    /// The calling session.
     pub owner: u64,
-    /// Time of the call.
+    /// Invocation time.
     pub call: u64,
-    /// Time of the answer; `u64::MAX` if there was none.
+    /// Response time, or `u64::MAX` if there was no response.
     pub ret: u64,
-    /// The operation and its answer.
+    /// The operation and its result.
     pub op: Op,
 }
 
 /// Result of a search.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is an order of the operations.
+    /// A valid order exists.
     Linearizable,
-    /// There is no order. The one that got furthest could not go on with any of these
-    /// operations.
+    /// No valid order exists. Contains the pending operations at the point where the longest
+    /// partial order got stuck.
     Refused(Vec<Call>),
-    /// The search was given up. That proves nothing, so it must not count as a success.
+    /// The search exhausted its budget. This proves nothing and must not count as a success.
     Undecided,
 }
 
@@ -109,11 +110,11 @@ struct Holding {
     depth: u32,
 }
 
-/// State of the lock.
+/// Sequential model of the lock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Lock {
     holders: Vec<Holding>,
-    /// The largest token so far (I-05).
+    /// Highest token granted so far (I-05).
     last: u64,
 }
 
@@ -135,7 +136,7 @@ impl Lock {
         self.holders.iter().position(|h| h.token == token)
     }
 
-    /// Releases this grant once. Returns how often it is still held; `None` if it was not held.
+    /// Decrements a grant's hold count and returns the new count, or `None` if it was not held.
     fn release(&mut self, token: u64) -> Option<u32> {
         let at = self.at(token)?;
         self.holders[at].depth -= 1;
@@ -147,7 +148,7 @@ impl Lock {
     }
 }
 
-/// Returns whether a history can be complete without this step.
+/// Returns whether a linearization may omit this operation.
 fn optional(call: &Call) -> bool {
     matches!(call.op, Op::LostRelease { .. })
 }
@@ -157,24 +158,24 @@ fn again(call: &Call) -> bool {
 }
 
 struct Search {
-    /// Ordered by the times of their calls.
+    /// Sorted by invocation time.
     steps: Vec<Call>,
     names: Vec<u128>,
-    /// Time of the first acquisition with an unknown outcome.
+    /// Invocation time of the first acquire with an unknown outcome.
     lost: u64,
-    /// Tokens of grants that their owners cannot have held before they knew of them.
+    /// Tokens of non-reentrant grants. Their owners cannot have held them earlier without knowing.
     told: BTreeSet<u64>,
-    /// Time from which a grant may be gone without an operation: its lease has expired, or a
-    /// release without an answer was sent.
+    /// For each token, the earliest time at which its grant may disappear implicitly, through
+    /// expiry or a release with an unknown outcome.
     ends: BTreeMap<u64, u64>,
-    /// Number of steps still to be done that find this grant held.
+    /// For each token, the number of remaining steps that require the grant to be held.
     owed: BTreeMap<u64, u32>,
     seen: HashSet<u128>,
     left: u64,
     deepest: (usize, Vec<Call>),
 }
 
-/// Returns a number for a step, so that a set of steps can be identified by its sum.
+/// Hashes a step index, so that a set of steps can be identified by the sum of their hashes.
 fn name(of: usize) -> u128 {
     let part = |salt: u64| {
         let mut z = (of as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ salt;
@@ -209,13 +210,13 @@ impl Search {
                 } else {
                     told.insert(token)
                 };
-                // The lease lives until the latest time that any grant of this token proves.
+                // Use the latest lifetime established by any grant of this token.
                 let until = ends.entry(token).or_default();
                 *until = (*until).max(lives_until);
             }
         }
-        // For a lock that is not reentrant, a release without an answer is only one more way for
-        // the grant to be gone. It needs no step of its own.
+        // For a non-reentrant lock, a release with an unknown outcome is equivalent to an earlier
+        // possible expiry, so it needs no step of its own.
         steps.retain(|call| match call.op {
             Op::LostRelease { token } if !twice.contains(&token) => {
                 ends.entry(token).and_modify(|until| *until = call.call.min(*until));
@@ -243,7 +244,7 @@ impl Search {
         search
     }
 
-    /// Returns the grant that must be held for this step to be possible.
+    /// Returns the token that must be held for this step to be valid, if any.
     fn finds_held(&self, at: usize) -> Option<u64> {
         match self.steps[at].op {
             Op::Release { token, left: Some(_) } | Op::Renew { token, held: true } => Some(token),
@@ -256,12 +257,12 @@ impl Search {
         self.owed.get(&token).copied().unwrap_or(0)
     }
 
-    /// Removes the picked holders. Returns whether all of them may be gone at `latest` and no
-    /// step still to be done finds them held.
+    /// Removes the holders that match `picked`. Returns whether that is valid: each may have
+    /// expired by `latest`, and no remaining step requires it to be held.
     ///
-    /// A holder that may be gone stays until a step needs it gone. No order is missed by that,
-    /// because the holder may go at any later time as well. A search that had to choose a time
-    /// for each holder would not end.
+    /// Expiry is lazy: a holder stays until a step needs it gone. This misses no valid order,
+    /// because a holder that may expire now may also expire later. Branching on every possible
+    /// expiry time would make the search intractable.
     fn gone(&self, lock: &mut Lock, latest: u64, picked: impl Fn(&Holding) -> bool) -> bool {
         let may = |h: &Holding| {
             self.ends.get(&h.token).is_some_and(|end| *end <= latest) && self.owed(h.token) == 0
@@ -271,14 +272,14 @@ impl Search {
         all
     }
 
-    /// Removes holders until the lock admits this mode. Returns whether that is possible.
+    /// Expires holders until the lock can be granted in `mode`. Returns whether that is possible.
     fn admit(&self, lock: &mut Lock, latest: u64, mode: Mode) -> bool {
         match mode {
             Mode::Exclusive { .. } => self.gone(lock, latest, |_| true),
             Mode::Shared => self.gone(lock, latest, |h| h.mode != Mode::Shared),
             Mode::Permits { .. } => {
-                // Removes the largest holder first. So one is left to explain later refusals, if
-                // that is possible at all.
+                // Remove the largest holder first. This leaves as many holders as possible to
+                // explain later rejections.
                 while !lock.admits(mode) {
                     let may = |h: &&Holding| {
                         self.gone(&mut lock.clone(), latest, |other| other.token == h.token)
@@ -298,7 +299,7 @@ impl Search {
         }
     }
 
-    /// Returns the lock after this step, if the step is possible no later than `latest`.
+    /// Applies a step to the model. Returns `None` if it cannot take effect by `latest`.
     fn after(&self, lock: &Lock, at: usize, latest: u64) -> Option<Lock> {
         let mut next = lock.clone();
         let call = self.steps[at];
@@ -309,25 +310,25 @@ impl Search {
                 holding.owner == call.owner && holding.mode == mode
             }
             Op::Grant { mode, token, .. } => {
-                // The owner may have held the lock already, without knowing it.
+                // After an acquire with an unknown outcome, a reentrant owner may already hold the
+                // lock under an older token.
                 let had = again(&call) && self.lost < call.ret;
                 let possible = self.admit(&mut next, latest, mode) && (token > lock.last || had);
                 next.last = next.last.max(token);
-                // Ordered by token, so that the order of the grants makes no difference to the
-                // state.
+                // Keep holders sorted by token, so that equivalent states hash equally.
                 let place = next.holders.partition_point(|h| h.token < token);
                 next.holders.insert(place, Holding { token, owner: call.owner, mode, depth: 1 });
                 possible
             }
             Op::Refused => !lock.holders.is_empty() || self.lost < call.ret,
-            // A session cannot release the grant of another one.
+            // A session cannot release another session's grant.
             Op::Release { token, left }
                 if lock.at(token).is_some_and(|h| lock.holders[h].owner != call.owner) =>
             {
                 left.is_none()
             }
             Op::Release { token, left: None } => self.gone(&mut next, latest, |h| h.token == token),
-            // After the last release, no step still to be done may find the grant held.
+            // After the final release, no remaining step may require the grant.
             Op::Release { token, left } => {
                 next.release(token) == left && (left != Some(0) || self.owed(token) == 1)
             }
@@ -341,7 +342,7 @@ impl Search {
                 self.gone(&mut next, latest, |h| h.token < token)
             }
             Op::Read { token: Some(token) } => {
-                // The holder may be an acquisition with an unknown outcome.
+                // The holder may come from an acquire with an unknown outcome.
                 let unknown = !self.told.contains(&token) && self.lost < call.ret;
                 unknown
                     && self.gone(&mut next, latest, |h| matches!(h.mode, Mode::Exclusive { .. }))
@@ -351,9 +352,12 @@ impl Search {
         possible.then_some(next)
     }
 
-    /// Returns the next step to take from this lock, and the lock after it. A step that changes
-    /// nothing comes first: no order is missed by taking it at once, so the result is marked as
-    /// the only choice. Otherwise it is the first possible step from `from` on.
+    /// Chooses the next step. Returns its index, the resulting state, and whether it is the only
+    /// choice that needs exploring.
+    ///
+    /// A step that leaves the state unchanged is preferred, and needs no alternatives, because
+    /// taking it immediately rules out no order. Otherwise this returns the first valid step whose
+    /// index is at least `from`.
     fn next(
         &self,
         lock: &Lock,
@@ -375,11 +379,11 @@ impl Search {
     }
 
     fn run(&mut self) -> Verdict {
-        // The choices are kept in a list instead of by recursion, because histories are long.
+        // Use an explicit stack, because histories are too long for recursion.
         struct Frame {
             lock: Lock,
             chosen: Option<usize>,
-            /// Steps before this one have been tried from here.
+            /// Steps with a lower index have already been tried from this state.
             tried: usize,
         }
         let needed = self.steps.iter().filter(|call| !optional(call)).count();
@@ -390,7 +394,7 @@ impl Search {
             while first < done.len() && done[first] {
                 first += 1;
             }
-            // No step can come later than the earliest answer that is still open.
+            // The next step must take effect before the earliest response of any pending step.
             let (mut latest, mut open) = (u64::MAX, Vec::new());
             for (at, call) in self.steps.iter().enumerate().skip(first) {
                 if call.call > latest {
@@ -418,6 +422,7 @@ impl Search {
                 }
                 continue;
             }
+            // Dead end. Remember the deepest one for the error report, then backtrack.
             if count >= self.deepest.0 {
                 self.deepest = (count, open.iter().map(|at| self.steps[*at]).collect());
             }
@@ -433,7 +438,7 @@ impl Search {
         Verdict::Linearizable
     }
 
-    /// Counts a step as still to be done if `more` is set, and as done otherwise.
+    /// Updates `owed` when a step is undone (`more` is true) or taken (`more` is false).
     fn owe(&mut self, at: usize, more: bool) {
         if let Some(owed) = self.finds_held(at).and_then(|token| self.owed.get_mut(&token)) {
             *owed = if more { *owed + 1 } else { *owed - 1 };
@@ -441,8 +446,8 @@ impl Search {
     }
 }
 
-/// Checks whether there is an order of these operations on one key. Gives up after `budget`
-/// choices.
+/// Checks whether the operations on one key are linearizable. Returns [`Verdict::Undecided`] after
+/// `budget` search steps.
 pub fn check(calls: &[Call], budget: u64) -> Verdict {
     Search::new(calls, budget).run()
 }

@@ -1,5 +1,5 @@
-//! Tests of the search in `linear.rs`: on histories with a known verdict, and against a search
-//! that tries everything.
+//! Tests of the linearizability checker, using histories with known verdicts and a brute-force
+//! reference implementation.
 
 use super::*;
 
@@ -33,7 +33,7 @@ fn one_holder_after_the_other() {
         release(1, 2, 3, 5, Some(0)),
         grant(2, 4, 5, EXCLUSIVE, 6, 100),
     ]);
-    // The release overlaps the next grant, so it can have come first.
+    // The release overlaps the next grant, so it can be ordered first.
     good(&[
         grant(1, 0, 1, EXCLUSIVE, 5, 100),
         release(1, 2, 9, 5, Some(0)),
@@ -61,7 +61,7 @@ fn one_holder_after_the_other() {
 fn a_lease_ends_when_it_may_and_not_before() {
     good(&[grant(1, 0, 1, EXCLUSIVE, 5, 10), grant(2, 9, 12, EXCLUSIVE, 6, 100)]);
     bad(&[grant(1, 0, 1, EXCLUSIVE, 5, 10), grant(2, 3, 9, EXCLUSIVE, 6, 100)]);
-    // An expired grant can be neither renewed nor released, and does not come back.
+    // An expired grant cannot be renewed, released or revived.
     bad(&[
         grant(1, 0, 1, EXCLUSIVE, 5, 10),
         grant(2, 11, 12, EXCLUSIVE, 6, 100),
@@ -78,7 +78,7 @@ fn a_lease_ends_when_it_may_and_not_before() {
 
 #[test]
 fn what_nobody_was_told_stays_open() {
-    // A release without an answer may take effect before or after the next call, or never.
+    // A release with an unknown outcome may take effect before the next call, after it, or never.
     let lost = call(1, 2, u64::MAX, Op::LostRelease { token: 5 });
     good(&[grant(1, 0, 1, EXCLUSIVE, 5, 100), lost, grant(2, 30, 31, EXCLUSIVE, 6, 200)]);
     good(&[grant(1, 0, 1, EXCLUSIVE, 5, 100), lost, call(2, 30, 31, Op::Refused)]);
@@ -87,8 +87,8 @@ fn what_nobody_was_told_stays_open() {
         call(1, 40, u64::MAX, Op::LostRelease { token: 5 }),
         grant(2, 30, 31, EXCLUSIVE, 6, 200),
     ]);
-    // An acquisition with an unknown outcome explains a later refusal, and a holder that nobody
-    // knows. It does not explain an earlier refusal.
+    // An acquire with an unknown outcome explains a later rejection or an unknown holder, but not
+    // an earlier rejection.
     bad(&[call(2, 30, 31, Op::Refused)]);
     good(&[call(1, 20, u64::MAX, Op::Lost), call(2, 30, 31, Op::Refused)]);
     bad(&[call(1, 32, u64::MAX, Op::Lost), call(2, 30, 31, Op::Refused)]);
@@ -150,12 +150,12 @@ fn a_lock_taken_twice_is_given_back_twice() {
     bad(&[&twice[..], &[release(1, 4, 5, 5, Some(0))]].concat());
     bad(&[&twice[..], &[release(1, 4, 5, 5, Some(1)), grant(2, 8, 9, AGAIN, 6, 100)]].concat());
     bad(&[grant(1, 0, 1, AGAIN, 5, 100), grant(2, 2, 3, AGAIN, 5, 100)]);
-    // The owner has held the lock without knowing it, another session has seen that, and the
-    // owner learns of it when it takes the lock again.
+    // The owner holds the lock without knowing it. Another session reads the token, and the owner
+    // learns it from a reentrant acquire.
     let seen = [call(9, 4, 5, Op::Read { token: Some(5) }), grant(1, 6, 7, AGAIN, 5, 100)];
     good(&[&[call(1, 2, u64::MAX, Op::Lost)], &seen[..]].concat());
     bad(&seen);
-    // A session cannot release the grant of another one.
+    // A session cannot release another session's grant.
     good(&[
         grant(1, 0, 1, AGAIN, 5, 100),
         release(2, 2, 3, 5, None),
@@ -173,8 +173,7 @@ fn a_search_that_is_given_up_says_so() {
     good(&calls);
 }
 
-/// Histories made from a known order are accepted. The same ones without one of their releases
-/// are refused.
+/// Histories generated from a valid order must be accepted, and rejected once a release is removed.
 #[test]
 fn made_up_histories_are_accepted_and_falsified_ones_refused() {
     let mut state = 7u64;
@@ -219,16 +218,16 @@ fn made_up_histories_are_accepted_and_falsified_ones_refused() {
     assert!(refused > 150, "{refused} of the falsified histories were refused");
 }
 
-/// Reference for the search: tries every order of a few operations and every moment at which a
-/// lease may expire, and remembers nothing.
+/// Brute-force reference checker: tries every order and every possible expiry time, without
+/// memoization.
 struct Naive<'a> {
     calls: &'a [Call],
     lost: u64,
 }
 
 impl Naive<'_> {
-    /// Returns whether the open operations have an order from here on. A holder is token, owner,
-    /// mode and depth.
+    /// Returns whether the remaining operations can be linearized from this state. Each holder is a
+    /// tuple of token, owner, mode and hold count.
     fn explains(&self, done: &mut Vec<bool>, holders: &[(u64, u64, Mode, u32)], last: u64) -> bool {
         let open = |at: &usize| !matches!(self.calls[*at].op, Op::Lost);
         let optional = |at: &usize| matches!(self.calls[*at].op, Op::LostRelease { .. });
@@ -380,9 +379,9 @@ fn the_search_agrees_with_one_that_tries_everything() {
                 (9, Some((token, _))) => {
                     Op::Read { token: [None, Some(token), Some(9)][below(3) as usize] }
                 }
-                // Left out for reentrant locks, where the two searches differ. If an owner may
-                // have held the lock without knowing it and takes it again, only the reference
-                // assumes that the earlier grant has ended.
+                // Skipped for reentrant locks, where the checkers differ. If an owner may hold the
+                // lock unknowingly and acquires it again, only the reference assumes that the
+                // earlier grant has terminated.
                 (10, _) if mode(0) != AGAIN => Op::Lost,
                 _ => Op::Refused,
             };

@@ -1,4 +1,5 @@
-//! Load of a run: the hosts' own code on each node, and clients that ask any member.
+//! The simulated workload: host application code on each node, and clients that send requests to
+//! any member.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,20 +16,20 @@ use crate::ledger::schedules::OrchOp;
 use crate::ledger::{self, Op, Outcome, Refusal, Request, Spec};
 use crate::node::{LockMode, LockOptions};
 
-/// Locks with contention: two exclusive ones, one that is also shared, one with three permits,
-/// and one that is reentrant.
+/// Contended locks: two exclusive locks, a read-write lock, a semaphore of three units, and a
+/// reentrant lock.
 pub const KEYS: [&str; 5] = ["a", "b", "shared", "permits", "again"];
-/// Locks that are held during the whole run.
+/// Locks that are held for the whole run, to check durability.
 pub const KEPT: [&str; 3] = ["kept-0", "kept-1", "kept-2"];
 const TTL: Duration = Duration::from_millis(2_000);
-/// Shorter than the time between two renewals of a session without work, and than most waits.
+/// Shorter than an idle session's renewal interval, and shorter than most waits.
 const SHORT_TTL: Duration = Duration::from_millis(600);
 
 fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
 }
 
-/// Chooses a lock and the terms of a request for it.
+/// Picks a random lock and acquire options, and builds the matching history line.
 fn choose(world: &World, rng: &mut SeededRng) -> (&'static str, LockOptions, Line) {
     let name = KEYS[rng.below(KEYS.len() as u64) as usize];
     let shared = name == "shared" && rng.below(4) != 0;
@@ -56,22 +57,21 @@ fn choose(world: &World, rng: &mut SeededRng) -> (&'static str, LockOptions, Lin
         count: permits.then_some(count),
         limit: permits.then_some(3),
         reentrant,
-        // With clocks beyond all bounds, the time of expiry is unknown.
+        // With unbounded clock error, the lease may expire at any time.
         ttl: if world.calm { ttl.as_nanos() as u64 } else { 0 },
         ..Line::default()
     };
     (name, LockOptions { mode, ttl, reentrant, ..LockOptions::default() }, line)
 }
 
-/// Runs a host's code: takes locks through its node's session, works for a while, and releases
-/// them.
+/// Host workload: repeatedly acquires a lock in the node's session, holds it, and releases it.
 pub async fn holder(world: Arc<World>, up: Arc<Up>, number: u32, mut rng: SeededRng) {
     let session = up.node.session();
     while !world.is_over() {
         sleep(ms(rng.below(120))).await;
         let (name, options, line) = choose(&world, &mut rng);
         if name == "again" && number != 0 {
-            // Two tasks of one session could not tell which of them still holds the lock.
+            // Two tasks in one session could not tell which of them still holds a reentrant lock.
             continue;
         }
         let wait = if rng.below(3) == 0 { Duration::ZERO } else { ms(200 + rng.below(1_500)) };
@@ -144,8 +144,7 @@ async fn hold(
     if !again {
         world.judge.lock().unwrap().granted(token.0, told, name == "again");
     }
-    // Sometimes longer than a lease lives without renewals, so that some holders see their grant
-    // end.
+    // Sometimes hold the lock for longer than its TTL, so that some holders see it expire.
     let looks = if rng.below(20) == 0 { 300 } else { 1 + rng.below(4) };
     for _ in 0..looks {
         sleep(ms(rng.below(40))).await;
@@ -163,8 +162,8 @@ async fn hold(
         }
     }
     world.believed.lock().unwrap().remove(&token.0);
-    // Repeated until the release is known to have succeeded. If it is unknown how often a
-    // reentrant lock is held, repeated until nothing is left.
+    // Retry until the release is known to have succeeded. If a lost response leaves a reentrant
+    // lock's hold count unknown, keep releasing until the token is stale.
     let mut lost = false;
     while session.id().0 != 0 {
         let line = Line {
@@ -183,8 +182,9 @@ async fn hold(
             return world.undone(at);
         }
         match answer.await {
-            // The history records no answer for these. A release may be answered before it is
-            // durable, and is repeated if it is lost, so it may take effect later.
+            // Successful releases are recorded with an unknown outcome. A release may be
+            // acknowledged before it is durable and resent if it is lost, so it may take effect
+            // after its response.
             Ok(Ok(())) if lost && name == "again" => {}
             Ok(Ok(())) => return world.counts.done("released"),
             Ok(Err(error)) if error.status() == Status::NotHolder => {
@@ -198,7 +198,7 @@ async fn hold(
     }
 }
 
-/// Runs a host's writes through its gate.
+/// Host workload: repeatedly writes through the node's gate.
 pub async fn writer(world: Arc<World>, up: Arc<Up>, mut rng: SeededRng) {
     while !world.is_over() {
         let Ok(permit) = up.gate.enter() else {
@@ -207,7 +207,7 @@ pub async fn writer(world: Arc<World>, up: Arc<Up>, mut rng: SeededRng) {
         };
         let epoch = permit.epoch();
         world.enters(&up.name, epoch);
-        // Sometimes a write takes longer than the lease lives.
+        // Sometimes a write outlasts the lease.
         let takes = if rng.below(40) == 0 { rng.below(3_000) } else { rng.below(30) };
         sleep(ms(takes)).await;
         let commits = rng.below(3) != 0 || permit.precommit() == Verdict::Held;
@@ -232,8 +232,8 @@ pub async fn writer(world: Arc<World>, up: Arc<Up>, mut rng: SeededRng) {
     }
 }
 
-/// A client of the cluster. It numbers its requests, and repeats each at other members until one
-/// answers.
+/// A simulated client. It assigns sequence numbers to its requests, and retries each request on
+/// random members until one responds.
 pub struct Client {
     pub world: Arc<World>,
     pub rng: SeededRng,
@@ -268,7 +268,7 @@ impl Client {
         timeout(TIMEOUT + ms(500), told).await.ok()?.ok()
     }
 
-    /// Sends a request up to `times` times with the same number, until it is answered.
+    /// Sends a request with a fixed sequence number until it gets a response, up to `times` times.
     async fn ask(&mut self, times: u32, seq: u64, op: Op) -> Option<Outcome> {
         for _ in 0..times {
             if let Some(Ok(outcome)) = self.once(seq, &op).await {
@@ -280,7 +280,7 @@ impl Client {
         None
     }
 
-    /// Opens a session, however long that takes.
+    /// Opens a session, retrying indefinitely.
     pub async fn open(&mut self, ttl_ms: u32) {
         (self.session, self.seq) = (SessionId(0), 0);
         let op = Op::OpenSession {
@@ -296,12 +296,12 @@ impl Client {
         }
     }
 
-    /// As [`Client::takes`], for an operation of the orchestrator.
+    /// Like [`Client::takes`], for an orchestrator operation.
     pub async fn asks(&mut self, op: OrchOp) -> Outcome {
         self.takes(Op::from(op)).await
     }
 
-    /// Repeats an operation until it is answered.
+    /// Retries an operation until it gets a response. Panics after 1,000 attempts.
     pub async fn takes(&mut self, op: Op) -> Outcome {
         let seq = self.number();
         match self.ask(1_000, seq, op).await {
@@ -315,7 +315,7 @@ impl Client {
         self.seq
     }
 
-    /// Takes a free lock for the whole run, and returns the token.
+    /// Acquires a free lock for the rest of the run, and returns its token.
     pub async fn keep(&mut self, name: &str) -> u64 {
         let (seq, spec) = (
             self.number(),
@@ -329,8 +329,8 @@ impl Client {
         }
     }
 
-    /// Tries for this long to take a lock after all other work has ended. Returns whether it was
-    /// free.
+    /// Polls for up to `wait` to acquire and release a lock. Returns whether it succeeded. Used
+    /// after the workload has stopped.
     pub async fn free(&mut self, name: &str, wait: Duration) -> bool {
         let until = self.world.trace.now() + wait.as_nanos() as u64;
         let key = Key::new(name.as_bytes()).unwrap();
@@ -365,7 +365,7 @@ impl Client {
         }
     }
 
-    /// Reads the first holder of a lock from any member, at least as new as this call.
+    /// Performs a linearizable read of a lock's first holder on a random member.
     async fn read(&mut self) {
         let Some(up) = self.pick() else { return sleep(ms(10)).await };
         let name = KEYS[self.rng.below(KEYS.len() as u64) as usize];
@@ -424,7 +424,7 @@ impl Client {
             .answered(at, |line| (line.result, line.token) = ("granted".to_owned(), Some(token.0)));
         world.counts.done("granted");
         world.judge.lock().unwrap().granted(token.0, told, options.reentrant);
-        // Repeats the request, like a client that has not received the answer.
+        // Resend the request as if the response had been lost. It must return the same token.
         if self.rng.below(4) == 0
             && let Some(again) = self.ask(1, seq, op).await
         {
@@ -461,7 +461,7 @@ impl Client {
             }
             sleep(ms(self.rng.below(60))).await;
         }
-        // Sometimes a holder disappears, and its grant expires.
+        // Sometimes abandon the grant and let it expire.
         if self.rng.below(8) == 0 {
             return world.counts.done("abandoned");
         }

@@ -1,31 +1,37 @@
-//! Simulator: runs a cluster of whole nodes in one thread and in virtual time, injects faults,
-//! and checks the invariants of `docs/testing.md`. It is part of test builds only.
+//! Deterministic simulator: runs a cluster of full nodes on one thread in virtual time, injects
+//! faults, and checks the invariants in `docs/testing.md`. It is compiled only in test builds.
 //!
-//! The nodes are those of the product, with consensus, journal, state store, ledger, sessions
-//! and gates. Simulated are the machines with their clocks, the disks and the network. A run
-//! first injects faults; then it ends them, and the cluster must serve again. Everything follows
-//! from the seed.
+//! The nodes run production code for consensus, the log, the state store, the ledger, sessions and
+//! gates. Machines, clocks, disks and the network are simulated. The seed determines everything, so
+//! every failure can be replayed.
 //!
-//! Elections and heartbeats use the runtime's virtual time, whatever the clocks of a machine
-//! say.
+//! A simulation run has three phases:
 //!
-//! | module | its one job |
+//! 1. It injects faults under load, and checks the safety invariants every 20 ms.
+//! 2. It heals the faults and checks liveness: the cluster must serve again, every contended lock
+//!    must become free, and the replicas must converge.
+//! 3. It checks the recorded history of lock operations for linearizability.
+//!
+//! Raft election and heartbeat timers use the runtime's virtual time, so clock faults do not affect
+//! them.
+//!
+//! | module | purpose |
 //! |---|---|
-//! | [`linear`] | checks that a history of lock operations is linearizable |
-//! | [`history`] | such histories as JSON lines, from simulations and real processes |
-//! | [`clock`], [`net`], [`host`] | clocks; the network; a machine with a node on it |
-//! | [`load`] | hosts and clients that use locks and gates |
-//! | [`tasks`], [`ticks`] | schedules and their handlers; invariants of the orchestrator's runs |
-//! | [`faults`] | injects faults, and ends them |
+//! | [`linear`] | linearizability checker |
+//! | [`history`] | JSON Lines format for histories from simulations and real processes |
+//! | [`clock`], [`net`], [`host`] | simulated clocks, network and machines |
+//! | [`load`] | lock and gate workload from hosts and clients |
+//! | [`tasks`], [`ticks`] | orchestrator workload and invariants |
+//! | [`faults`] | fault injection and healing |
 //! | [`restarts`] | services that restart faster than their leases expire |
-//! | [`judge`] | invariants that hold at every moment |
-//! | [`raft`] | Raft's guarantees for logs, votes and disks |
-//! | [`chance`] | makes the randomness of the libraries follow the seed |
-//! | [`envelope`] | liveness with slow disks, long round trips and outages |
-//! | [`runs`] | the tests, and their seeds |
-//! | [`shards`] | moves of shards and members: real ledger and drivers, hosts and leaders that fail |
-//! | [`catalog`] | changes of definitions: real ledger, hosts with leases that fail |
-//! | [`world`], [`counts`], [`trace`] | shared state; counts of faults and results; a run's hash |
+//! | [`judge`] | ledger, grant and gate invariants |
+//! | [`raft`] | Raft safety properties of logs, votes and disks |
+//! | [`chance`] | deterministic seeding of third-party randomness |
+//! | [`envelope`] | liveness with slow disks, high latency and outages |
+//! | [`runs`] | test entry points and seeds |
+//! | [`shards`] | separate simulation of shard and replica migrations |
+//! | [`catalog`] | separate simulation of schema changes and schema leases |
+//! | [`world`], [`counts`], [`trace`] | shared state, coverage counters and the trace hash |
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
 
 mod catalog;
@@ -64,19 +70,18 @@ use self::world::World;
 use crate::base::{Key, Rng, SeededRng};
 use crate::ledger::schedules::OrchQuery;
 
-/// Wall-clock time at which a run begins, UTC ms, at the earliest. Runs begin up to two weeks
-/// later.
+/// Earliest wall-clock start time of a run, in Unix milliseconds. Runs start up to two weeks later.
 const BEGAN_MS: i64 = 1_700_000_040_000;
-/// Duration of the faults. A fault that must be alone extends it by its own duration.
+/// Duration of the fault injection phase. A fault that must run alone extends it by its duration.
 const TROUBLE: Duration = Duration::from_secs(10);
-/// I-33: longest time after the faults until a session can be opened.
+/// I-33: time allowed after healing until a session can be opened.
 const SERVES: Duration = Duration::from_secs(5);
-/// Longest time after the faults until each lock is free and all members agree.
+/// Time allowed after healing for every lock to become free and the replicas to converge.
 const FREE: Duration = Duration::from_secs(12);
-/// Number of choices that the linearizability check tries for one key before it gives up.
+/// Maximum number of linearizability search steps per key.
 const BUDGET: u64 = 3_000_000;
 
-/// Result of a run: the hash of its trace, its counts, and its duration in virtual time.
+/// Result of a simulation run.
 struct Told {
     hash: (u64, u64),
     counts: Counts,
@@ -98,7 +103,7 @@ async fn story(seed: u64, members: usize, calm: bool) -> Told {
     let mut rng = SeededRng::new(seed);
     let (counts, trace) = (Counts::default(), Trace::new());
     let net = Net::new(rng.next_u64(), counts.clone(), trace.clone());
-    // Some seconds before a full minute, because a schedule's window closes at that minute.
+    // Start a few seconds before a full minute, so that a schedule's window closes during the run.
     let began_ms = BEGAN_MS + rng.below(20_000) as i64 * 60_000 + 35_000 + rng.below(20_000) as i64;
     let world =
         Arc::new(World::new(counts.clone(), trace.clone(), members, calm, seed % 2 == 1, began_ms));
@@ -107,7 +112,7 @@ async fn story(seed: u64, members: usize, calm: bool) -> Told {
         site.boot(i).await;
     }
     let mut looking = tokio::spawn(watch(world.clone()));
-    // A violated invariant ends the run at once.
+    // An invariant violation panics the checker task, which aborts the run immediately.
     tokio::select! {
         biased;
         _ = &mut looking => panic!("the judge has found something"),
@@ -130,7 +135,7 @@ async fn story(seed: u64, members: usize, calm: bool) -> Told {
     told
 }
 
-/// Runs the load and the faults, and checks what must hold after them.
+/// Runs the workload with faults, then heals them and runs the final checks.
 async fn play(world: &Arc<World>, site: &mut Site) {
     let mut clients = site.clients(4);
     let mut keeper = clients.pop().unwrap();
@@ -159,7 +164,7 @@ async fn play(world: &Arc<World>, site: &mut Site) {
     converged(world, &kept).await;
 }
 
-/// Checks the invariants every 20 ms, the expensive ones every 100 ms.
+/// Checks the invariants every 20 ms, and the expensive ones every 100 ms.
 async fn watch(world: Arc<World>) {
     for round in 0u64.. {
         sleep(Duration::from_millis(20)).await;
@@ -173,7 +178,7 @@ async fn watch(world: Arc<World>) {
     }
 }
 
-/// I-33: after the faults a session can be opened, and a gate opens.
+/// I-33: after healing, a session can be opened and a gate opens.
 async fn serves_again(world: &Arc<World>, site: &mut Site, healed: Instant) {
     let mut fresh = Client::new(world, 99, &mut site.rng);
     let opened = tokio::time::timeout(SERVES, fresh.open(60_000)).await;
@@ -202,7 +207,7 @@ async fn serves_again(world: &Arc<World>, site: &mut Site, healed: Instant) {
     }
 }
 
-/// G5: waits until every tick was started or recorded as left out, for every living node.
+/// G5: waits until every schedule tick on every live node has been started or recorded as skipped.
 async fn ticks_go_on(world: &Arc<World>, healed: Instant) {
     let all = OrchQuery::Schedules { after: String::new(), limit: 100 };
     loop {
@@ -226,8 +231,8 @@ async fn ticks_go_on(world: &Arc<World>, healed: Instant) {
     }
 }
 
-/// I-04, I-11: when all work has ended, the grants of dead holders expire and every lock can be
-/// taken.
+/// I-04, I-11: after the workload stops, dead holders' grants expire and every lock can be
+/// acquired.
 async fn everything_is_free(world: &Arc<World>, client: &mut Client) {
     for name in KEYS {
         let free = client.free(name, FREE).await;
@@ -243,7 +248,7 @@ async fn everything_is_free(world: &Arc<World>, client: &mut Client) {
     world.counts.done("free in the end");
 }
 
-/// I-13, I-16: all members reach the same state, and the grants that were kept are still there.
+/// I-13, I-16: all members converge to the same state, and the long-lived grants have survived.
 async fn converged(world: &Arc<World>, kept: &[(&str, u64)]) {
     let start = Instant::now();
     let ends = || {

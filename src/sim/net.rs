@@ -1,8 +1,8 @@
-//! Network between members. Each direction of each link delays, loses, duplicates, reorders and
-//! cuts messages by itself.
+//! Simulated network between members. Each direction of each link can independently delay, drop,
+//! duplicate and reorder messages, or be cut.
 //!
-//! The messages are whole ones, as members send them. The frames and connections below them have
-//! a simulated network of their own in [`crate::net`].
+//! It carries whole consensus messages. The framing and connection layers have their own simulated
+//! network in [`crate::net`].
 
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
@@ -21,24 +21,24 @@ use crate::consensus::{
     GoneFuture, MessageLane, PeerResponseFuture, PeerServer, PeerTransport, SimulatedMachine,
 };
 
-/// Time until both ends know that a connection is broken.
+/// Time for both endpoints to detect a broken connection.
 const NOTICED: Duration = Duration::from_millis(200);
 
 /// One direction of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Way {
-    /// No message passes.
+    /// Whether all messages are dropped.
     pub cut: bool,
-    /// Shortest and longest delay, us.
+    /// Minimum and maximum delay in microseconds.
     pub delay: (u64, u64),
-    /// Shortest and longest additional delay for answers to the requests that members forward
-    /// for their hosts, us. Elections are not affected.
+    /// Minimum and maximum extra delay for responses to forwarded requests, in microseconds. Does
+    /// not affect elections.
     pub answers: (u64, u64),
-    /// Number of messages in a thousand that are lost.
+    /// Messages dropped per thousand.
     pub lost: u64,
-    /// Number of messages in a thousand that arrive twice.
+    /// Messages duplicated per thousand.
     pub doubled: u64,
-    /// Number of messages in a thousand that are overtaken by those of other connections.
+    /// Messages per thousand that are delayed enough to be overtaken by other connections.
     pub overtaken: u64,
 }
 
@@ -52,29 +52,29 @@ impl Default for Way {
 struct Served {
     server: PeerServer,
     machine: SimulatedMachine,
-    /// Set when the member has ended. From then on it must send nothing.
+    /// Set when the member has stopped. It must send nothing afterwards.
     ended: Arc<Mutex<Option<Error>>>,
 }
 
-/// Place of a message among those of its connection.
+/// Orders a message after its predecessor on the same connection.
 #[derive(Default)]
 struct Turn {
     before: Option<oneshot::Receiver<()>>,
-    /// Dropped when the receiver has begun with the message, or when the message is lost.
+    /// Dropped when the receiver starts handling the message, or when the message is lost.
     begin: Option<oneshot::Sender<()>>,
 }
 
-/// Channel that brings the answer to the caller.
+/// Delivers the response to the caller.
 type Tell = mpsc::UnboundedSender<Result<Bytes>>;
 
-/// A connection. A lost message breaks it: later messages are lost too, until both ends notice
-/// and a new connection is there.
+/// An ordered connection. Losing a message breaks it, and all later messages are also lost until
+/// the endpoints detect the failure and reconnect.
 #[derive(Default)]
 struct Connection {
-    /// Time at which the last message arrives. Later messages arrive no earlier.
+    /// Arrival time of the last message. Later messages cannot arrive earlier.
     last: Option<Instant>,
-    /// Closed when the receiver has begun with the last message. Later messages wait for that,
-    /// even those that arrive at the same instant.
+    /// Closed when the receiver starts handling the last message. The next message waits for this,
+    /// which preserves order even between messages with the same arrival time.
     begun: Option<oneshot::Receiver<()>>,
     broken: bool,
     number: u64,
@@ -109,12 +109,12 @@ impl Net {
         Net { state: Arc::new(Mutex::new(state)), counts, trace }
     }
 
-    /// Returns the transport by which `name` reaches the others.
+    /// Returns the transport for member `name`.
     pub fn wire(&self, name: &str) -> Arc<dyn PeerTransport> {
         Arc::new(Wire { net: self.clone(), me: name.to_owned() })
     }
 
-    /// Lets this process answer at the address `name` from now on.
+    /// Registers a process to serve requests at address `name`.
     pub fn serve(
         &self,
         name: &str,
@@ -126,15 +126,14 @@ impl Net {
         self.state.lock().unwrap().served.insert(name.to_owned(), served);
     }
 
-    /// Removes the process that answers at this address. The requests that it has not answered
-    /// fail.
+    /// Unregisters the process at this address. Its pending requests fail.
     pub fn leave(&self, name: &str) {
         let mut state = self.state.lock().unwrap();
         state.served.remove(name);
         let connections = state.connections.iter_mut().filter(|((_, to, _), _)| to == name);
         let asking: Vec<Tell> =
             connections.flat_map(|(_, c)| std::mem::take(&mut c.asking)).collect();
-        // A machine that loses power closes no connections.
+        // Notify peers only half of the time: a machine that loses power closes no connections.
         let others: Vec<PeerServer> = match state.rng.below(2) {
             0 => Vec::new(),
             _ => state.served.values().map(|other| other.server.clone()).collect(),
@@ -153,17 +152,17 @@ impl Net {
         );
     }
 
-    /// Ends all faults of the network.
+    /// Heals all network faults.
     pub fn heal(&self) {
         self.state.lock().unwrap().ways.clear();
     }
 
-    /// I-18: returns descriptions of the messages that members sent after their end.
+    /// I-18: returns a description of each message that a member sent after it had stopped.
     pub fn broken(&self) -> Vec<String> {
         self.state.lock().unwrap().broken.clone()
     }
 
-    /// Checks that `from` has not ended when it sends a request.
+    /// Records a violation if `from` sends a request after it has stopped.
     fn hears(&self, from: &str, to: &str) {
         let mut state = self.state.lock().unwrap();
         let ended = state.served.get(from).and_then(|served| served.ended.lock().unwrap().clone());
@@ -182,7 +181,7 @@ impl Net {
             .unwrap_or_default()
     }
 
-    /// Decides whether a message is lost on its way.
+    /// Decides whether to drop a message.
     fn loses(&self, way: Way) -> bool {
         if way.cut {
             self.counts.add(Fault::Cut);
@@ -199,7 +198,7 @@ impl Net {
         Duration::from_micros(from + self.state.lock().unwrap().rng.below(to - from + 1))
     }
 
-    /// Breaks a connection after the loss of one of its messages.
+    /// Breaks a connection that lost a message, and schedules the reconnect.
     fn breaks(&self, connection: &(String, String, MessageLane), number: u64) {
         {
             let mut state = self.state.lock().unwrap();
@@ -225,7 +224,8 @@ impl Net {
         }));
     }
 
-    /// Returns the arrival time of each copy of a request, and its place among the others.
+    /// Returns the arrival time, connection generation and ordering of each copy of a request. The
+    /// result is empty if the request is lost.
     fn arrivals(
         &self,
         from: &str,
@@ -251,8 +251,7 @@ impl Net {
             self.counts.add(Fault::Reorder);
             at += Duration::from_micros(5_000 + state.rng.below(30_000));
         }
-        // A real connection delivers its messages in order, and runs the requests of clients
-        // only once.
+        // Like a real connection, deliver messages in order and never duplicate client requests.
         let doubled =
             lane != MessageLane::Client && way.doubled > 0 && state.rng.below(1_000) < way.doubled;
         let (begin, begun) = oneshot::channel();
@@ -278,7 +277,7 @@ impl Net {
         all
     }
 
-    /// Delivers one copy of a request, and brings its answer back.
+    /// Delivers one copy of a request and returns its response to the caller.
     async fn carry(
         self,
         connection: (String, String, MessageLane),
@@ -289,7 +288,7 @@ impl Net {
         let (from, to, lane) = connection.clone();
         sleep_until(at).await;
         if let Some(before) = turn.before {
-            // Fails if the message before was lost. Such a message is not waited for.
+            // Resolves when the previous message is being handled or has been lost.
             let _ = before.await;
         }
         if self.way(&from, &to).cut {
@@ -340,15 +339,15 @@ impl Net {
             self.counts.add(Fault::Cut);
             return self.breaks(&connection, number);
         }
-        // The caller may have given up, or may have an answer already.
+        // The caller may have timed out, or may already have a response to a duplicate.
         drop(tell.send(answer));
     }
 }
 
-/// Tells callers that their connection has broken.
+/// Fails pending requests with a connection error.
 fn fail(asking: Vec<Tell>) {
     for tell in asking {
-        // Callers that have their answers no longer listen.
+        // Callers that already have a response have dropped their receiver.
         let _ = tell.send(Err(Error::new(Status::Unavailable, "the connection broke")));
     }
 }
@@ -364,7 +363,7 @@ impl PeerTransport for Wire {
         Box::pin(async move {
             let ways = [net.way(&me, &address), net.way(&address, &me)];
             sleep(net.delay(ways[0].delay)).await;
-            // What cuts a link may also refuse connections in the other's name.
+            // Whatever cuts a link may also reject connections, so a live peer can appear dead.
             ways.iter().all(|way| way.cut)
                 || !net.state.lock().unwrap().served.contains_key(&address)
         })
@@ -391,7 +390,7 @@ impl PeerTransport for Wire {
             )));
         }
         Box::pin(async move {
-            // Kept alive, so that a lost message leads to a timeout and not to an immediate
+            // Keep a sender alive, so that a lost message causes a timeout instead of an immediate
             // error.
             let _tell = tell;
             match timeout(limit, told.recv()).await {

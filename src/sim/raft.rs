@@ -1,16 +1,23 @@
-//! Checks Raft's guarantees (I-15) over a whole run. The checker sees all logs, votes and disks
-//! at once, those of dead machines too.
+//! Checks Raft's safety properties (I-15) throughout a simulation run. The checker has a global
+//! view of all logs, votes and disks, including those of dead machines.
 //!
-//! It learns of every entry before the entry is applied. It looks at each member now and then
-//! and before the member dies, and reads the member's disk afterwards. Of a log it reads only
-//! what is new.
+//! - Election safety: each leader ID has at most one leader, with durable votes from a quorum.
+//! - Log matching: entries with the same log ID are identical and have the same predecessor.
+//! - Leader completeness: a leader's log contains every entry committed by earlier leaders.
+//! - State machine safety: all members apply the same entry at each index, in order.
+//! - Durability: a committed entry is on a quorum's disks and is never truncated. Persisted votes
+//!   and snapshots never regress.
 //!
-//! A leader is identified by its term *and* number, in this order. In openraft a voter may
-//! change its vote within a term in favour of a candidate with a higher number, whose leadership
-//! then counts like a later term.
+//! The checker observes every entry before it is applied. It inspects each member periodically and
+//! just before the member is killed, and reads the member's disk afterwards. Logs are read
+//! incrementally.
 //!
-//! A member is a disk: a machine that comes back with an empty disk is another member. The voters
-//! follow from the entries that change the members.
+//! A leader ID is the pair of term and node number, compared in that order. In openraft, a voter
+//! may switch its vote within a term to a candidate with a higher node number, whose leadership
+//! then acts like a later term.
+//!
+//! A member is identified by its disk: a machine that restarts with an empty disk is a new member.
+//! The voter sets are derived from the membership entries in the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -21,11 +28,11 @@ use crate::consensus::{
     LogView, ObservedDisk, ObservedEntry, ObservedMember, ObservedPosition, ObservedVote, Witness,
 };
 
-/// A log that can be checked: that of a member, or one that a test makes up.
+/// A log under inspection: either a real member's log or a test fixture.
 pub trait Entries: Send + Sync {
-    /// Returns the part of the log that is certainly on disk.
+    /// Returns the state that is known to be durable.
     fn held(&self) -> ObservedDisk;
-    /// Returns the entries from an index on; `None` if they cannot be read.
+    /// Returns the entries starting at index `from`, or `None` if they cannot be read.
     fn entries(&self, from: u64) -> Option<Vec<ObservedEntry>>;
     fn place(&self, index: u64) -> Option<ObservedPosition>;
     /// Returns the index of the first entry.
@@ -49,42 +56,42 @@ impl Entries for LogView {
 
 pub type Log = Arc<dyn Entries>;
 
-/// A leader: its term and number.
+/// A leader ID: term and node number.
 type Leader = (u64, u64);
 
 fn of(vote: ObservedVote) -> Leader {
     (vote.term, vote.node)
 }
 
-/// Numbers of the voters: one set, or two while the voters change.
+/// Voters by node number: one set, or two during joint consensus.
 type Voters = Vec<BTreeSet<u64>>;
 
-/// Facts about an entry, which must be the same in every log.
+/// Properties of an entry that must match in every log.
 struct Entry {
     digest: u32,
-    /// Leader that proposed the entry before this one.
+    /// The leader that proposed the preceding entry.
     before: Option<Leader>,
 }
 
-/// Log and disk of a member.
+/// Current state of a member's storage.
 enum Now {
     /// The member has never been started.
     Nothing,
-    /// Log of the member's process, or the log that a dead process has left on disk.
+    /// The log of a running process, or the log that a dead process left on disk.
     Log(Log),
-    /// A bit of the disk was changed, so the member may have lost anything.
+    /// The disk was corrupted, so the member may have lost any data.
     Damaged,
 }
 
 struct Member {
     now: Now,
-    /// Number by which the other members know the disk; 0 before the first start.
+    /// Raft node number, or 0 before the first start.
     number: u64,
-    /// Vote that was certainly on disk. This, `purged` and `snapshot` never go back.
+    /// The last vote known to be durable. It never decreases, nor do `purged` and `snapshot`.
     vote: ObservedVote,
     purged: u64,
     snapshot: u64,
-    /// Index after the last committed entry that the member has had on disk.
+    /// One past the index of the last committed entry that the member has persisted.
     had: u64,
 }
 
@@ -100,15 +107,15 @@ impl Member {
         }
     }
 
-    /// Returns whether the member has an entry, in its log or in a snapshot of committed
-    /// entries.
+    /// Returns whether the member has persisted an entry, in its log or in a snapshot. A corrupted
+    /// member is assumed to have had it.
     fn has(&self, at: ObservedPosition) -> bool {
         match &self.now {
             Now::Nothing => false,
             Now::Damaged => true,
             Now::Log(log) => {
-                // Earlier entries are in a snapshot. If the purge failed, they are also still in
-                // the log.
+                // Entries before the log's start are covered by a snapshot. If the purge failed,
+                // they are also still in the log.
                 at.index < log.start()
                     || (at.index < log.held().end && log.place(at.index) == Some(at))
             }
@@ -124,7 +131,7 @@ impl Member {
     }
 }
 
-/// State of a process when it was last checked.
+/// A process's state at the previous check.
 #[derive(Default)]
 struct Shown {
     sight: ObservedMember,
@@ -132,29 +139,29 @@ struct Shown {
     last: Option<ObservedPosition>,
     /// Index of the entry that the process must apply next.
     next: Option<u64>,
-    /// Index up to which the commits of the process were compared.
+    /// The process's commits have been checked up to this index.
     committed: u64,
-    /// Leadership of the process, and the index up to which its log was compared with earlier
-    /// commits.
+    /// The process's leader ID, and the index up to which leader completeness has been checked.
     complete: (Leader, u64),
 }
 
-/// Checker of Raft's guarantees in one run.
+/// Checks Raft's safety properties for one simulation run.
 pub struct Raft {
     counts: Counts,
     members: BTreeMap<String, Member>,
     entries: BTreeMap<ObservedPosition, Entry>,
-    /// Committed entries by index, each with the latest leader that can have committed it.
+    /// Committed entries by index, each with the latest leader that may have committed it.
     committed: BTreeMap<u64, (ObservedPosition, Leader)>,
-    /// Voters from each change of the members on, by the index and the leader of its entry.
+    /// The voters set by each membership entry, keyed by the entry's index and leader.
     changes: BTreeMap<(u64, Leader), Voters>,
-    /// Voters by which a leader has counted before a disk showed them, with the index of the commit.
+    /// Voter sets that a leader used for a commit before their membership entry reached any disk,
+    /// with the index of that commit.
     proposed: BTreeMap<Leader, (u64, Voters)>,
     leaders: BTreeMap<Leader, String>,
     shown: BTreeMap<String, Shown>,
 }
 
-/// Returns the member of a process: `a` for `a#3`, and `a.2` for `a.2#1`.
+/// Maps a process name to its member name: `a#3` to `a`, and `a.2#1` to `a.2`.
 fn member(who: &str) -> &str {
     who.split('#').next().unwrap_or(who)
 }
@@ -171,21 +178,21 @@ impl Raft {
         self.members.insert(host.to_owned(), Member::new());
     }
 
-    /// Records that a process has started. `number` is that of its disk.
+    /// Records that a process has started. `number` is its Raft node number.
     pub fn rises(&mut self, who: &str, number: u64, log: Log) {
         if let Some(member) = self.members.get_mut(member(who)) {
             (member.now, member.number) = (Now::Log(log), number);
         }
     }
 
-    /// Records that a bit of a machine's disk was changed. The disk may have lost anything, and
-    /// the machine may not start.
+    /// Records that a machine's disk was corrupted. It may have lost any data, and may fail to
+    /// start.
     pub fn damaged(&mut self, host: &str) {
         let number = self.members.get(host).map_or(0, |member| member.number);
         self.members.insert(host.to_owned(), Member { now: Now::Damaged, number, ..Member::new() });
     }
 
-    /// Checks the log and the snapshot that a process has left on disk.
+    /// Checks the log and snapshot that a dead process left on disk.
     pub fn falls(&mut self, host: &str, log: Log, snapshot: u64) {
         let (held, start) = (log.held(), log.start());
         let Some(member) = self.members.get_mut(host) else { return };
@@ -222,7 +229,7 @@ impl Raft {
         self.counts.done("disk of a dead member read");
     }
 
-    /// Checks that a member still has the committed entries that it had on disk.
+    /// Checks that a member has not lost any committed entry that it had persisted.
     fn keeps(&self, host: &str) {
         let Some(member) = self.members.get(host) else { return };
         if let Some((at, _)) =
@@ -237,8 +244,7 @@ impl Raft {
         }
     }
 
-    /// Log matching: checks that an entry is the same in every log, and so is the entry before
-    /// it.
+    /// Log matching: checks that each entry and its predecessor are the same in every log.
     fn learn(
         &mut self,
         who: &str,
@@ -279,7 +285,7 @@ impl Raft {
         }
     }
 
-    /// Returns whether the members for which `agrees` holds are a majority of each set of voters.
+    /// Returns whether the members that satisfy `agrees` form a majority of every voter set.
     fn decides(&self, voters: &Voters, agrees: impl Fn(&Member) -> bool) -> bool {
         voters.iter().all(|set| {
             let voters = self.members.values().filter(|m| set.contains(&m.number));
@@ -287,8 +293,8 @@ impl Raft {
         })
     }
 
-    /// Returns whether a majority has an entry on disk: of the voters at that entry, or of those
-    /// of a later change, which the leader can have proposed before the commit.
+    /// Returns whether a quorum has persisted an entry. The quorum may be from the membership in
+    /// effect at that entry, or from a later one that the leader proposed before the commit.
     fn is_on_a_majority(&self, at: ObservedPosition) -> bool {
         let place = (at.index, (at.term, at.leader));
         let is_before = |(index, by): &(u64, Leader)| match self.committed.get(index) {
@@ -300,9 +306,9 @@ impl Raft {
         present.into_iter().chain(later).any(|(_, voters)| self.decides(voters, |m| m.has(at)))
     }
 
-    /// Returns whether the leader may have counted by voters that it has proposed, and that no disk
-    /// shows yet: those of the second set of a joint change that is committed. The leader's next
-    /// change has to name them, see [`Raft::learn`].
+    /// Returns whether the entry is on a quorum of a membership that the leader may have proposed
+    /// but that is not on any disk yet: the new voter set of a committed joint configuration.
+    /// [`Raft::learn`] checks that the leader's next membership entry contains exactly that set.
     fn is_on_the_next_majority(&mut self, at: ObservedPosition) -> bool {
         let leader = (at.term, at.leader);
         let changes = self.changes.range(..(at.index, (0, 0))).rev();
@@ -318,8 +324,8 @@ impl Raft {
         decides
     }
 
-    /// Returns the voters that have elected a leader: those of the last change in its log that it
-    /// has not proposed itself.
+    /// Returns the voters that elected a leader: those of the last membership entry in its log that
+    /// another leader proposed.
     fn electorate(&self, leader: Leader, log: &Log) -> Option<&Voters> {
         let purged = |index: &u64| {
             self.committed.get(index).map(|(at, _)| *at).filter(|at| at.index < log.start())
@@ -332,8 +338,8 @@ impl Raft {
         changes.find(|(at, _)| at.1 != leader && in_log(at)).map(|(_, voters)| voters)
     }
 
-    /// Checks an entry that a process counts as committed. `by` is the latest leader that can
-    /// have committed it.
+    /// Checks an entry that a process considers committed. `by` is the latest leader that may have
+    /// committed it.
     fn commit(&mut self, who: &str, at: ObservedPosition, by: Leader) {
         if let Some((known, _)) = self.committed.get(&at.index) {
             assert_eq!(*known, at, "I-15: {who} has another committed entry than others");
@@ -356,7 +362,7 @@ impl Raft {
         self.counts.done("commit on a majority");
     }
 
-    /// Returns the latest leader from which a machine can have heard of commits.
+    /// Returns the latest leader from which a member may have learned of commits.
     fn heard(&self, host: &str) -> Leader {
         match self.members.get(host).map(|m| &m.now) {
             Some(Now::Log(log)) => of(log.held().vote),
@@ -377,7 +383,7 @@ impl Raft {
         self.commit(who, at, self.heard(member(who)));
     }
 
-    /// Checks a leader's snapshot that has replaced the state of a process.
+    /// Checks a snapshot that a process installs from the leader.
     fn installs(&mut self, who: &str, at: ObservedPosition) {
         let next = &mut self.shown.entry(who.to_owned()).or_default().next;
         assert!(
@@ -389,7 +395,7 @@ impl Raft {
         self.counts.done("snapshot installed");
     }
 
-    /// Checks a process. `works` is false if the process stands still or has ended.
+    /// Checks a process. `works` is false if the process is paused or has stopped.
     pub fn look(&mut self, who: &str, s: &ObservedMember, works: bool) {
         let Some(Member { now: Now::Log(log), .. }) = self.members.get(member(who)) else {
             return;
@@ -406,8 +412,8 @@ impl Raft {
             "I-15: {who} has applied an entry that is not in its log, which begins with {start}: {s:?}"
         );
         shown.committed = shown.committed.max(start.min(s.committed));
-        // A process that stands still or has ended may have stopped after it accepted a leader's
-        // entries and before it wrote them to the log.
+        // A paused or stopped process may have accepted the leader's entries without writing them
+        // to its log yet.
         while shown.committed < s.committed
             && let Some(at) = log.place(shown.committed)
         {
@@ -423,8 +429,7 @@ impl Raft {
         if s.leads && held.vote == (ObservedVote { node: s.number, won: true, ..held.vote }) {
             self.leads(who, of(held.vote), &log, &mut shown);
         }
-        // If the log holds the last committed entry that is known here, it holds all committed
-        // entries up to that one.
+        // By log matching, a log that contains a committed entry contains all earlier ones.
         let known = self.committed.range(..held.end).next_back().map(|(_, (at, _))| *at);
         if let (Some(at), Some(member)) = (known, self.members.get_mut(member(who))) {
             let end = if log.place(at.index) == Some(at) {
@@ -438,8 +443,8 @@ impl Raft {
         self.shown.insert(who.to_owned(), shown);
     }
 
-    /// Checks that no value of a process goes back, and that none is ahead of the one that
-    /// bounds it.
+    /// Checks that a process's term, vote and indexes are monotonic, that its indexes are ordered
+    /// correctly, and that its vote is durable.
     fn forward(&mut self, who: &str, was: &ObservedMember, s: &ObservedMember, held: ObservedDisk) {
         let order = [s.purged, s.snapshot, s.applied, s.committed, s.end];
         assert!(
@@ -482,7 +487,7 @@ impl Raft {
         member.snapshot = member.snapshot.max(s.snapshot);
     }
 
-    /// Compares the new part of a log. Entries that are gone from the log must not be committed.
+    /// Checks the log's new entries, and that no truncated entry was committed.
     fn follow(&mut self, who: &str, log: &Log, shown: &mut Shown) {
         let mut at = shown.last;
         while let Some(place) =
@@ -504,7 +509,7 @@ impl Raft {
         }
     }
 
-    /// Election safety and leader completeness: checks a process that leads.
+    /// Checks election safety and leader completeness for a process that is leader.
     fn leads(&mut self, who: &str, leader: Leader, log: &Log, shown: &mut Shown) {
         let known = self.leaders.entry(leader).or_insert_with(|| who.to_owned());
         assert_eq!(known, who, "I-15, I-20: term and number {leader:?} have two leaders");
@@ -525,7 +530,7 @@ impl Raft {
             self.counts.done("leader judged");
         }
         for (index, (at, by)) in self.committed.range(shown.complete.1.max(log.start())..) {
-            // A leader need not have entries that were committed under a later leader.
+            // A stale leader may lack entries that a later leader committed.
             if *by <= leader {
                 assert_eq!(
                     log.place(*index),
@@ -538,7 +543,7 @@ impl Raft {
     }
 }
 
-/// Reports the steps of one process to the checker.
+/// Reports one process's applied entries and installed snapshots to the checker.
 struct Here {
     world: Weak<World>,
     who: String,
@@ -561,7 +566,8 @@ impl Witness for Here {
     }
 }
 
-/// Returns a witness that reports the steps of a process to the checker in `world`.
+/// Returns an observer that reports process `who`'s applied entries and installed snapshots to the
+/// checker in `world`.
 pub fn witness(world: &Arc<World>, who: &str) -> Arc<dyn Witness> {
     Arc::new(Here { world: Arc::downgrade(world), who: who.to_owned() })
 }

@@ -1,22 +1,22 @@
-//! I-15: breaks each of Raft's guarantees once in made-up logs, and expects the checker to
-//! report it. Valid histories that look similar must pass.
+//! I-15: tests of the Raft checker. Each safety property is violated in a synthetic log, and the
+//! checker must report it. Similar but valid histories must pass.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use super::*;
 
-/// A log of made-up entries.
+/// A synthetic log.
 #[derive(Default)]
 struct Made {
     log: Mutex<BTreeMap<u64, ObservedEntry>>,
     vote: Mutex<ObservedVote>,
     start: Mutex<u64>,
-    /// Index after the last entry on disk; `None` if all entries are on disk.
+    /// One past the index of the last synced entry, or `None` if all entries are synced.
     synced: Mutex<Option<u64>>,
 }
 
-/// Makes up an entry. The first one says that `a`, `b` and `c` are the voters.
+/// Builds an entry. The entry at index 0 makes `a`, `b` and `c` the voters.
 fn entry(term: u64, index: u64, digest: u32) -> ObservedEntry {
     let at = ObservedPosition { term, leader: term % 3, index };
     ObservedEntry { at, digest, voters: (index == 0).then(|| vec![BTreeSet::from([0, 1, 2])]) }
@@ -29,7 +29,7 @@ impl Made {
         }
     }
 
-    /// Puts an entry at the end of the log that changes the voters.
+    /// Appends a membership entry.
     fn seat(&self, term: u64, voters: &[&[u64]]) {
         let index = self.held().end;
         let voters = voters.iter().map(|set| set.iter().copied().collect()).collect();
@@ -68,8 +68,8 @@ impl Entries for Made {
     }
 }
 
-/// Members `a`, `b` and `c` with ten entries of term 1, six of them committed. `b` (number 1)
-/// leads.
+/// Members `a`, `b` and `c`, each with ten entries, of which six are committed. `b` (node 1) is the
+/// leader of term 1.
 struct Scene {
     raft: Raft,
     logs: [Arc<Made>; 3],
@@ -105,7 +105,7 @@ impl Scene {
         self.raft.falls(NAMES[i], self.logs[i].clone(), snapshot);
     }
 
-    /// Makes `c` (number 2) the leader of the next term.
+    /// Makes `c` (node 2) the leader of the next term.
     fn next_leader(&mut self) {
         for (log, s) in self.logs.iter().zip(&mut self.sights) {
             log.votes(2);
@@ -117,7 +117,7 @@ impl Scene {
 #[test]
 fn what_may_be_is_let_pass() {
     let mut scene = Scene::new();
-    // One member alone has an entry, and the next leader puts another one in its place.
+    // Only one member has an entry, and the next leader overwrites it.
     scene.logs[1].put(1, 10..12);
     scene.sights[1].end = 12;
     scene.look();
@@ -130,8 +130,7 @@ fn what_may_be_is_let_pass() {
         (s.applied, s.committed, s.end) = (10, 11, 11);
     }
     scene.look();
-    // A machine dies with everything that was synced. Another one makes a snapshot and purges
-    // its log.
+    // One machine dies with its log fully synced. Another takes a snapshot and purges its log.
     scene.falls(0, 0);
     scene.logs[2].purge(4);
     (scene.sights[2].snapshot, scene.sights[2].purged) = (8, 4);
@@ -203,7 +202,7 @@ fn leader_completeness() {
     let mut scene = Scene::new();
     scene.next_leader();
     scene.logs[2].cut(5);
-    // The member has never had the entry.
+    // Pretend that the member never had the entry.
     for member in scene.raft.members.values_mut() {
         member.had = 0;
     }
@@ -236,7 +235,7 @@ fn what_is_committed_is_not_overwritten() {
 )]
 fn what_is_committed_is_not_cut_off() {
     let mut scene = Scene::new();
-    // The entry is committed while nobody looks at `a`.
+    // Commit the entry without inspecting `a`.
     for i in [1, 2] {
         scene.sights[i].committed = 8;
         scene.raft.look(&format!("{}#1", NAMES[i]), &scene.sights[i], true);
@@ -253,7 +252,7 @@ fn what_is_committed_is_not_cut_off() {
 fn committed_without_a_majority() {
     let mut scene = Scene::new();
     scene.logs[1].put(1, 10..11);
-    // An entry on its way to the disk does not count.
+    // An unsynced entry does not count towards the quorum.
     scene.logs[0].put(1, 10..11);
     *scene.logs[0].synced.lock().unwrap() = Some(10);
     (scene.sights[1].committed, scene.sights[1].end) = (11, 11);
@@ -274,7 +273,7 @@ fn applied_without_a_majority() {
 #[should_panic(expected = "which only [\"a\", \"b\"] have on disk")]
 fn committed_without_a_majority_of_the_new_voters() {
     let mut scene = Scene::new();
-    // `c` gives its place to a member that has nothing.
+    // A joint configuration replaces `b` and `c` with members that have empty logs.
     for log in &scene.logs[..2] {
         log.seat(1, &[&[0, 1, 2], &[0, 3, 4]]);
     }
@@ -304,7 +303,7 @@ fn voters_come_and_go() {
         }
         scene.look();
     }
-    // The vote and the disk of `a` are not needed any more.
+    // `a` is no longer a voter, so its vote and disk are not needed.
     scene.next_leader();
     scene.logs[0].votes(1);
     (scene.sights[0].term, scene.sights[0].vote) = (1, *scene.logs[0].vote.lock().unwrap());
@@ -353,7 +352,7 @@ fn what_is_applied_is_in_the_log() {
 fn committed_is_in_the_log() {
     let mut scene = Scene::new();
     (scene.sights[2].committed, scene.sights[2].end) = (11, 11);
-    // A process that was stopped on the way may lack the entry.
+    // A paused process may not have written the entry yet.
     scene.raft.look("c#1", &scene.sights[2], false);
     scene.look();
 }

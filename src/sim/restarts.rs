@@ -1,8 +1,8 @@
-//! I-38: a lock without a living holder becomes free within its ttl and the documented delay,
-//! whatever restarts meanwhile.
+//! I-38: a dead holder's lock becomes free within its TTL plus the documented delay, regardless of
+//! restarts in the meantime.
 //!
-//! As under a supervisor, a service takes a lock when it starts, and is restarted again and
-//! again before its predecessor's lease has expired.
+//! Models a supervised service in a crash loop: it acquires a lock at startup, and is restarted
+//! repeatedly before its predecessor's lease has expired.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,19 +19,19 @@ use crate::ledger::{Op, Outcome, RenewalMode, Spec};
 
 const BEAT: &str = "beat";
 const TTL: Duration = Duration::from_millis(5_000);
-/// Ttl of the same lock when only its holder restarts, and the members go on.
+/// TTL for the scenario in which only the holder restarts and the members keep running.
 const SERVICE_TTL: Duration = Duration::from_millis(800);
-/// Longest delay until the lock is free, as in docs/guarantees.md.
+/// Maximum delay from expiry until the lock is free, from docs/guarantees.md.
 const DELAY: Duration = Duration::from_millis(50);
-/// Additional delay for each restart, because clocks are rounded.
+/// Extra delay allowed per restart, for clock rounding.
 const ROUNDED: Duration = Duration::from_millis(3);
-/// Additional delay with several voters and no failure: the time between two moves of the
-/// ledger's clock.
+/// Extra delay allowed in a healthy multi-voter cluster: the ledger clock's tick interval.
 const TICK: Duration = Duration::from_millis(500);
-/// Number of times that the lock must become free after the death of its holder.
+/// Number of times that the lock must be freed after its holder dies.
 const LEFT: usize = 2;
 
-/// Runs a lone member with its whole load, and kills it more often than leases expire.
+/// Runs a single-member cluster under the full workload, and kills it more often than leases
+/// expire.
 pub fn run(seed: u64) -> Told {
     chance::on_a_thread_of_its_own(seed, move || {
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -97,7 +97,7 @@ async fn play(world: &Arc<World>, site: &mut Site, rng: &mut SeededRng) {
     }
 }
 
-/// Starts a process of the service, which asks for the lock. Returns whether it gets the lock.
+/// Starts an instance of the service, and returns whether it acquired the lock.
 async fn starts(world: &Arc<World>, rng: &mut SeededRng, number: u64, ttl: Duration) -> bool {
     let mut service = Client::new(world, number, rng);
     service.open(60_000).await;
@@ -113,7 +113,7 @@ async fn starts(world: &Arc<World>, rng: &mut SeededRng, number: u64, ttl: Durat
     }
 }
 
-/// Does the same with a service that is a client, while the members go on.
+/// Runs the crash loop with the service as a client, while the members keep running.
 pub async fn of_a_service(world: &Arc<World>, rng: &mut SeededRng) {
     let mut left: Option<Instant> = None;
     for number in 1_000.. {

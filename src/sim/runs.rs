@@ -1,8 +1,11 @@
-//! The tests of the simulator: their seeds, and what the runs must at least have shown.
+//! The simulator's test entry points, with their seeds and minimum coverage.
 //!
-//! `TENURE_SEEDS=FROM..TO` in the environment replaces the usual seeds; a single seed runs
-//! twice. `TENURE_HISTORY=FILE` writes the history of a run that is not linearizable, and
-//! `TENURE_TRACE=FILE` writes everything that happened.
+//! Environment variables:
+//!
+//! - `TENURE_SEEDS=FROM..TO` overrides the default seeds. A single seed runs twice, to check
+//!   determinism.
+//! - `TENURE_HISTORY=FILE` saves the history of a run that is not linearizable.
+//! - `TENURE_TRACE=FILE` saves a trace of all events.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -10,23 +13,23 @@ use std::time::Duration;
 use super::counts::{Counts, Fault};
 use super::{restarts, run};
 
-/// Minimum number of operations that are answered in a run.
+/// Minimum number of completed operations per simulation run.
 const ANSWERED: u64 = 80;
-/// Minimum number of runs that the orchestrator starts in a run of the simulator.
+/// Minimum number of orchestrator runs started per simulation run.
 const BEGUN: u64 = 12;
-/// I-37: minimum number of grants that are checked when their callers receive them.
+/// I-37: minimum number of grants whose remaining TTL is checked on receipt.
 const USED: u64 = 20;
-/// I-15: minimum number of comparisons in a run.
+/// I-15: minimum number of Raft checks per simulation run.
 const COMPARED: [(&str, u64); 4] = [
     ("entry compared", 2_000),
     ("commit compared", 1_000),
     ("commit on a majority", 200),
     ("leader judged", 1),
 ];
-/// Results that several runs together must show at least once.
+/// Results that must occur at least once across all seeds.
 const SEEN: [&str; 2] = ["disk of a dead member read", "snapshot installed"];
 
-/// Returns the usual seeds, or those that the environment asks for.
+/// Returns the seeds from `TENURE_SEEDS`, or `usual` if it is not set.
 pub fn seeds(usual: Range<u64>) -> Range<u64> {
     match std::env::var("TENURE_SEEDS")
         .ok()
@@ -39,7 +42,7 @@ pub fn seeds(usual: Range<u64>) -> Range<u64> {
     }
 }
 
-/// Runs these seeds, some of them twice, and prints each result.
+/// Runs each seed and checks its coverage. Some seeds run twice, to check determinism.
 fn sweep(usual: Range<u64>, members: usize, calm: bool, kinds: &[Fault]) {
     let asked = std::env::var_os("TENURE_SEEDS").is_some();
     let seeds = seeds(usual);
@@ -55,8 +58,8 @@ fn sweep(usual: Range<u64>, members: usize, calm: bool, kinds: &[Fault]) {
         assert!(used >= USED, "I-35: only {used} grants were looked at as their callers got them");
         let begun = told.counts.of_done("run started");
         assert!(begun >= BEGUN, "I-35: only {begun} runs of the orchestrator were begun");
-        // Each member compares an entry when it is read and when it is applied. If a damaged
-        // disk takes a member out, there is less to compare and as much to commit.
+        // Each member's entries are compared once when read and once when applied. Losing a member
+        // to corruption reduces the number of comparisons, but not the number of commits.
         let lost = told.counts.of(Fault::Flip) + told.counts.of(Fault::FlipOfLog) > 0;
         let (whole, rest) = (2 * members as u64 - 1, 2 * members as u64 - 3);
         for (what, least) in COMPARED {
@@ -78,8 +81,8 @@ fn sweep(usual: Range<u64>, members: usize, calm: bool, kinds: &[Fault]) {
         time.as_secs_f64() / 3_600.0
     );
     if runs > 1 {
-        // Thousands of seeds show every kind of fault, except those that need clocks beyond all
-        // bounds.
+        // A large sweep must cover every kind of fault, except those that need unbounded clock
+        // error.
         let kinds = if runs < 100 {
             kinds.to_vec()
         } else {
@@ -92,10 +95,10 @@ fn sweep(usual: Range<u64>, members: usize, calm: bool, kinds: &[Fault]) {
     }
 }
 
-// Checked at every moment: I-01, I-02, I-03, I-05, I-07, I-10, I-12, I-13, I-15, I-18, I-19,
-// I-20, I-22, I-37 (`judge.rs`, `raft.rs`, `load.rs`, `net.rs`, `faults.rs`, `world.rs`), and
-// for the orchestrator I-26, I-27 (`ticks.rs`). Checked at the end: I-04, I-11, I-16, I-33
-// (`mod.rs`) and I-17 (`linear.rs`). Checked of the run itself: I-35, I-36.
+// Checked continuously: I-01, I-02, I-03, I-05, I-07, I-10, I-12, I-13, I-15, I-18, I-19, I-20,
+// I-22, I-37 (`judge.rs`, `raft.rs`, `load.rs`, `net.rs`, `faults.rs`, `world.rs`), and I-26, I-27
+// for the orchestrator (`ticks.rs`). Checked at the end: I-04, I-11, I-16, I-33 (`mod.rs`) and
+// I-17 (`linear.rs`). Checked on the simulation itself: I-35, I-36.
 #[test]
 fn three_members() {
     sweep(0..6, 3, true, &[Fault::Kill, Fault::PowerCut]);
@@ -132,8 +135,8 @@ fn five_members() {
 }
 
 // I-05, F07.
-/// C2, C10: clocks run at half the rate up to half as fast again, and stand still without
-/// notice. Times of leases mean nothing then; everything else must hold.
+/// C2, C10: clocks run at 0.5 to 1.5 times real time, and freeze without notice. Lease deadlines
+/// are then meaningless, but all other invariants must hold.
 #[test]
 fn clocks_that_run_wild() {
     sweep(2_001..2_003, 3, false, &[]);

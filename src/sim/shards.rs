@@ -1,18 +1,19 @@
-//! Simulates the shards: real ledger and real drivers, with hosts, clients and faults around them.
+//! Deterministic simulation of shards: the real ledger and shard drivers, with modelled hosts,
+//! clients and faults.
 //!
-//! One [`Ledger`](crate::ledger::Ledger) applies every proposal in order. The nodes have copies of
-//! its table that lag behind, leases that end earlier in their view than in the ledger's, and a
-//! model of a host that replicates a log for each group. Requests and answers are delayed, reordered
-//! or lost after they were applied. Everything follows from the seed.
+//! A single [`Ledger`](crate::ledger::Ledger) applies all proposals in order. Each node has a
+//! lagging copy of the routing table, leases that expire locally before they do in the ledger, and
+//! a model of a host that replicates one log per group. Requests and responses can be delayed or
+//! reordered, and a response can be lost after its request was applied.
 //!
-//! | module | its one job |
+//! | module | purpose |
 //! |---|---|
-//! | [`cluster`] | the ledger, the machines, and the time |
-//! | [`process`] | a node's session, offices and gates; carries the driver's commands out |
-//! | [`host`] | logs, their replication, and copies of shards |
-//! | [`writers`] | clients that write by the words and the gates |
-//! | [`checks`] | invariants after every event |
-//! | [`troubles`] | faults and orders at random, and their end |
+//! | [`cluster`] | the ledger, the machines and the event queue |
+//! | [`process`] | a node's session, leases and gates; executes the driver's commands |
+//! | [`host`] | logs, replication and shard copies |
+//! | [`writers`] | clients that write through the routing table and gates |
+//! | [`checks`] | invariants checked after every event |
+//! | [`troubles`] | random faults and operator commands, and healing |
 
 mod checks;
 mod cluster;
@@ -35,14 +36,14 @@ use crate::ledger::routes::{
 use crate::ledger::{ComponentOutcome, GranterLock, Outcome};
 use crate::shards::{MoveEvent, ShardOptions};
 
-/// Crash points that the seeds of `make sim` reach together.
+/// Minimum number of crash points that the seeds of `make sim` must cover in total.
 const POINTS: u64 = 10_000;
 
 fn quick() -> ShardOptions {
     ShardOptions { unreachable_ms: 3_000, lead_ms: 3_000, ..ShardOptions::default() }
 }
 
-/// Makes three groups on five machines, and waits until they are led.
+/// Creates three groups on five machines, and waits until each has a primary.
 fn three_groups(seed: u64, options: ShardOptions, durable: bool) -> Cluster {
     let mut c = Cluster::new(seed, 5, options);
     c.group(1, &[1, 2, 3], (0, 2), durable);
@@ -54,7 +55,7 @@ fn three_groups(seed: u64, options: ShardOptions, durable: bool) -> Cluster {
     c
 }
 
-/// Makes two groups on machines of their own, with few looks at the replication.
+/// Creates two groups on disjoint machines, with infrequent replication lag checks.
 fn two_groups(options: ShardOptions) -> Cluster {
     let mut c = Cluster::new(1, 3, ShardOptions { lag_ms: 20_000, ..options });
     c.group(1, &[1, 2], (0, 3), true);
@@ -81,8 +82,8 @@ fn aborted(reason: AbortReason) -> MoveEnd {
     MoveEnd::Aborted(reason)
 }
 
-/// Runs a story of faults and orders. Returns its crash points, and some figures in which another
-/// story would differ.
+/// Runs one simulation with random faults and commands. Returns its crash points, and a fingerprint
+/// for the determinism check.
 fn story(seed: u64) -> (CrashPoints, (u64, u64, u64)) {
     let mut c = three_groups(seed, quick(), !seed.is_multiple_of(3));
     c.write_on(60_000);
@@ -151,7 +152,7 @@ fn failover_compares_no_logs_and_loses_nothing() {
             c.checks.latest_us[..3].iter().all(|latest_us| *latest_us > killed_us)
         });
         println!("seed {seed}: {} ms without a leader", took_us / 1_000);
-        // The lease of 2 s, and time to exclude the dead leader.
+        // The 2 s lease, plus the time to remove the dead primary from the in-sync set.
         assert!((1_000_000..3_500_000).contains(&took_us));
         c.start(leader);
         c.come_to_rest();
@@ -167,7 +168,7 @@ fn cut_and_unfence_exclude_each_other() {
         c.write_on(20_000);
         let id = c.order(to("g2", 0, 0)).unwrap();
         c.run_until("the fence", 5_000_000, |c| step_of(c, id) == Some(MoveStep::Fence));
-        // The leader's own proposal is on its way.
+        // Race with the primary's own proposal, which is in flight.
         c.run(seed * 150);
         let (leader, key) = (c.leader_of("g1").unwrap(), office_of("g1").unwrap());
         let session = c.machines[leader].process.as_ref().unwrap().session;
@@ -181,7 +182,7 @@ fn cut_and_unfence_exclude_each_other() {
         let is_cut = c.table.owner(0) != Some(1);
         assert_ne!(unfenced, is_cut, "seed {seed}: {outcome:?}");
         if unfenced {
-            // Cuts of the first attempt, and for a former leader of the target, come to nothing.
+            // A cutover for the first attempt, or for the target's former primary, has no effect.
             c.run_until("the fence", 5_000_000, |c| step_of(c, id) == Some(MoveStep::Fence));
             let present = c.leaders["g2"].epoch;
             for (attempt, target_epoch) in [(0, present), (1, Token(present.0 - 1))] {
@@ -228,7 +229,7 @@ fn lost_answer_of_cut_makes_no_second_owner() {
     c.write_on(10_000);
     let id = c.order(to("g2", 0, 0)).unwrap();
     c.run_until("the fence", 5_000_000, |c| step_of(c, id) == Some(MoveStep::Fence));
-    // The source gets no answer, and learns of the cut from the table only later.
+    // The source gets no response, and learns of the cutover only later from the table.
     let source = c.leader_of("g1").unwrap();
     c.run(1_500);
     (c.loses_answers, c.machines[source].slow_us) = (true, c.now_us + 1_500_000);
@@ -290,7 +291,7 @@ fn unreachable_target_aborts_in_30_s() {
 
 #[test]
 fn too_hot_shard_says_so() {
-    // Writes that take longer than any pause.
+    // Writes that take longer than any allowed write pause.
     let mut c = three_groups(1, ShardOptions::default(), true);
     c.write_on(100_000);
     c.terms.write_us = 10_000_000;
@@ -300,7 +301,7 @@ fn too_hot_shard_says_so() {
     println!("{ended:?}");
     assert_eq!((ended.end, ended.row.attempt), (aborted(AbortReason::TooHot), 12));
     assert!(ended.row.note.contains("a write has taken longer than"), "{}", ended.row.note);
-    // Writes that come faster than they can be copied. A pause is tried if it could be enough.
+    // Writes that outpace the copy. A write pause is attempted only if it could be long enough.
     for (copy_us, attempts) in [(200_000, 12), (1, 0)] {
         let options = ShardOptions { abort_after_ms: 600_000, ..ShardOptions::default() };
         let mut c = three_groups(1, options, true);
@@ -343,7 +344,7 @@ fn the_last_member_leads_once_another_has_caught_up() {
     c.kill(other);
     let group = |c: &Cluster| c.table.group("g1").unwrap().clone();
     c.run_until("the exclusion of one", 20_000_000, |c| group(c).in_sync() == 2);
-    // The one that is still taken for a member in sync stays away.
+    // Restart the excluded replica. The dead replica that is still marked in sync stays down.
     let excluded = [leader, other]
         .into_iter()
         .find(|machine| !group(&c).member(&c.machines[*machine].name).unwrap().in_sync);
@@ -357,7 +358,7 @@ fn the_last_member_leads_once_another_has_caught_up() {
 
 #[test]
 fn below_min_in_sync_nothing_is_acknowledged() {
-    // Members that do not answer cannot all be excluded.
+    // Unreachable replicas cannot all be removed from the in-sync set.
     let mut c = three_groups(1, ShardOptions::default(), true);
     c.write_on(10_000);
     c.run(1_000_000);
@@ -371,7 +372,7 @@ fn below_min_in_sync_nothing_is_acknowledged() {
     assert_eq!(c.checks.latest_us[0], before);
     assert_eq!(c.table.group("g1").unwrap().in_sync(), 2);
     c.come_to_rest();
-    // Members that may have lost writes do not count until they have caught up.
+    // Replicas that may have lost writes do not count until they have caught up.
     let mut c = three_groups(1, ShardOptions::default(), false);
     c.write_on(10_000);
     c.run(1_000_000);
@@ -443,7 +444,7 @@ fn a_bad_row_freezes_only_its_move() {
     let bad = c.order(to("g2", 0, 0)).unwrap();
     let good = c.order(to("g2", 1, 1)).unwrap();
     c.run(20_000);
-    // The leader finds a shard of another group in the row.
+    // Corrupt the primary's copy of the row with a shard that belongs to another group.
     let leader = c.leader_of("g1").unwrap();
     let pid = c.machines[leader].process.as_ref().unwrap().pid;
     let mut row = c.table.moves[&bad].clone();
@@ -458,7 +459,7 @@ fn a_bad_row_freezes_only_its_move() {
     c.run(5_000_000);
     assert_eq!(end_of(&c, good).end, MoveEnd::Done);
     assert_eq!((step_of(&c, bad), c.table.owner(0)), (Some(MoveStep::Copy), Some(1)));
-    // Another leader has the right row.
+    // The next primary has the correct row.
     c.kill(leader);
     c.run_until("the end", 20_000_000, |c| c.table.moves.is_empty());
     assert_eq!(end_of(&c, bad).end, MoveEnd::Done);

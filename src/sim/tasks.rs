@@ -1,5 +1,4 @@
-//! Work for the orchestrators in a run: the schedules, the handlers of their tasks, and requests
-//! for runs outside of the calendar.
+//! The orchestrator workload: schedules, task handlers and manual triggers.
 
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -18,15 +17,15 @@ use crate::ledger::schedules::{
 use crate::ledger::{ComponentOutcome, Op, Outcome, Request};
 use crate::node::orchestrator::{Handler, Stop, TaskContext};
 
-/// Kind of all tasks.
+/// The task kind used by all schedules.
 const KIND: &str = "work";
-/// Id of the schedule without a calendar.
+/// ID of the schedule that runs only when triggered manually.
 pub const ASKED: &str = "asked";
-/// Id of the schedule with a window.
+/// ID of the schedule with a time window.
 pub const WINDOWED: &str = "windowed";
-/// Requests in the same interval of this length, ns, ask for the same run.
+/// Triggers within the same interval of this length share an idempotency key, and thus a run.
 const ASKED_EVERY_NS: u64 = 2_000_000_000;
-/// Error of a try that is repeated under the same claim.
+/// The error that causes a task to be retried under the same claim.
 const AGAIN: &str = "again";
 
 fn ms(count: u64) -> Duration {
@@ -82,7 +81,7 @@ pub fn schedules(wall_ms: i64) -> Vec<Schedule> {
 }
 
 impl Client {
-    /// Writes these schedules to the ledger.
+    /// Defines these schedules in the ledger.
     pub async fn put(&mut self, schedules: Vec<Schedule>) {
         for schedule in schedules {
             let now_ms = self.world.wall_ms();
@@ -96,7 +95,7 @@ impl Client {
     }
 }
 
-/// Registers this process's handler for the tasks.
+/// Registers this process's task handler.
 pub fn register(world: &Arc<World>, up: &Arc<Up>, rng: SeededRng) -> Result<()> {
     let (world, weak, rng): (_, Weak<Up>, _) = (world.clone(), Arc::downgrade(up), Mutex::new(rng));
     let handler = move |context: TaskContext| {
@@ -108,8 +107,8 @@ pub fn register(world: &Arc<World>, up: &Arc<Up>, rng: SeededRng) -> Result<()> 
     up.orchestrator.register(KIND, Handler::Deferred(Arc::new(handler)))
 }
 
-/// Runs one try of a task: writes to a resource that checks tokens, until the task is done or
-/// told to stop. Some tries ignore the order to stop, and write without checking their claim.
+/// Executes one try of a task: writes to a resource that checks fencing tokens, until the task
+/// finishes or is cancelled. Some tries ignore cancellation and write without checking their claim.
 /// Some never report a result.
 async fn work(world: Arc<World>, up: Arc<Up>, context: TaskContext, mut rng: SeededRng) {
     world.ticks.lock().unwrap().begins(&world, &up, &context);
@@ -118,7 +117,7 @@ async fn work(world: Arc<World>, up: Arc<Up>, context: TaskContext, mut rng: See
     while world.trace.now() < until && (deaf || context.stop() == Stop::No) {
         sleep(ms(10 + rng.below(80))).await;
         if deaf || context.check().is_ok() {
-            // The write is on its way to the resource.
+            // The claim can expire while the write is in flight.
             sleep(ms(rng.below(6))).await;
             world.ticks.lock().unwrap().writes(&world, &up, &context);
         }
@@ -142,15 +141,14 @@ async fn ask(up: &Up, op: OrchOp) -> Option<OrchAnswer> {
     }
 }
 
-/// Runs a host's code that asks for runs, at the same time as other hosts, and changes and
-/// pauses schedules.
+/// Host workload: triggers runs concurrently with other hosts, and updates and pauses schedules.
 pub async fn asker(world: Arc<World>, up: Arc<Up>, mut rng: SeededRng) {
     while !world.is_over() {
         sleep(ms(200 + rng.below(1_200))).await;
         let now_ms = up.wall_ms();
         match rng.below(8) {
             0 => {
-                // The calendar stays what it was.
+                // Change only the priority, so that the tick times stay the same.
                 let mut all = schedules(world.began_ms);
                 let mut schedule = all.swap_remove(rng.below(4) as usize);
                 schedule.priority = rng.below(4) as u8;

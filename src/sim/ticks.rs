@@ -1,5 +1,8 @@
-//! Checks the orchestrator's runs from outside: I-26, I-27, and G1 to G5 of
-//! `docs/orchestrator.md`.
+//! Checks the orchestrator's guarantees: I-26, I-27, and G1 to G5 in `docs/orchestrator.md`.
+//!
+//! In this module, a run is an execution of a schedule, and a tick is a time at which a schedule
+//! fires. An attempt is one worker's claim on a run, and a try is one handler call within an
+//! attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,45 +18,44 @@ use crate::ledger::schedules::{
 };
 use crate::node::orchestrator::TaskContext;
 
-/// Longest time after the end of a window until a run that was claimed in it is in the ledger,
-/// ms.
+/// Maximum delay from the close of a window until a run claimed in it reaches the ledger.
 const LATE_MS: i64 = 6_000;
-/// Longest time from a tick until it is started or recorded as left out, without faults, ms.
+/// Maximum delay, in the absence of faults, until a tick is started or recorded as skipped.
 const JUDGED_MS: i64 = 2_500;
 
-/// A try of a task that is running.
+/// A try in progress.
 struct Working {
     up: Arc<Up>,
     context: TaskContext,
 }
 
-/// Checker of the orchestrator's runs.
+/// Invariant checker for the orchestrator.
 #[derive(Default)]
 pub struct Ticks {
-    /// Latest wall-clock time that any machine has shown, UTC ms.
+    /// Latest wall-clock time seen on any machine, in Unix milliseconds.
     latest_ms: i64,
-    /// Runs by schedule, target and time of the tick.
+    /// Run IDs by schedule, target and tick time.
     runs: BTreeMap<(String, String, i64), u64>,
-    /// Requested runs, by the key of the request.
+    /// IDs of manually triggered runs, by idempotency key.
     asked: BTreeMap<String, u64>,
-    /// Tries that have begun: run, attempt, try.
+    /// Tries that have started, as (run, attempt, try).
     begun: BTreeSet<(u64, u32, u32)>,
     /// Tokens by run and attempt.
     tokens: BTreeMap<u64, BTreeMap<u32, u64>>,
-    /// Largest token that the tasks' resource has seen, by run.
+    /// For each run, the highest token that the fenced resource has seen.
     resource: BTreeMap<u64, u64>,
     working: Vec<Working>,
-    /// Version up to which the schedules in the ledger have been checked.
+    /// Orchestrator state version up to which the ledger's schedules have been checked.
     seen: u64,
 }
 
 impl Ticks {
-    /// Records the time of a machine's wall clock.
+    /// Records a machine's wall-clock time.
     pub fn hears(&mut self, wall_ms: i64) {
         self.latest_ms = self.latest_ms.max(wall_ms);
     }
 
-    /// Returns the latest wall-clock time that any machine has shown, UTC ms.
+    /// Returns the latest wall-clock time seen on any machine, in Unix milliseconds.
     pub fn latest_ms(&self) -> i64 {
         self.latest_ms
     }
@@ -62,7 +64,7 @@ impl Ticks {
         world.processes().iter().for_each(|up| self.hears(up.wall_ms()));
     }
 
-    /// Checks a try that begins.
+    /// Checks a try as it starts.
     pub fn begins(&mut self, world: &World, up: &Arc<Up>, context: &TaskContext) {
         self.hear_all(world);
         let (run, attempt, token) = (context.run(), context.attempt(), context.token().0);
@@ -98,7 +100,7 @@ impl Ticks {
         self.working.push(Working { up: up.clone(), context: context.clone() });
     }
 
-    /// I-26, G1: checks that a tick has one run only.
+    /// I-26, G1: checks that each tick has at most one run.
     fn makes(&mut self, schedule: &str, target: &str, tick_ms: i64, run: u64) {
         if schedule != ASKED {
             let known =
@@ -107,7 +109,7 @@ impl Ticks {
         }
     }
 
-    /// Checks a write of a try to the tasks' resource.
+    /// Checks a try's write to the fenced resource.
     pub fn writes(&mut self, world: &World, up: &Up, context: &TaskContext) {
         let (run, token) = (context.run(), context.token().0);
         let largest = self.resource.entry(run).or_default();
@@ -124,7 +126,7 @@ impl Ticks {
         );
     }
 
-    /// Records that a try has ended.
+    /// Records that a try has finished.
     pub fn ends(&mut self, context: &TaskContext) {
         let same = |w: &Working| {
             w.context.token() == context.token() && w.context.try_number() == context.try_number()
@@ -132,14 +134,14 @@ impl Ticks {
         self.working.retain(|w| !same(w));
     }
 
-    /// Checks the run that a request was answered with: one key always gets the same run.
+    /// Checks the response to a trigger: the same idempotency key must always return the same run.
     pub fn asked_for(&mut self, world: &World, key: &str, run: u64) {
         world.counts.done("run asked for");
         let known = *self.asked.entry(key.to_owned()).or_insert(run);
         assert_eq!(known, run, "I-26: two runs for the key {key}");
     }
 
-    /// Checks all processes. With `whole` also the records in the ledger.
+    /// Checks all processes. If `whole` is set, also checks the run records in the ledger.
     pub fn look(&mut self, world: &World, whole: bool) {
         self.hear_all(world);
         self.working.retain(|w| !w.up.machine.is_dead());
@@ -154,8 +156,8 @@ impl Ticks {
         });
     }
 
-    /// G2, like I-03: a worker that counts a run as its own is right, in every copy of the
-    /// ledger that knows the run's token.
+    /// G2, analogous to I-03: if a worker considers its claim valid, every replica that has issued
+    /// the claim's token must still show that claim.
     fn views(&self, world: &World) {
         for w in &self.working {
             let (run, token) = (w.context.run(), w.context.token());
@@ -214,8 +216,8 @@ impl Ticks {
         self.seen = state.version();
     }
 
-    /// G5: returns whether the ticks of all living nodes up to `wall_ms` were started or
-    /// recorded as left out.
+    /// G5: returns whether every tick due by `wall_ms`, on every live node, has been started or
+    /// recorded as skipped.
     pub fn are_judged(world: &World, state: &OrchestratorState, wall_ms: i64) -> bool {
         let names: Vec<_> = world.processes().iter().map(|up| up.host().to_owned()).collect();
         schedules(world.began_ms).iter().filter(|s| s.every_ms != 0).all(|s| {
@@ -229,8 +231,8 @@ impl Ticks {
         })
     }
 
-    /// I-27, G5: checks at the end that each tick up to the watermark is in exactly one line. A
-    /// line stands for a run, or for ticks that were left out.
+    /// I-27, G5: final check that each tick up to the watermark is covered by exactly one record. A
+    /// record represents either a run or a range of skipped ticks.
     pub fn account(&self, world: &World, state: &OrchestratorState) {
         for entry in schedules(world.began_ms)
             .iter()
@@ -259,8 +261,8 @@ impl Ticks {
     }
 }
 
-/// Returns the lines about a target's ticks, ordered by time: the last tick of each line, and
-/// the number of ticks that the line stands for.
+/// Returns a target's records in time order, each as its last tick and the number of ticks that it
+/// covers.
 fn lines(entry: &ScheduleEntry, state: &OrchestratorState, target: &str) -> Vec<(i64, u64)> {
     let mut lines: Vec<(i64, u64)> =
         entry.history.iter().filter(|l| l.target == target).map(|l| (l.tick_ms, l.count)).collect();
@@ -299,8 +301,7 @@ fn account_for(entry: &ScheduleEntry, target: &str, lines: &[(i64, u64)], first:
     );
 }
 
-/// I-27: checks that no run is for a tick after the end of the window, and that none began long
-/// after it.
+/// I-27: checks that no run has a tick after the window closed, or started long after it closed.
 fn in_window(world: &World, entry: &ScheduleEntry, state: &OrchestratorState) {
     let active = entry
         .active
@@ -309,8 +310,8 @@ fn in_window(world: &World, entry: &ScheduleEntry, state: &OrchestratorState) {
         .map(|r| (r.id, r.tick_ms, r.started_ms));
     let ended =
         entry.history.iter().filter(|l| l.run != 0).map(|l| (l.run, l.tick_ms, l.started_ms));
-    // Between the claim and its entry in the log, other nodes may have reported later times to
-    // the ledger. With clocks that jump, these may be any times.
+    // Between a claim and its log entry, other nodes may report later times to the ledger. If wall
+    // clocks were stepped, those times are arbitrary, so the start time cannot be checked.
     let calm = world.calm && world.counts.of(Fault::Wall) == 0;
     for (run, tick_ms, started_ms) in active.chain(ended) {
         let late = calm && started_ms > world.closes_ms() + LATE_MS;

@@ -1,4 +1,4 @@
-//! A hash of everything that happens in a run: the same seed must give the same hash (I-36).
+//! Hashes all events of a simulation run. The same seed must produce the same hash (I-36).
 
 use std::fmt::Arguments;
 use std::fs::File;
@@ -12,7 +12,7 @@ struct State {
     start: Instant,
     hash: u64,
     events: u64,
-    /// Receives every event as text, to find where two runs differ or what led to a failure.
+    /// Optional text log of all events, for debugging a failure or diffing two runs.
     file: Option<File>,
 }
 
@@ -21,8 +21,7 @@ struct State {
 pub struct Trace(Arc<Mutex<State>>);
 
 impl Trace {
-    /// Creates an empty trace. `TENURE_TRACE=FILE` in the environment writes every event to the
-    /// file.
+    /// Creates an empty trace. If `TENURE_TRACE=FILE` is set, events are also written to that file.
     pub fn new() -> Trace {
         let file = std::env::var_os("TENURE_TRACE").map(|path| File::create(path).unwrap());
         Trace(Arc::new(Mutex::new(State {
@@ -33,7 +32,7 @@ impl Trace {
         })))
     }
 
-    /// Returns the virtual time since the beginning, ns.
+    /// Returns the virtual time since the start of the run, in nanoseconds.
     pub fn now(&self) -> u64 {
         let start = self.0.lock().unwrap().start;
         start.elapsed().as_nanos() as u64
@@ -52,7 +51,7 @@ impl Trace {
         }
     }
 
-    /// Returns the hash, and the number of events.
+    /// Returns the hash and the number of events.
     pub fn hash(&self) -> (u64, u64) {
         let state = self.0.lock().unwrap();
         (state.hash, state.events)

@@ -1,4 +1,4 @@
-//! State that all parts of a run share: the machines, the history of operations, and the
+//! State shared by all parts of a simulation run: the processes, the operation history and the
 //! checkers.
 
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use super::raft::Raft;
 use super::ticks::Ticks;
 use super::trace::Trace;
 
-/// A grant that its holder may count as held.
+/// A grant that its holder may consider valid.
 #[derive(Clone)]
 pub struct Believed {
     pub up: Arc<Up>,
@@ -29,26 +29,26 @@ pub fn name_of(member: usize) -> String {
 pub struct World {
     pub counts: Counts,
     pub trace: Trace,
-    /// Process on each machine, if one runs.
+    /// The running process on each machine, if any.
     pub up: Mutex<Vec<Option<Arc<Up>>>>,
     pub history: Mutex<Vec<Option<Line>>>,
-    /// Grants that their holders may count as held, by token.
+    /// Grants that their holders may consider valid, by token.
     pub believed: Mutex<BTreeMap<u64, Believed>>,
     pub judge: Mutex<Judge>,
     pub raft: Mutex<Raft>,
     pub ticks: Mutex<Ticks>,
     /// Number of writes in flight, by process and epoch.
     in_flight: Mutex<BTreeMap<(String, u64), u32>>,
-    /// Wall-clock time at which the run began, UTC ms.
+    /// Wall-clock start time of the run, in Unix milliseconds.
     pub began_ms: i64,
-    /// The clocks are as good as the product assumes. Then leases alone keep holders apart, and
-    /// more invariants are checked.
+    /// Whether clock error stays within the library's assumed bound. If so, leases alone guarantee
+    /// mutual exclusion, and the lease invariants are checked too.
     pub calm: bool,
-    /// Snapshots are frequent and leave little of the log, so that members that were away
-    /// receive a snapshot. Each entry also ends at most one expired item. So a member that knows
-    /// more than its snapshot holds comes to a different state, which shows.
+    /// Whether to snapshot often and retain little of the log, so that lagging members must install
+    /// a snapshot. Each entry then also expires at most one item, so that any state missing from a
+    /// snapshot makes the replicas diverge visibly.
     pub short_logs: bool,
-    /// The load is to end.
+    /// Set to stop the workload.
     pub over: Mutex<bool>,
 }
 
@@ -79,12 +79,12 @@ impl World {
         }
     }
 
-    /// Returns the true wall-clock time, UTC ms.
+    /// Returns the true wall-clock time in Unix milliseconds.
     pub fn wall_ms(&self) -> i64 {
         self.began_ms + (self.trace.now() / 1_000_000) as i64
     }
 
-    /// Returns the time at which the schedule window closes in which the run begins, UTC ms.
+    /// Returns when the windowed schedule's window closes, in Unix milliseconds.
     pub fn closes_ms(&self) -> i64 {
         (self.began_ms.div_euclid(60_000) + 1) * 60_000
     }
@@ -94,7 +94,7 @@ impl World {
         *self.in_flight.lock().unwrap().entry((who.to_owned(), epoch)).or_default() += 1;
     }
 
-    /// Records that a write under this epoch has ended.
+    /// Records that a write under this epoch has finished.
     pub fn leaves(&self, who: &str, epoch: u64) {
         *self.in_flight.lock().unwrap().entry((who.to_owned(), epoch)).or_default() -= 1;
     }
@@ -110,13 +110,13 @@ impl World {
         );
     }
 
-    /// Fails the run if a check in [`World::drained`] has failed, whose panic stays in the
-    /// gate's listener.
+    /// Fails the run if [`World::drained`] has panicked. That panic happens in an event listener
+    /// and does not propagate, but it poisons the mutex.
     pub fn check_listeners(&self) {
         assert!(!self.in_flight.is_poisoned(), "a gate's event was not as it must be");
     }
 
-    /// I-15: checks the log and the vote of every process.
+    /// I-15: checks every process's log and vote.
     pub fn look_at_logs(&self) {
         for up in self.processes() {
             if let Some(sight) = up.access.sight() {
@@ -125,7 +125,7 @@ impl World {
         }
     }
 
-    /// Makes snapshots on members with short logs.
+    /// Triggers a snapshot on each member, if `short_logs` is set.
     pub fn shorten_logs(&self) {
         for up in self.processes().into_iter().filter(|up| self.short_logs && up.lives()) {
             if up.access.sight().is_some_and(|sight| sight.applied > sight.snapshot) {
@@ -143,7 +143,7 @@ impl World {
         *self.over.lock().unwrap()
     }
 
-    /// Adds an operation that begins now to the history. Its result is unknown until
+    /// Records an invocation in the history and returns its index. The outcome stays unknown until
     /// [`World::answered`] or [`World::undone`] is called.
     pub fn asked(&self, line: Line) -> usize {
         let mut history = self.history.lock().unwrap();
@@ -162,12 +162,12 @@ impl World {
         }
     }
 
-    /// Removes an operation that certainly had no effect from the history.
+    /// Removes an operation from the history. Use only if it is known to have had no effect.
     pub fn undone(&self, at: usize) {
         self.history.lock().unwrap()[at] = None;
     }
 
-    /// Adds an observation of one moment to the history.
+    /// Records in the history that a holder considers its grant valid at this instant.
     pub fn saw(&self, line: Line) {
         let at = self.asked(line);
         self.answered(at, |line| line.result = "held".to_owned());

@@ -1,4 +1,5 @@
-//! What hosts do: they keep a session, follow the catalog, report to the ledger, and run transactions.
+//! Model of a catalog host: it keeps a session alive, applies catalog changes, reports its progress
+//! to the ledger and runs transactions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -53,7 +54,7 @@ impl CatalogStory {
         });
     }
 
-    /// Returns whether a host believes in its session: by its own clock, and 2 % early.
+    /// Returns whether a host considers its session valid, by its own clock and with a 2% margin.
     pub(super) fn believes(&self, host: usize, session: SessionId) -> bool {
         let host = &self.hosts[host];
         host.process.as_ref().is_some_and(|process| {
@@ -101,7 +102,7 @@ impl CatalogStory {
         });
     }
 
-    /// Reads what is new, and applies it.
+    /// Polls the ledger for new batches and applies them.
     fn follow(&mut self, pid: HostPid) {
         let pause_us = self.between(5_000, 80_000);
         self.on(pid, pause_us, move |s| s.follow(pid));
@@ -142,7 +143,7 @@ impl CatalogStory {
         self.count("reset");
     }
 
-    /// Applies some of the batches, each at once with its position.
+    /// Applies a random prefix of the batches. Each is applied atomically with its position.
     fn apply_batches(&mut self, pid: HostPid, records: &[Arc<CatalogRecord>]) {
         let most = self.between(0, 4) as usize;
         for record in records.iter().take(most) {
@@ -158,7 +159,7 @@ impl CatalogStory {
         self.report(pid);
     }
 
-    /// Reports how far a host is, if that has changed.
+    /// Reports the host's progress to the ledger, if it has changed.
     fn report(&mut self, pid: HostPid) {
         let number = self.next_number();
         let host = &self.hosts[pid.0];
@@ -188,7 +189,7 @@ impl CatalogStory {
         });
     }
 
-    /// Runs a transaction, which uses the family that it finds.
+    /// Runs a transaction that holds a schema lease on the host's current version of one family.
     fn transact(&mut self, pid: HostPid) {
         let pause_us = self.between(2_000, 60_000);
         self.on(pid, pause_us, move |s| s.transact(pid));
@@ -203,6 +204,7 @@ impl CatalogStory {
         let root = roots[self.number as usize % roots.len()];
         let used = FamilyVersion { family: root.id, version: root.version };
         let lease = self.next_number();
+        // One transaction in 16 outlasts the session TTL.
         let takes_us = if lease.is_multiple_of(16) { 3_000_000 } else { self.between(100, 50_000) };
         self.process(pid).into_iter().for_each(|p| _ = p.leases.insert(lease, (session, used)));
         self.check_versions();

@@ -1,5 +1,6 @@
-//! Invariants of the shards, after every event: one owner, no lost write, members in sync that have
-//! everything, and a table without contradictions.
+//! Shard invariants, checked after every event: each shard has at most one server accepting writes,
+//! no acknowledged write is lost, in-sync replicas have every acknowledged write, and the routing
+//! table is consistent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,26 +14,26 @@ use crate::ledger::routes::{
 
 type Writes = [[u32; WRITERS]; SHARDS as usize];
 
-/// Record of what was promised to clients.
+/// The checker's record of acknowledged writes and past table states.
 #[derive(Debug, Default)]
 pub struct Checks {
-    /// Latest write of each writer to each shard.
+    /// Highest sequence number sent, per shard and writer.
     pub written: Writes,
-    /// Latest of them that was acknowledged.
+    /// Highest sequence number acknowledged, per shard and writer.
     pub acknowledged: Writes,
-    /// Time of the latest acknowledgement for each shard, us.
+    /// Time of each shard's latest acknowledgement.
     pub latest_us: [u64; SHARDS as usize],
-    /// Longest time between two acknowledgements for each shard, us.
+    /// Each shard's longest gap between acknowledgements.
     pub longest_us: [u64; SHARDS as usize],
     /// Number of acknowledgements.
     pub count: u64,
-    /// Fences that the source's leader has applied, by the number of the move and of the attempt.
+    /// Fences that the source's primary has applied, by migration ID and attempt.
     pub sealed: BTreeSet<(u64, u32)>,
-    /// Members of each group when it was made.
+    /// Initial replicas of each group.
     members: BTreeMap<u32, BTreeSet<String>>,
-    /// Groups that were dissolved, and the times, us.
+    /// Dissolved groups, with the time of dissolution in microseconds.
     pub dissolved: BTreeMap<String, u64>,
-    /// Groups whose lost writes an operator has accepted.
+    /// Groups for which an operator has accepted data loss.
     pub lossy: BTreeSet<String>,
 }
 
@@ -47,7 +48,7 @@ impl Checks {
         self.count += 1;
     }
 
-    /// S5: a write was let in.
+    /// S5: checks that a write is not admitted to a fenced shard.
     pub fn admitted(&self, table: &RouteTable, shard: u32) {
         let run = ShardRun { first: shard, last: shard };
         let row = table.move_of(&[run]).filter(|row| row.step == MoveStep::Fence);
@@ -55,8 +56,9 @@ impl Checks {
         assert!(!is_sealed, "a write to shard {shard} was let in behind the fence: {row:?}");
     }
 
-    /// S2: a session has the lock of a group, perhaps as of now. `before` is the group as it was. An
-    /// operation that registers a member anew may first give the lock to the member's old session.
+    /// S2: checks that a group's primary is an in-sync replica. `session` holds the group's lock,
+    /// and `is_new` is set if it has just acquired it. `before` is the group's previous state,
+    /// needed because re-registering a replica may first grant the lock to its old session.
     pub fn leads(
         &self,
         group: &GroupRow,
@@ -76,7 +78,8 @@ impl Checks {
         assert!(in_sync, "{session} leads {group:?}");
     }
 
-    /// S6: shards go to the target while the leader is there that has everything.
+    /// S6: checks that a cutover happens only while the target primary that received the copy still
+    /// holds its lease.
     pub fn cuts(&self, before: &RouteTable, now: &RouteTable, leaders: &Leaders) {
         for row in now.moves.values().filter(|row| row.step == MoveStep::Clean) {
             let MoveKind::Shards { to, .. } = row.kind else { continue };
@@ -86,7 +89,7 @@ impl Checks {
         }
     }
 
-    /// S1, S4, S7: the ledger's table has changed.
+    /// S1, S4, S7: checks the routing table after a change.
     pub fn table(&mut self, table: &RouteTable) {
         for group in table.groups.values() {
             let names = group.members.iter().map(|member| member.node.clone());
@@ -111,7 +114,7 @@ impl Checks {
         }
     }
 
-    /// Returns the members that a group has after all moves that were done.
+    /// Returns a group's expected replicas, by replaying its completed migrations.
     fn members_of(&self, group: u32, table: &RouteTable) -> BTreeSet<String> {
         let mut members = self.members[&group].clone();
         for ended in table.history.iter().filter(|ended| ended.end == MoveEnd::Done) {
@@ -127,7 +130,8 @@ impl Checks {
 }
 
 impl Cluster {
-    /// Checks the cluster after an event, if a table, a gate, a log or a promise has changed.
+    /// Checks the invariants if the last event changed a table, a gate, a log or the set of
+    /// acknowledged writes.
     pub fn check(&mut self) {
         if !std::mem::take(&mut self.is_changed) {
             return;
@@ -157,7 +161,7 @@ impl Cluster {
                 let machine = self.machine(&member.node);
                 let session = machine.process.as_ref().map_or(SessionId(0), |p| p.session);
                 if !group.durable && (session.0 == 0 || session != member.session) {
-                    // It returns as a learner.
+                    // The replica may have lost unsynced writes, and will rejoin as a learner.
                     continue;
                 }
                 for shard in (0..SHARDS).filter(|s| self.table.owner(*s) == Some(group.number)) {
@@ -181,7 +185,7 @@ impl Cluster {
         );
     }
 
-    /// Returns something that is not in its final state yet.
+    /// Describes something that has not converged yet, or returns `None` if everything has.
     pub fn unsettled(&self) -> Option<String> {
         if let Some(row) = self.table.moves.values().next() {
             return Some(format!("{row:?}"));
@@ -207,7 +211,7 @@ impl Cluster {
                 return Some(format!("{} is down", machine.name));
             };
             if process.driver.table().rev != self.table.rev {
-                // Messages that a fault has delayed are still on their way.
+                // Updates delayed by a fault are still in flight.
                 return Some(format!("{} has an old table", machine.name));
             }
             if let Some(write) = process.parked.first() {
@@ -217,7 +221,8 @@ impl Cluster {
                 let group = self.table.group(name).filter(|g| g.member(&machine.name).is_some());
                 let dissolved_us = self.checks.dissolved.get(name);
                 if dissolved_us.is_some_and(|us| *us < machine.started_us) {
-                    // The process has never seen the group, which might be another ledger's.
+                    // The process never saw this group, so it keeps the data in case it belongs to
+                    // another ledger.
                     continue;
                 }
                 let Some(group) = group else {

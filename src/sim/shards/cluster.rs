@@ -1,8 +1,7 @@
-//! [`Cluster`]: one real ledger, the machines around it, and the time.
+//! [`Cluster`]: a discrete-event simulation of one real ledger and the machines that use it.
 //!
-//! Everything happens in events, in the order of their times. An event of a process is lost when
-//! the process has ended, and waits while the process is stopped. Requests that are on the way to
-//! the ledger arrive whatever happens to their sender.
+//! Events run in time order. A process's events are dropped if it has exited, and deferred while it
+//! is paused. Requests in flight to the ledger arrive even if their sender dies.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::OccupiedEntry;
@@ -27,10 +26,10 @@ use crate::shards::{GroupLeader, MoveNews, ShardOptions};
 
 /// Number of shards.
 pub const SHARDS: u32 = 8;
-/// Events within a second of virtual time that no cluster needs unless something turns in circles.
+/// More events than this in one second of virtual time indicate a livelock.
 const BUSY: u64 = 60_000;
 
-/// Holders of the groups' locks, by the groups' names.
+/// Each group's primary (the holder of its lock), by group name.
 pub type Leaders = BTreeMap<String, GroupLeader>;
 type Action = Box<dyn FnOnce(&mut Cluster)>;
 
@@ -38,32 +37,32 @@ pub struct Cluster {
     pub now_us: u64,
     queue: BTreeMap<(u64, u64), Action>,
     events: u64,
-    /// Second in which the events are counted, and their number when it began.
+    /// The current second of virtual time and the event count at its start, for livelock detection.
     second: (u64, u64),
     pub rng: SeededRng,
     pub ledger: Ledger,
-    /// Time of the next tick of the ledger, us.
+    /// Time of the ledger's next tick.
     tick_us: u64,
-    /// The ledger's table, and the holders of the groups' locks.
+    /// The ledger's current routing table.
     pub table: RouteTable,
     pub leaders: Leaders,
-    /// Raised by every change of these two.
+    /// Incremented whenever `table` or `leaders` changes.
     version: u64,
-    /// Processes that wait for a change, each with the version and the table's revision it knows.
+    /// Processes waiting for a change, each with its last known `version` and table revision.
     watchers: Vec<(Pid, u64, u64)>,
     pub machines: Vec<Machine>,
     pub options: ShardOptions,
     pub terms: HostTerms,
-    /// True if the answers to proposals are lost.
+    /// If set, all responses to proposals are dropped.
     pub loses_answers: bool,
-    /// True while faults are injected and orders are given at random.
+    /// Set while random faults and commands are being injected.
     pub is_troubled: bool,
     pub checks: Checks,
-    /// True if something has changed that the checks look at.
+    /// Set when the invariants need to be checked again.
     pub is_changed: bool,
     pub crashes: CrashPoints,
     pub news: Vec<MoveNews>,
-    /// Receives what happens as text, if the environment has `TENURE_TRACE=FILE`.
+    /// Text trace of the run, if `TENURE_TRACE=FILE` is set.
     trace: Option<File>,
 }
 
@@ -102,7 +101,7 @@ impl Cluster {
         cluster
     }
 
-    /// Makes the group `g<number>` of these machines, with shards.
+    /// Creates group `g<number>` on the given machines, with an inclusive range of shards.
     pub fn group(&mut self, number: u32, members: &[usize], shards: (u32, u32), durable: bool) {
         let order = GroupOrder {
             name: format!("g{number}"),
@@ -114,7 +113,7 @@ impl Cluster {
         self.order(RouteOrder::Group(order)).unwrap();
     }
 
-    /// Records something that has happened.
+    /// Appends a line to the trace, if tracing is enabled.
     pub fn note(&mut self, what: Arguments<'_>) {
         if let Some(trace) = &mut self.trace {
             writeln!(trace, "{} {what}", self.now_us).unwrap();
@@ -123,7 +122,7 @@ impl Cluster {
 
     // ---- time ----------------------------------------------------------------------------------
 
-    /// Returns a random time between two, us.
+    /// Returns a random value in `from_us..to_us`.
     pub fn between(&mut self, from_us: u64, to_us: u64) -> u64 {
         from_us + self.rng.below(to_us - from_us)
     }
@@ -137,7 +136,7 @@ impl Cluster {
         self.queue.insert((self.now_us + delay_us, self.events), Box::new(act));
     }
 
-    /// Lets a process do something after a delay.
+    /// Schedules an action on a process.
     pub fn on(&mut self, pid: Pid, delay_us: u64, act: impl FnOnce(&mut Cluster) + 'static) {
         self.later(delay_us, move |c| c.run_on(pid, Box::new(act)));
     }
@@ -153,7 +152,7 @@ impl Cluster {
         act(self);
     }
 
-    /// Carries out the next event, unless it is later than `end_us`.
+    /// Executes the next event. Returns false if none is due by `end_us`.
     fn step(&mut self, end_us: u64) -> bool {
         let first = self.queue.first_entry().filter(|first| first.key().0 <= end_us);
         let Some(((at_us, _), act)) = first.map(OccupiedEntry::remove_entry) else { return false };
@@ -167,14 +166,14 @@ impl Cluster {
         true
     }
 
-    /// Lets time pass.
+    /// Advances virtual time by `us` microseconds.
     pub fn run(&mut self, us: u64) {
         let end_us = self.now_us + us;
         while self.step(end_us) {}
         self.now_us = end_us;
     }
 
-    /// Lets time pass until a condition holds. Returns the time that it took, us.
+    /// Runs until a condition holds, and returns the elapsed microseconds. Panics after `most_us`.
     pub fn run_until(&mut self, what: &str, most_us: u64, is_so: impl Fn(&Cluster) -> bool) -> u64 {
         let began_us = self.now_us;
         while !is_so(self) {
@@ -212,7 +211,7 @@ impl Cluster {
         if let Some(deadline) = self.ledger.next_deadline() {
             let left_ms = deadline.saturating_sub(self.ledger.clock_ms()) + 1;
             let tick_us = self.now_us + left_ms * 1_000;
-            // A tick also moves the clock while nothing else happens.
+            // Tick at least once a second, to advance the ledger clock while the cluster is idle.
             let tick_us = tick_us.min(self.now_us + 1_000_000);
             if tick_us < self.tick_us {
                 self.tick_us = tick_us;
@@ -227,7 +226,7 @@ impl Cluster {
         outcomes[0]
     }
 
-    /// Tells the process of a session something that the ledger has decided.
+    /// Delivers a ledger event to the process that owns `session`, after a network delay.
     fn tell(&mut self, session: SessionId, act: impl FnOnce(&mut Cluster, Pid) + 'static) {
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         let pid = processes.filter(|process| process.session == session).map(|p| p.pid).next();
@@ -241,7 +240,7 @@ impl Cluster {
         self.apply(session, Op::Component(ComponentOp::Routes(op)))
     }
 
-    /// Carries out an operator's order. Returns the number of the move; 0 for none.
+    /// Executes an operator command. Returns the migration ID, or 0 if it starts no migration.
     pub fn order(&mut self, order: RouteOrder) -> Result<u64, RouteObjection> {
         match self.routes(SessionId(0), RouteOp::Order { order, expected: None }) {
             Outcome::Component(ComponentOutcome::Routes(outcome)) => match outcome {
@@ -253,7 +252,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the changes of the ledger's table; `None` if there are too many.
+    /// Returns the table's changes after revision `since`, or `None` if there are too many.
     pub fn changes(&self, since: u64) -> Option<RoutePage> {
         let query = Query::Component(ComponentQuery::Routes(RouteQuery::Changes(since)));
         match self.ledger.query(&query) {
@@ -264,7 +263,7 @@ impl Cluster {
         }
     }
 
-    /// Follows the ledger, and wakes those that wait for a change.
+    /// Updates `table` and `leaders` from the ledger, checks them, and notifies the watchers.
     fn look_at_ledger(&mut self) {
         let page = self.changes(self.table.rev).unwrap();
         let changed = page.rev != self.table.rev;
@@ -298,7 +297,7 @@ impl Cluster {
         }
     }
 
-    /// Waits, on behalf of a process, until the table or a leader changes.
+    /// Starts a process's long poll for a change of the table or of a primary.
     pub fn watch(&mut self, pid: Pid, version: u64) {
         let way_us = self.way_to_ledger(pid);
         let rev = self.process(pid).map_or(0, |process| process.driver.table().rev);
@@ -315,7 +314,7 @@ impl Cluster {
         let (page, table) = (self.changes(rev), self.table.clone());
         let (leaders, version) = (self.leaders.clone(), self.version);
         let clock_ms = self.ledger.clock_ms();
-        // Copies of the table lag behind, some of them much.
+        // A fault can make this process's copy of the table lag far behind.
         let slow_us = self.machines[pid.machine].slow_us.saturating_sub(self.now_us);
         let lag_us = self.way_to_ledger(pid) + slow_us;
         self.on(pid, lag_us, move |c| {
@@ -335,15 +334,16 @@ impl Cluster {
         });
     }
 
-    /// Returns the time of a message to or from the ledger, us.
+    /// Returns a one-way message delay to or from the ledger in microseconds, including any
+    /// partition.
     pub fn way_to_ledger(&mut self, pid: Pid) -> u64 {
         let cut_us = self.machines[pid.machine].cut_us.saturating_sub(self.now_us);
         cut_us + self.between(100, 800)
     }
 
-    // ---- people --------------------------------------------------------------------------------
+    // ---- inspection ----------------------------------------------------------------------------
 
-    /// Returns the machine whose process leads a group, with an open gate.
+    /// Returns the machine that is the group's primary and has an open gate.
     pub fn leader_of(&self, group: &str) -> Option<usize> {
         (0..self.machines.len()).find(|machine| {
             let process = self.machines[*machine].process.as_ref();
@@ -355,7 +355,7 @@ impl Cluster {
         self.machines.iter().find(|machine| machine.name == name).unwrap()
     }
 
-    /// Describes the cluster, for people.
+    /// Describes the cluster's state, for failure messages.
     pub fn state(&self) -> String {
         let mut text = format!("at {} ms\n", self.now_us / 1_000);
         for row in self.table.moves.values() {

@@ -1,7 +1,7 @@
-//! The host's part: a log for each group, its replication to the members, and copies of shards.
+//! Model of the host database: one replicated log per group, and shard copies for migrations.
 //!
-//! A log is kept as its result: the position, and the data of the shards. A member that receives a
-//! leader's log takes it over, and so drops what that log lacks.
+//! A log is represented by its applied state: the position and the shard data. A replica that
+//! receives a primary's log replaces its own, which discards any divergent entries.
 
 use std::collections::BTreeMap;
 
@@ -12,19 +12,19 @@ use crate::base::{Error, Status, Token};
 use crate::ledger::routes::ShardRun;
 use crate::shards::{CallAnswer, CallId, CopyProgress, HostCall, Replication, ShardCopy};
 
-/// Time of silence after which a host is taken for unreachable, us.
+/// A copy target is considered unreachable after this long without a response.
 const SILENCE_US: u64 = 700_000;
-/// Bytes of a copy.
+/// Size of each shard copy.
 const COPY_BYTES: u64 = 50_000_000;
-/// Bytes that the log has for each write.
+/// Log bytes per write.
 const WRITE_BYTES: u64 = 1_000;
 
 /// Data of a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShardData {
-    /// Move that has brought them; 0 for none.
+    /// ID of the migration that brought the data here, or 0 if none did.
     pub origin: u64,
-    /// Latest write of each writer.
+    /// Highest sequence number from each writer.
     pub writes: [u32; WRITERS],
 }
 
@@ -39,26 +39,26 @@ pub struct Log {
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     pub log: Log,
-    /// Part of the log that survives the end of the process.
+    /// The state that survives a crash.
     synced: Log,
-    /// Highest office that was seen.
+    /// Highest epoch seen.
     epoch: Token,
-    /// Office of the leader whose log this is.
+    /// Epoch of the primary that this log came from.
     source: Token,
 }
 
-/// Part that the host takes in the replication of a group.
+/// A host's replication state for one group.
 #[derive(Debug, Default)]
 pub struct HostGroup {
-    /// Office under which it leads.
+    /// The epoch, if this host is the primary.
     pub leads: Option<Token>,
-    /// Connection to the leader that it follows.
+    /// The connection to the primary, if this host is a replica.
     follows: Option<Connection>,
-    /// Positions that the members have confirmed to this leader, each on a connection.
+    /// On the primary, each replica's acknowledged position and the connection it applies to.
     acked: BTreeMap<Pid, (Connection, u64)>,
 }
 
-/// Connection of a member to its leader.
+/// A replica's connection to its primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Connection {
     leader: Pid,
@@ -66,28 +66,28 @@ struct Connection {
     number: u64,
 }
 
-/// A copy at its source.
+/// Source-side state of a shard copy.
 #[derive(Debug)]
 pub struct CopyJob {
     copy: ShardCopy,
     terms: HostTerms,
     began_us: u64,
-    /// Position of the source's log up to which the target has confirmed everything.
+    /// Source log position up to which the target has acknowledged all data.
     confirmed: Option<u64>,
-    /// Sending time of the first batch without an answer, us.
+    /// Send time of the oldest unacknowledged batch.
     unanswered_us: Option<u64>,
 }
 
-/// Times and sizes of the host's work.
+/// Performance parameters of the host model.
 #[derive(Clone, Copy, Debug)]
 pub struct HostTerms {
-    /// Longest time until a write is in the log, us.
+    /// Maximum time for a write to reach the log.
     pub write_us: u64,
-    /// Time that the copy of a move takes while nobody writes, us.
+    /// Duration of a shard copy without concurrent writes.
     pub copy_us: u64,
-    /// Pause between two batches, us.
+    /// Interval between copy batches.
     pub batch_us: u64,
-    /// Bytes that stay behind because the shards are written too fast.
+    /// Permanent copy lag in bytes, to model writes that outpace the copy.
     pub behind: u64,
 }
 
@@ -98,7 +98,7 @@ impl Default for HostTerms {
 }
 
 impl Cluster {
-    /// Returns a group's data on the disk of a process, to change them.
+    /// Returns a group's on-disk data for modification, and triggers an invariant check.
     fn disk(&mut self, pid: Pid, group: &str) -> &mut Disk {
         self.is_changed = true;
         self.machines[pid.machine].disks.entry(group.to_owned()).or_default()
@@ -108,7 +108,7 @@ impl Cluster {
         Some(self.process_mut(pid)?.hosts.entry(group.to_owned()).or_default())
     }
 
-    /// Ends a process. Groups that are not durable lose what was not synced.
+    /// Kills a process. Non-durable groups lose their unsynced writes.
     pub fn kill(&mut self, machine: usize) {
         self.note(format_args!("n{} is killed", machine + 1));
         (self.machines[machine].process, self.is_changed) = (None, true);
@@ -131,7 +131,7 @@ impl Cluster {
         !mute(from) && !mute(to)
     }
 
-    /// Sends something from one host to another. It is lost if one of them is cut off.
+    /// Sends a message between hosts. It is dropped if either host is partitioned.
     fn send(&mut self, from: Pid, to: Pid, act: impl FnOnce(&mut Cluster) + 'static) {
         let way_us = self.between(50, 600);
         if self.is_heard(from, to) {
@@ -148,13 +148,13 @@ impl Cluster {
         let refused = |status: Status| CallAnswer::Failed(status.into());
         if self.is_troubled && self.chance(2) {
             if let HostCall::DropGroup { group } = &host_call {
-                // Some of the data are gone.
+                // Model a partial delete.
                 self.disk(pid, group).log.shards = Default::default();
             }
             let has_limit =
                 matches!(host_call, HostCall::Lead { .. } | HostCall::CopyFinish { .. });
             if has_limit && self.chance(50) {
-                // It never returns.
+                // Model a call that hangs.
                 return;
             }
             return self.answer(pid, call, refused(Status::Timeout));
@@ -265,7 +265,7 @@ impl Cluster {
 
     // ---- replication ---------------------------------------------------------------------------
 
-    /// Adds to the log of a group that this host leads. Returns the new position.
+    /// Appends to the log of a group for which this host is primary. Returns the new position.
     pub fn append(&mut self, pid: Pid, group: &str, change: impl FnOnce(&mut Log)) -> u64 {
         let disk = self.disk(pid, group);
         change(&mut disk.log);
@@ -289,7 +289,7 @@ impl Cluster {
         }
     }
 
-    /// Sends the log to every member that follows this leader.
+    /// Sends the log to every replica that follows this primary.
     fn replicate(&mut self, pid: Pid, group: &str) {
         let Some(epoch) = self.process(pid).and_then(|p| p.hosts.get(group)?.leads) else { return };
         let log = self.machines[pid.machine].disks.get(group).map_or(Log::default(), |d| d.log);
@@ -328,7 +328,7 @@ impl Cluster {
         });
     }
 
-    /// Returns the position that a member has confirmed on its present connection.
+    /// Returns the position that a replica has acknowledged on its current connection.
     fn acked(&self, pid: Pid, group: &str, member: &str) -> u64 {
         let machine = self.machines.iter().find(|machine| machine.name == member);
         let process = machine.filter(|machine| machine.stopped_us <= self.now_us);
@@ -340,8 +340,8 @@ impl Cluster {
         if self.is_heard(pid, to.pid) { acked.map_or(0, |(_, position)| *position) } else { 0 }
     }
 
-    /// Returns the position that every member has confirmed whose word counts; `None` if nothing
-    /// may be acknowledged.
+    /// Returns the highest position acknowledged by every replica in the driver's ack set, or
+    /// `None` if no write may be acknowledged.
     pub fn confirmed(&self, pid: Pid, group: &str) -> Option<u64> {
         let acks = self.process(pid)?.driver.ack_set(group)?;
         Some(acks.iter().map(|member| self.acked(pid, group, member)).min().unwrap_or(u64::MAX))
@@ -359,7 +359,7 @@ impl Cluster {
         let position = self.position(pid, &job.copy.from);
         let written = position.saturating_sub(job.confirmed.unwrap_or(0)) * WRITE_BYTES;
         let since_us = job.unanswered_us.unwrap_or(self.now_us);
-        // The bytes of writes count too.
+        // Concurrent writes add to the bytes copied, so the copy keeps reporting progress.
         let again = if job.terms.behind > 0 { passed_us } else { 0 };
         CallAnswer::Copy(CopyProgress {
             done: done + again,
@@ -371,7 +371,7 @@ impl Cluster {
         })
     }
 
-    /// Sends a batch now and then, as long as the copy that began at `began_us` goes on.
+    /// Sends batches periodically until the copy that started at `began_us` stops.
     fn copy_on(&mut self, pid: Pid, id: u64, began_us: u64) {
         let job = self.process(pid).and_then(|process| process.copies.get(&id));
         if job.is_some_and(|job| job.began_us == began_us) {
@@ -380,7 +380,7 @@ impl Cluster {
         }
     }
 
-    /// Sends the present data of the shards to the target's leader.
+    /// Sends the shards' current data to the target's primary.
     fn send_batch(&mut self, pid: Pid, id: u64) {
         let now_us = self.now_us;
         let Some(process) = self.process_mut(pid) else { return };
@@ -397,11 +397,11 @@ impl Cluster {
         self.send(pid, to, move |c| c.take_batch(to, pid, number, &copy, log));
     }
 
-    /// Writes a batch at the target. The source gets an answer once all members have it.
+    /// Applies a batch at the target. It is acknowledged to the source once it is replicated.
     fn take_batch(&mut self, pid: Pid, from: Pid, number: u64, copy: &ShardCopy, log: Log) {
         let now_us = self.now_us;
         let Some(process) = self.process_mut(pid) else { return };
-        // Batches of one connection come in order.
+        // A real connection delivers batches in order, so drop any that was overtaken.
         let known = process.batches.get(&copy.id).copied();
         if known.is_some_and(|(_, source, latest)| source == from && latest >= number) {
             return;
@@ -429,7 +429,7 @@ impl Cluster {
         );
     }
 
-    /// Takes the target's answer to a batch.
+    /// Sends the target's acknowledgement of a batch to the source.
     pub fn batch_confirmed(&mut self, target: Pid, source: Pid, id: u64, upto: u64) {
         self.send(target, source, move |c| {
             let Some(process) = c.process_mut(source) else { return };

@@ -1,5 +1,5 @@
-//! A node's process: its session, its offices with their gates, and the driver whose commands it
-//! carries out.
+//! Model of a node's process: it maintains a session, group leases and gates, and executes the
+//! commands of the real shard driver.
 
 use std::collections::BTreeMap;
 
@@ -11,43 +11,43 @@ use crate::ledger::routes::{DriveOp, KeptData, MoveStep, RouteOp, office_of};
 use crate::ledger::{ComponentOp, ComponentOutcome, GranterLock, Op, Outcome, Spec};
 use crate::shards::{CallAnswer, CallId, DriverCommand, HostCall, ShardDriver};
 
-/// Time that an office lives without a renewal, us.
+/// TTL of a group's lease.
 pub const OFFICE_US: u64 = 2_000_000;
-/// Time that a session lives without a renewal, us.
+/// Session TTL.
 const SESSION_US: u64 = 6_000_000;
 const RENEWAL_US: u64 = 500_000;
-/// Time after which a proposal without an answer counts as failed, us.
+/// Timeout for a proposal.
 const ANSWER_US: u64 = 400_000;
-/// Longest time of a drain before a hand-over, us.
+/// Timeout for draining writes before a handover.
 const DRAIN_US: u64 = 1_000_000;
-/// Pause of a campaign after an office was declined, us.
+/// Campaign backoff after declining a lease.
 const DECLINED_US: u64 = 1_000_000;
 
-/// One run of a machine's process.
+/// Identifies a process by machine and start count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Pid {
     pub machine: usize,
     pub start: u32,
 }
 
-/// A machine with its disks. Faults last until the given times.
+/// A machine and its disks. Each fault field holds the time at which that fault stops.
 #[derive(Debug)]
 pub struct Machine {
     pub name: String,
     pub process: Option<Process>,
     starts: u32,
-    /// Time at which the latest process has first read the table, us.
+    /// When the latest process first read the table.
     pub started_us: u64,
-    /// Difference of its clock, us.
+    /// Offset of the machine's clock from virtual time.
     clock_us: u64,
     pub disks: BTreeMap<String, Disk>,
-    /// The process is stopped.
+    /// The process is paused until this time.
     pub stopped_us: u64,
-    /// Messages to and from the ledger do not arrive.
+    /// The machine is partitioned from the ledger until this time.
     pub cut_us: u64,
-    /// Other hosts do not hear from this one.
+    /// The machine is partitioned from other hosts until this time.
     pub mute_us: u64,
-    /// Changes of the table arrive late.
+    /// Table updates are delayed until this time.
     pub slow_us: u64,
 }
 
@@ -68,27 +68,27 @@ impl Machine {
     }
 }
 
-/// A campaign for a group's lock, and the grant that it has won.
+/// A campaign for a group's lease, and the resulting grant.
 #[derive(Debug)]
 pub struct Office {
-    /// Number of the request.
+    /// ID of the acquire request.
     req: u64,
     pub token: Option<Token>,
-    /// End of the lease in the holder's view, us.
+    /// The holder's local lease deadline.
     until_us: u64,
 }
 
 /// The gate of a group.
 #[derive(Debug, Default)]
 pub struct GateState {
-    /// Office under which it is open.
+    /// The epoch under which the gate is open.
     epoch: Option<Token>,
     is_drained: bool,
-    /// Writes that were let in and have not ended.
+    /// Admitted writes that are still in flight.
     pub flights: BTreeMap<u64, Flight>,
 }
 
-/// Standing of a shard in a process, as the words say it.
+/// A shard's state in a process's routing table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShardWord<'a> {
     Away,
@@ -101,30 +101,30 @@ pub struct Process {
     pub pid: Pid,
     pub name: String,
     pub driver: ShardDriver,
-    /// 0 while none is open.
+    /// 0 while no session is open.
     pub session: SessionId,
-    /// Sending time of the latest renewal that was answered, us.
+    /// Send time of the last acknowledged renewal.
     renewed_us: u64,
     pub offices: BTreeMap<String, Office>,
     pub gates: BTreeMap<String, GateState>,
     pub hosts: BTreeMap<String, HostGroup>,
     pub copies: BTreeMap<u64, CopyJob>,
-    /// Office, process and number of the latest batch of each move.
+    /// Source epoch, source process and sequence number of each migration's latest batch.
     pub batches: BTreeMap<u64, (Token, Pid, u64)>,
     pub parked: Vec<Write>,
-    /// Numbers of requests and of writes.
+    /// Shared ID counter for requests and writes.
     pub last_number: u64,
     wake_us: u64,
 }
 
 impl Process {
-    /// Returns whether the gate of a group lets writes in.
+    /// Returns whether a group's gate admits writes.
     pub fn is_open(&self, group: &str, now_us: u64) -> bool {
         self.gates.get(group).is_some_and(|gate| !gate.is_drained)
             && self.open_epoch(group, now_us).is_some()
     }
 
-    /// Returns the office under which writes of a group can be acknowledged.
+    /// Returns the epoch under which a group's writes can be acknowledged, if the lease is valid.
     pub fn open_epoch(&self, group: &str, now_us: u64) -> Option<Token> {
         let office = self.offices.get(group).filter(|office| now_us < office.until_us)?;
         let epoch = self.gates.get(group)?.epoch?;
@@ -155,7 +155,7 @@ fn proposed(outcome: Outcome) -> CallAnswer {
     }
 }
 
-/// Condition for which a call waits. Returns the call's answer once it holds.
+/// A condition polled by a pending call. Returns the call's result once the condition holds.
 type Check = Box<dyn FnMut(&mut Cluster) -> Option<CallAnswer>>;
 
 impl Cluster {
@@ -167,12 +167,12 @@ impl Cluster {
         self.machines[pid.machine].process.as_mut().filter(|process| process.pid == pid)
     }
 
-    /// Returns the time by a machine's own clock, us.
+    /// Returns the time on a machine's own clock, in microseconds.
     pub fn local_us(&self, pid: Pid) -> u64 {
         self.now_us + self.machines[pid.machine].clock_us
     }
 
-    /// Starts the process of a machine, unless it runs.
+    /// Starts a process on a machine, unless one is running.
     pub fn start(&mut self, machine: usize) {
         let (options, host) = (self.options.clone(), &mut self.machines[machine]);
         if host.process.is_some() {
@@ -197,7 +197,7 @@ impl Cluster {
         });
         host.stopped_us = 0;
         self.open_session(pid);
-        // The table is read once before anything else.
+        // Read the full table once before starting to watch it.
         let way_us = 2 * self.way_to_ledger(pid);
         self.on(pid, way_us, move |c| {
             let (table, clock_ms) = (c.table.clone(), c.ledger.clock_ms());
@@ -214,7 +214,7 @@ impl Cluster {
 
     // ---- session -------------------------------------------------------------------------------
 
-    /// Sends an operation of the process's session.
+    /// Sends an operation in the process's session, and calls `then` with the response.
     fn ask(&mut self, pid: Pid, op: Op, then: impl FnOnce(&mut Cluster, Outcome) + 'static) {
         let Some(process) = self.process(pid) else { return };
         let (session, way_us) = (process.session, self.way_to_ledger(pid));
@@ -266,7 +266,7 @@ impl Cluster {
             }
             let mut lost = Vec::new();
             for office in process.offices.values_mut() {
-                // A lease that has ended meanwhile cannot be relied on any more.
+                // A renewal cannot revive a lease that has already expired locally.
                 if is_renewed && now_us < office.until_us {
                     office.until_us = sent_us + OFFICE_US;
                 } else {
@@ -285,7 +285,7 @@ impl Cluster {
         });
     }
 
-    // ---- offices -------------------------------------------------------------------------------
+    // ---- leases --------------------------------------------------------------------------------
 
     fn campaign(&mut self, pid: Pid, group: &str) {
         let Some(key) = office_of(group) else { return };
@@ -305,7 +305,7 @@ impl Cluster {
         });
     }
 
-    /// Campaigns again after a pause, unless the group has another campaign by then.
+    /// Campaigns again after a delay, unless a newer campaign has started by then.
     fn campaign_later(&mut self, pid: Pid, group: &str, pause_us: u64) {
         let Some(office) = self.process_mut(pid).and_then(|p| p.offices.get_mut(group)) else {
             return;
@@ -326,7 +326,7 @@ impl Cluster {
         let until_us = process.renewed_us + OFFICE_US;
         let won = process.offices.iter_mut().find(|(_, office)| office.req == req);
         let Some((group, office)) = won.filter(|_| now_us < until_us) else {
-            // The campaign has ended, or the lease cannot be relied on.
+            // The campaign was withdrawn, or the lease has already expired locally.
             self.give_back(pid, token);
             return self.retry_campaign(pid, req);
         };
@@ -354,7 +354,7 @@ impl Cluster {
         }
     }
 
-    /// Takes the loss of an office. Its campaign goes on.
+    /// Handles the loss of a lease, and campaigns for it again.
     pub fn lost(&mut self, pid: Pid, token: Token) {
         let Some(process) = self.process_mut(pid) else { return };
         let held = process.offices.iter().find(|(_, office)| office.token == Some(token));
@@ -366,7 +366,7 @@ impl Cluster {
 
     // ---- driver --------------------------------------------------------------------------------
 
-    /// Lets the driver go on after its table has changed.
+    /// Polls the driver after its table has changed.
     pub fn table_changed(&mut self, pid: Pid) {
         let Some(process) = self.process(pid) else { return };
         let table = process.driver.table();
@@ -410,7 +410,7 @@ impl Cluster {
         }
     }
 
-    /// Answers a call once `check` has an answer, or with a timeout.
+    /// Polls `check` and completes the call with its result, or with a timeout error.
     pub fn answer_when(
         &mut self,
         pid: Pid,
@@ -476,7 +476,7 @@ impl Cluster {
                 }
             }
             DriverCommand::Open { call, group, epoch } => {
-                // The epoch is stored first.
+                // Model the time that it takes to persist the epoch.
                 let store_us = self.between(500, 3_000);
                 self.on(pid, store_us, move |c| {
                     let now_us = c.now_us;
@@ -521,7 +521,8 @@ impl Cluster {
         }
     }
 
-    /// Proposes a change. Its answer can be lost, and it can arrive after the sender has given up.
+    /// Sends a proposal. The response may be lost, and the proposal may arrive after its sender has
+    /// timed out.
     fn propose(&mut self, pid: Pid, call: CallId, group: &str, term: Token, step: DriveOp) {
         let Some(key) = office_of(group) else { return };
         let session = self.process(pid).map_or(SessionId(0), |process| process.session);
@@ -530,7 +531,7 @@ impl Cluster {
         let late_us = if trouble && self.chance(6) { self.between(1, 4_000_000) } else { 0 };
         let lost = self.loses_answers || trouble && self.chance(5);
         if late_us > 0 && self.chance(40) {
-            // It arrives after its sender has died.
+            // Make the proposal arrive after its sender has died.
             self.crash(pid.machine);
         }
         let way_us = self.way_to_ledger(pid) + late_us;
@@ -541,13 +542,13 @@ impl Cluster {
                 c.on(pid, way_us, move |c| c.answer(pid, call, outcome));
             }
         });
-        // The driver ignores a second answer.
+        // The timeout always fires, but the driver ignores a second result.
         self.on(pid, ANSWER_US, move |c| {
             c.answer(pid, call, CallAnswer::Failed(Status::Timeout.into()));
         });
     }
 
-    /// Closes the gate of a group, and gives its office back after the last write.
+    /// Closes a group's gate, and releases its lease after the last in-flight write.
     fn withdraw(&mut self, pid: Pid, group: &str) {
         let Some(process) = self.process_mut(pid) else { return };
         let Some(office) = process.offices.remove(group) else { return };

@@ -1,4 +1,4 @@
-//! Faults and orders at random, and their end.
+//! Random faults and operator commands, followed by healing and a convergence check.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +8,12 @@ use crate::ledger::routes::{
     GroupRow, MoveKind, MoveRow, MoveStep, NodeState, Placement, RouteOrder, RouteTable, ShardRun,
 };
 
-/// Time within which everything comes to its end after the last fault, us.
+/// Time allowed for convergence after the last fault.
 const SETTLED_US: u64 = 90_000_000;
-/// Time after which an operator accepts the loss of a group's last members in sync, us.
+/// Delay before the operator accepts data loss for a group with no in-sync replica.
 const LOST_US: u64 = 10_000_000;
 
-/// Number of processes that were killed, by the step of the move that they took part in.
+/// Number of process kills, by the step of the migration that the process was involved in.
 pub type CrashPoints = BTreeMap<&'static str, u64>;
 
 pub const STEPS: [&str; 6] = ["copy", "fence", "clean", "learn", "replace", "undo"];
@@ -30,8 +30,8 @@ fn name_of(step: MoveStep) -> &'static str {
 }
 
 impl Cluster {
-    /// Injects faults and gives orders for some time, and then ends them. Everything has to come to
-    /// its end.
+    /// Injects faults and commands for `us` microseconds, then heals the faults and waits for
+    /// convergence.
     pub fn suffer(&mut self, us: u64) {
         self.is_troubled = true;
         self.operate();
@@ -49,7 +49,8 @@ impl Cluster {
         self.come_to_rest();
     }
 
-    /// Waits until every move has ended, every group is complete, and nothing is left over.
+    /// Waits until all migrations have finished, all replicas are in sync and no stale data
+    /// remains. Then checks that every shard accepts writes.
     pub fn come_to_rest(&mut self) {
         let began_us = self.now_us;
         while let Some(left) = self.unsettled() {
@@ -69,7 +70,8 @@ impl Cluster {
         }
     }
 
-    /// Lets groups go on whose last members in sync have lost their data.
+    /// Accepts data loss for each group whose last in-sync replicas have lost their data, so that
+    /// the group can resume.
     fn accept_losses(&mut self) {
         let is_lost = |group: &&GroupRow| !group.members.iter().any(|m| m.in_sync);
         let lost: Vec<GroupRow> = self.table.groups.values().filter(is_lost).cloned().collect();
@@ -120,12 +122,12 @@ impl Cluster {
             70..83 => host.cut_us = now_us + long_us,
             83..95 => host.mute_us = now_us + long_us,
             95..98 => host.slow_us = now_us + short_us,
-            // Nobody reaches the ledger.
+            // Partition every machine from the ledger.
             _ => self.machines.iter_mut().for_each(|host| host.cut_us = now_us + long_us),
         }
     }
 
-    /// Kills the process of a machine, and starts another one later.
+    /// Kills a machine's process and schedules a restart.
     pub fn crash(&mut self, machine: usize) {
         self.count_crash(machine);
         self.kill(machine);
@@ -134,7 +136,7 @@ impl Cluster {
         self.later(down_us, move |c| c.start(machine));
     }
 
-    /// Counts the steps of the moves in which a process takes part that is about to be killed.
+    /// Records a crash point for each migration that involves the process about to be killed.
     fn count_crash(&mut self, machine: usize) {
         let name = &self.machines[machine].name;
         if self.machines[machine].process.is_none() {
@@ -156,8 +158,8 @@ impl Cluster {
         [row.group(), to].iter().filter_map(|number| self.table.groups.get(number)).collect()
     }
 
-    /// Plans faults for the moves that have just got to another step: short ones would hardly ever
-    /// be hit otherwise.
+    /// Schedules faults for migrations that have just changed step. Purely random faults would
+    /// rarely hit the short steps.
     pub fn crash_in_steps(&mut self, before: &RouteTable) {
         if !self.is_troubled {
             return;
@@ -199,9 +201,9 @@ impl Cluster {
         }
     }
 
-    // ---- orders --------------------------------------------------------------------------------
+    // ---- operator commands ---------------------------------------------------------------------
 
-    /// Gives orders at random times.
+    /// Issues operator commands at random times.
     fn operate(&mut self) {
         if self.is_troubled {
             let order = self.any_order();
@@ -250,7 +252,7 @@ impl Cluster {
         }
     }
 
-    /// Replaces the members that are on nodes about to leave.
+    /// Replaces the replicas on nodes that are being decommissioned.
     fn replace_leaving(&mut self) {
         let leaving = self.table.nodes.values().filter(|node| node.state == NodeState::Leaving);
         let table = self.table.clone();

@@ -1,15 +1,15 @@
-//! Clients that write to shards, by the words and the gates of the processes.
+//! Clients that write to shards through each process's routing table and gates.
 
 use super::cluster::{Cluster, SHARDS};
 use super::process::{Pid, ShardWord};
 use crate::base::{Rng, Token};
 use crate::ledger::routes::ShardRun;
 
-/// Number of writers. Each numbers its writes to a shard.
+/// Number of writers. Each assigns its own sequence numbers per shard.
 pub const WRITERS: usize = 3;
-/// Attempts to find the leader of a shard.
+/// Maximum number of attempts to reach a shard's primary.
 const ATTEMPTS: u32 = 6;
-/// Time after which a host gives a write up that was not confirmed, us.
+/// Timeout after which a host abandons an unreplicated write.
 const PATIENCE_US: u64 = 1_500_000;
 
 /// A client's write.
@@ -18,15 +18,15 @@ pub struct Write {
     pub shard: u32,
     pub writer: usize,
     pub number: u32,
-    /// Times that it was sent to a process.
+    /// Number of send attempts so far.
     attempts: u32,
 }
 
-/// Effect of a write that a gate has let in.
+/// The payload of a write that a gate has admitted.
 #[derive(Clone, Copy, Debug)]
 pub enum Effect {
     Client(Write),
-    /// A batch of a copy, which has everything up to a position of its source's log.
+    /// A copy batch that contains all data up to position `upto` of the source's log.
     Batch {
         id: u64,
         source: Pid,
@@ -39,15 +39,15 @@ pub enum Effect {
 pub struct Flight {
     pub effect: Effect,
     pub epoch: Token,
-    /// Its position in the log, once it has one.
+    /// Log position, once the write has been appended.
     pub position: Option<u64>,
 }
 
 impl Cluster {
-    /// Lets the writers write for as long as the run lasts, each about every `pause_us`.
+    /// Generates writes for the rest of the run, about one per writer every `pause_us`.
     pub fn write_on(&mut self, pause_us: u64) {
         let mut shard = self.rng.below(u64::from(SHARDS)) as u32;
-        // Shards that move are of most interest.
+        // Bias writes towards shards that are migrating.
         let moving = self.table.moves.values().flat_map(|row| row.runs()).next().copied();
         if let Some(run) = moving.filter(|_| self.chance(50)) {
             shard = run.first;
@@ -68,7 +68,7 @@ impl Cluster {
         self.send_write(write);
     }
 
-    /// Sends a write to the leader that some process knows.
+    /// Looks up the shard's primary on a random process, and sends the write there.
     fn send_write(&mut self, write: Write) {
         if write.attempts >= ATTEMPTS {
             return;
@@ -90,7 +90,8 @@ impl Cluster {
         }
     }
 
-    /// Asks a process to let a write in.
+    /// Tries to admit a write at a process. Parks it if the shard is fenced, and retries it if the
+    /// process is not the primary.
     fn enter(&mut self, pid: Pid, write: Write) {
         let now_us = self.now_us;
         let Some(process) = self.process_mut(pid) else { return };
@@ -105,13 +106,13 @@ impl Cluster {
         self.checks.admitted(&self.table, write.shard);
         let flight = Flight { effect: Effect::Client(write), epoch, position: None };
         let id = self.fly(pid, &group, flight);
-        // The write takes its time before it is in the log.
+        // Model the delay between admission and the log append.
         let most_us = if self.chance(10) { 60_000 } else { 0 }.max(self.terms.write_us);
         let work_us = self.between(10, most_us);
         self.on(pid, work_us, move |c| c.land(pid, &group, id));
     }
 
-    /// Counts a write in flight. Returns its number.
+    /// Registers an in-flight write and returns its ID.
     pub fn fly(&mut self, pid: Pid, group: &str, flight: Flight) -> u64 {
         let name = group.to_owned();
         let Some(process) = self.process_mut(pid) else { return 0 };
@@ -128,7 +129,7 @@ impl Cluster {
         id
     }
 
-    /// Puts a write into the log, if this host still leads the group.
+    /// Appends a write to the log, if this host is still the group's primary.
     fn land(&mut self, pid: Pid, group: &str, id: u64) {
         let Some(process) = self.process(pid) else { return };
         let leads = process.hosts.get(group).and_then(|host| host.leads);
@@ -149,7 +150,8 @@ impl Cluster {
         self.settle(pid, group);
     }
 
-    /// Ends the writes that every member has confirmed whose word counts.
+    /// Completes the writes that every replica in the ack set has confirmed. A write is
+    /// acknowledged only if the lease of its epoch is still valid.
     pub fn settle(&mut self, pid: Pid, group: &str) {
         let now_us = self.now_us;
         let Some(confirmed) = self.confirmed(pid, group) else { return };
@@ -173,7 +175,7 @@ impl Cluster {
         }
     }
 
-    /// Runs the parked writes to these shards again.
+    /// Retries the parked writes to these shards.
     pub fn unpark(&mut self, pid: Pid, runs: &[ShardRun]) {
         let Some(process) = self.process_mut(pid) else { return };
         let is_free = |write: &Write| runs.iter().any(|run| run.shards().contains(&write.shard));
