@@ -60,8 +60,8 @@ pub struct StatementResult {
 }
 
 impl StatementResult {
-    /// Returns the result as JSON: `{"tag", "columns": [{"name", "type"}], "rows": [[..]],
-    /// "notice"}`. Timestamps are UTC ms.
+    /// Returns the result as JSON:
+    /// `{"tag", "columns": [{"name", "type"}], "rows": [[..]], "notice"}`. Timestamps are Unix ms.
     pub fn to_json(&self) -> Value {
         let columns = self.columns.iter();
         let columns: Vec<Value> = columns

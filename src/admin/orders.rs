@@ -17,7 +17,7 @@ use crate::shards::ReadLevel;
 const REVOKED: &str = "an operator asks for the lock";
 /// Maximum number of locks per scan when looking for a spelling suggestion.
 const SIMILAR_AMONG: usize = 1_000;
-/// TTL of the temporary session for a scheduler command.
+/// TTL of the temporary session for an orchestrator command.
 const SESSION_TTL: Duration = Duration::from_secs(30);
 
 /// Executes a command and returns its result rows.
@@ -176,8 +176,8 @@ fn check_held(node: &Node, lock: &NamedLock, had_holders: bool) -> Result<()> {
     Err(Error::new(Status::NotFound, format!("nobody holds the lock {name:?}{hint}")))
 }
 
-/// Temporary session for one scheduler command. A session can have only one orchestrator, and the
-/// host's own session may already have one.
+/// Temporary session for one orchestrator command. A session can have only one orchestrator, and
+/// the host's own session may already have one.
 struct OrderSession(Session);
 
 impl Drop for OrderSession {

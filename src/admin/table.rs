@@ -47,7 +47,7 @@ pub enum SqlValue {
     Real(f64),
     /// A [`ColumnType::Text`] value.
     Text(String),
-    /// A [`ColumnType::Instant`] value, UTC ms.
+    /// A [`ColumnType::Instant`] value, in Unix ms.
     Instant(i64),
 }
 
@@ -141,7 +141,7 @@ pub enum Table {
     Peers,
     /// Contiguous shard ranges and the groups that own them.
     Ranges,
-    /// Active scheduler runs.
+    /// Active orchestrator runs.
     Runs,
     /// Schedules.
     Schedules,

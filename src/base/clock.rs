@@ -34,9 +34,9 @@ pub trait Clock: Send + Sync + fmt::Debug {
 /// A reading of the two clocks that a holder uses to measure its lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moment {
-    /// CLOCK_BOOTTIME, ns.
+    /// CLOCK_BOOTTIME, in ns.
     pub boottime_ns: u64,
-    /// CLOCK_MONOTONIC_RAW, ns.
+    /// CLOCK_MONOTONIC_RAW, in ns.
     pub raw_ns: u64,
 }
 
@@ -95,8 +95,8 @@ fn digest(bytes: &[u8]) -> u64 {
     (hash >> 1).max(1)
 }
 
-/// Derives the run ID from the kernel's boot ID and this process's time namespace offsets. The
-/// offsets are included because each time namespace has its own CLOCK_MONOTONIC.
+/// Derives the clocks' origin ID from the kernel's boot ID and this process's time namespace
+/// offsets. The offsets are included because each time namespace has its own CLOCK_MONOTONIC.
 fn run_of_the_clocks() -> Option<u64> {
     let namespace = |which: &str| std::fs::read_link(format!("/proc/self/ns/{which}")).ok();
     if namespace("time") != namespace("time_for_children") {
@@ -158,7 +158,8 @@ impl VirtualClock {
         clock
     }
 
-    /// Simulates a reboot by changing the run ID, so earlier and later readings are not comparable.
+    /// Simulates a reboot by changing the clocks' origin ID, so earlier and later readings are not
+    /// comparable.
     pub fn restart(&self) {
         static RUNS: AtomicU64 = AtomicU64::new(1);
         self.0.run.store(RUNS.fetch_add(1, SeqCst), SeqCst);

@@ -8,7 +8,8 @@ use super::error::{Error, Result};
 /// Maximum length of a node ID, in bytes.
 pub const NODE_ID_MAX: usize = 64;
 
-/// An operator-chosen node name: 1 to [`NODE_ID_MAX`] printable ASCII characters, excluding space.
+/// A node ID, which is the node's operator-chosen name: 1 to [`NODE_ID_MAX`] printable ASCII
+/// characters, excluding space.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct NodeId(Box<str>);
 

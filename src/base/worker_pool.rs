@@ -50,7 +50,8 @@ impl WorkerPool {
     }
 
     fn lock(&self) -> MutexGuard<'_, PoolQueue> {
-        // Poisoning is safe to ignore: jobs run outside the lock, and updates are never partial.
+        // Mutex poisoning is safe to ignore: jobs run outside the lock, and updates are never
+        // partial.
         lock(&self.queue)
     }
 

@@ -64,7 +64,7 @@ pub(super) struct AdmissionState {
 
 impl AdmissionState {
     pub fn strangers(&self) -> MutexGuard<'_, BTreeMap<(String, u128), VouchState>> {
-        // Poisoning is harmless: no update under this lock can leave the map inconsistent.
+        // Mutex poisoning is harmless: no update under this lock can leave the map inconsistent.
         lock(&self.strangers)
     }
 
@@ -95,7 +95,7 @@ pub(super) struct MemberCore {
     /// A term, and for each member the index after the last entry that it acknowledged to this
     /// leader in that term.
     acknowledged: Mutex<(u64, BTreeMap<u64, u64>)>,
-    /// Raft ID and boot ID of each admitted node instance. Entries acknowledged after admission
+    /// Raft ID and instance ID of each admitted node instance. Entries acknowledged after admission
     /// must not be compared with the log end that the instance reported at startup.
     admitted: Mutex<BTreeSet<(u64, u64)>>,
     /// Errors with which peers currently reject this node, by peer name.
@@ -104,7 +104,7 @@ pub(super) struct MemberCore {
     founded: AtomicBool,
     /// Set while the bootstrap command is being proposed.
     pub declaring: AtomicBool,
-    /// Name and boot ID of each node instance whose roster change is being proposed.
+    /// Name and instance ID of each node instance whose roster change is being proposed.
     pub starts_being_written: Mutex<BTreeSet<(String, u64)>>,
     /// Why this member stopped; `None` while it is running.
     ended: watch::Sender<Option<Error>>,

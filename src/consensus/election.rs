@@ -1,8 +1,9 @@
 //! Heartbeats, failure detection and pre-votes.
 //!
-//! openraft's timeouts are fixed at startup, and no fixed value suits both a rack and a link
-//! between regions. So its timers are disabled, its leader lease is long ([`LEADER_LEASE`]), and
-//! this module decides when an election starts:
+//! The Raft library, openraft, fixes its timeouts at startup, and no fixed value suits both a rack
+//! and a link between regions. So its timers are disabled, its leader lease (during which followers
+//! reject vote requests) is long ([`LEADER_LEASE`]), and this module decides when an election
+//! starts:
 //!
 //! 1. The leader sends periodic heartbeats. openraft waits for each response before it sends the
 //!    next heartbeat, so on a slow link the leader adds keepalives. They carry the measured
@@ -247,8 +248,8 @@ pub(super) async fn run(core: Arc<MemberCore>) {
                 }
                 send_keepalives(&core);
             }
-            // The proposer sends non-urgent clock ticks with a heartbeat, so followers wake only
-            // once.
+            // The proposer sends non-urgent ledger clock ticks with a heartbeat, so followers wake
+            // only once.
             core.queue.stirred.notify_one();
             core.note_heartbeat()
         } else {

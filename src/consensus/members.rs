@@ -60,7 +60,7 @@ pub(super) fn declare(core: &Arc<MemberCore>) {
     if core.declaring.swap(true, Relaxed) {
         return;
     }
-    // The first leader chooses the cluster incarnation from its random disk and boot IDs. 0 is
+    // The first leader chooses the cluster incarnation from its random disk and instance IDs. 0 is
     // reserved for "not bootstrapped".
     let lineage = (core.options.disk ^ (u128::from(core.options.boot) << 64)).max(1);
     let note = RosterChange::Founded {

@@ -38,7 +38,7 @@ pub struct ConsensusOptions {
     pub disk: u128,
     /// Number of times that the data directory has been opened, including this time.
     pub opens: u64,
-    /// Boot ID: a random, nonzero identifier of this start of the node.
+    /// Instance ID: a random, nonzero identifier of this start of the node.
     pub boot: u64,
     /// Names and addresses of the initial members, including this node. Empty if `seeds` is used.
     pub founders: Vec<(String, String)>,

@@ -96,7 +96,7 @@ pub struct LocalIdentity {
     pub name: NodeId,
     /// Disk ID: the random identifier of the node's data directory.
     pub disk: u128,
-    /// Boot ID: the random identifier of this start of the node.
+    /// Instance ID: the random identifier of this start of the node.
     pub boot: u128,
     /// Cluster incarnation, which distinguishes clusters of the same name; 0 while unknown.
     pub lineage: u128,

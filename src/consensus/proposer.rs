@@ -1,7 +1,8 @@
 //! The proposer task: the leader proposes queued operations, and followers forward them to it.
 //!
 //! Operations that accumulate while earlier entries are in flight are batched into one entry. The
-//! leader also proposes clock ticks, so that leases expire in an idle cluster.
+//! leader also proposes clock ticks (no-ops that advance the ledger clock), so that leases expire
+//! in an idle cluster.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -34,8 +35,8 @@ const GATHER_TURNS: usize = 100;
 /// Normal number of forwarded batches in flight.
 const FORWARD_DEPTH: usize = 4;
 /// Bounds on the ledger clock's tick interval, in ms. Within them, the interval is a quarter of the
-/// time to the next expiry. It must be short, because a leader change loses the time since the last
-/// tick.
+/// time to the next expiry. It must be short, because after a leader change the ledger clock never
+/// counts the time since the last tick.
 const TICK_MS: std::ops::RangeInclusive<u64> = 50..=500;
 
 /// Maximum number of ticks in flight while a sole voter's clock catches up. They share a group
@@ -44,7 +45,8 @@ const CATCH_UP_DEPTH: usize = 512;
 /// Poll interval while a sole voter replays its log.
 const REPLAY_LOOK: Duration = Duration::from_millis(1);
 
-/// Progress of adding the downtime before this process to the ledger clock.
+/// Progress of clock catch-up, which advances the ledger clock by the downtime before this process
+/// started.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ClockCatchUp {
     /// The previous process's log is being applied.

@@ -281,7 +281,7 @@ impl ProposalQueue {
     /// Returns when the next batch may start; `None` if it must wait for another one to finish.
     ///
     /// Normally `depth` batches are in flight, and operations accumulate meanwhile. On a slow disk
-    /// or a long link that wait would add up to a whole commit to their latency. So further batches
+    /// or a high-latency link, that wait could delay them by a whole commit. So further batches
     /// follow at short intervals, as long as they are small.
     pub fn next_batch_at(&self, depth: usize) -> Option<Instant> {
         let inner = self.lock();

@@ -4,7 +4,8 @@
 //! cloned data directory breaks that assumption, and openraft's release build does not detect it.
 //!
 //! So every peer message identifies its sender by name, disk ID (a random identifier of the data
-//! directory), open count, and boot ID (a random identifier of this start). A node is rejected if:
+//! directory), open count, and instance ID (a random identifier of this start). A node is rejected
+//! if:
 //!
 //! - Its disk was removed from the cluster ([`NodeRefusal::Removed`]).
 //! - The roster has another disk ID for its name ([`NodeRefusal::OtherDisk`]). The disk was wiped
@@ -12,8 +13,8 @@
 //!   member is removed.
 //! - Its open count is lower than recorded, or its log lacks an entry that it acknowledged
 //!   ([`NodeRefusal::Old`]). The disk was restored from a backup.
-//! - Its open count matches but its boot ID differs ([`NodeRefusal::Twin`]). One of two processes
-//!   runs on a copy of the disk. The process recorded in the roster continues.
+//! - Its open count matches but its instance ID differs ([`NodeRefusal::Twin`]). One of two
+//!   processes runs on a copy of the disk. The process recorded in the roster continues.
 //!
 //! Both sides of every exchange run this check, so neither the requests nor the responses of such a
 //! node count.
@@ -31,7 +32,7 @@ pub(super) struct NodeInstance {
     pub disk: u128,
     /// Number of times that the data directory has been opened, including this time.
     pub opens: u64,
-    /// Boot ID: the random identifier of this start.
+    /// Instance ID: the random identifier of this start.
     pub boot: u64,
     /// Index after the node's last log entry at startup.
     pub log_end: u64,

@@ -258,7 +258,8 @@ pub(super) fn rebuild(
     {
         return Ok(None);
     }
-    // Checked only now, because installing a newer snapshot may have purged the entries to replay.
+    // Report a replay error only after the check above: installing a newer snapshot may have purged
+    // the entries to replay, which is not a failure.
     replayed?;
     let seated = LoggedMembership::from(membership);
     let bytes = store(base, &state, seated.clone())?;

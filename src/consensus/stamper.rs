@@ -12,8 +12,8 @@
 //! A sole voter that restarts often would delay expiry indefinitely, so it also counts its
 //! downtime. Each process saves its clock readings next to the log ([`ClockMark`]). If the machine
 //! has not rebooted, [`Stamper::recover_elapsed`] in the next process computes the time since the
-//! last stamp. That time must be in the log before any new grant, or it would count against the
-//! grant's TTL.
+//! last stamp. The ledger clock must advance by that time before any new grant. Otherwise the
+//! downtime would be deducted from the new grant's TTL.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ use crate::store::{ClockMark, ClockMarkFile};
 #[derive(Debug)]
 pub struct Stamper {
     clock: Arc<dyn Clock>,
-    /// Boot ID of this process.
+    /// Instance ID of this process.
     boot: u64,
     monotonic_ns: u64,
     raw_ns: u64,
@@ -39,8 +39,8 @@ pub struct Stamper {
 }
 
 impl Stamper {
-    /// Creates a stamper whose sum starts at 0. `boot` is this process's boot ID, and `marks` holds
-    /// the previous process's clock readings.
+    /// Creates a stamper whose sum starts at 0. `boot` is this process's instance ID, and `marks`
+    /// holds the previous process's clock readings.
     pub fn new(clock: Arc<dyn Clock>, boot: u64, marks: Option<ClockMarkFile>) -> Stamper {
         let (monotonic_ns, raw_ns) = (clock.monotonic_ns(), clock.raw_ns());
         Stamper { clock, boot, monotonic_ns, raw_ns, sum_ns: 0, marks, owed_ns: 0 }

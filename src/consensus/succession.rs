@@ -2,13 +2,13 @@
 //!
 //! Detecting a crashed leader by timeout takes hundreds of milliseconds. But when a process exits,
 //! the kernel immediately closes its connections and refuses new ones. A follower that observes
-//! both asks the other voters to check too. If a quorum agrees, the follower campaigns without
-//! waiting for the leader lease to expire. Followers take turns, to avoid a split vote.
+//! both requests the same check from the other voters. If a quorum agrees, the follower campaigns
+//! without waiting for the leader lease to expire. Followers take turns, to avoid a split vote.
 //!
 //! The election is an ordinary Raft election, so a false positive cannot violate safety. Requiring
-//! a quorum keeps a firewall between one follower and the leader from causing an election. A host
-//! that loses power or is partitioned refuses no connections, and is detected by the timeouts in
-//! [`super::election`].
+//! a quorum keeps a firewall between one follower and the leader from causing an election. A
+//! machine that loses power or is partitioned refuses no connections, and is detected by the
+//! timeouts in [`super::election`].
 
 use std::sync::Arc;
 use std::time::Duration;

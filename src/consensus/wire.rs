@@ -62,7 +62,7 @@ pub(super) enum PeerRequest {
         commit: Option<LogPosition>,
     },
     /// RequestVote. `transfer` bypasses the leader lease, and `pre` makes it a pre-vote. With both
-    /// set, it asks whether the process of the leader of `ballot` has exited; see
+    /// set, it queries whether the process of the leader of `ballot` has exited; see
     /// [`super::succession`].
     Vote {
         ballot: StoredVote,
@@ -116,7 +116,7 @@ pub(super) enum PeerRequest {
         ballot: StoredVote,
         round_trip_ms: u64,
     },
-    /// Asks the receiver to forward the request in the first record to member `to`.
+    /// Requests that the receiver forward the request in the first record to member `to`.
     Relay {
         to: u64,
         lane: MessageLane,

@@ -80,7 +80,7 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
     }
 
     /// Expires a bounded number of sessions, grants and waits. Does nothing if the Raft leader
-    /// advances the ledger's clock.
+    /// advances the ledger clock.
     fn tick(&self) -> Result<()> {
         Ok(())
     }

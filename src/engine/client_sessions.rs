@@ -27,7 +27,7 @@ pub(super) struct ClientSessions(Mutex<SessionOwners>);
 
 impl ClientSessions {
     fn inner(&self) -> MutexGuard<'_, SessionOwners> {
-        // Poisoning can be ignored: single insertions and removals leave the maps consistent.
+        // Mutex poisoning can be ignored: single insertions and removals leave the maps consistent.
         lock(&self.0)
     }
 

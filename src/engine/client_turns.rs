@@ -1,4 +1,4 @@
-//! Fair scheduling of client reads on a member's Raft thread.
+//! Fair scheduling of client reads on a member's consensus thread.
 //!
 //! Building a response takes time and memory in proportion to its size. If all pending reads ran
 //! at once, a single client could delay heartbeats and renewals, and exhaust the member's memory.

@@ -1,7 +1,7 @@
 //! Delivers an engine's results and events in order, one at a time, with no engine lock held.
 //!
 //! Producers append to an outbox while they still hold the lock that orders their changes, and call
-//! `deliver` after releasing it. Only one thread drains the outbox at a time, so a callback can
+//! `deliver` after releasing it. Only one thread flushes the outbox at a time, so a callback can
 //! call back into the engine without deadlock or reordering.
 
 use std::collections::{HashMap, VecDeque};
@@ -25,7 +25,7 @@ pub(crate) struct OutcomeDelivery {
 #[derive(Default)]
 struct Outbox {
     items: VecDeque<OutboxItem>,
-    /// Set while a thread is draining the outbox. That thread also delivers newly added items.
+    /// Set while a thread is flushing the outbox. That thread also delivers newly added items.
     busy: bool,
 }
 
@@ -134,8 +134,8 @@ impl OutcomeDelivery {
             .extend(waiting.into_iter().map(|done| OutboxItem::Answer(done, Err(error.clone()))));
     }
 
-    /// Drains the outbox. Returns immediately if another thread, or an outer call on this thread,
-    /// is already draining it.
+    /// Flushes the outbox. Returns immediately if another thread, or an outer call on this thread,
+    /// is already flushing it.
     pub(crate) fn deliver(&self) {
         let mut outbox = lock(&self.outbox);
         if outbox.busy {

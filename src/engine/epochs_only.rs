@@ -1,7 +1,7 @@
 //! The minimal build's engine for a node with a data directory.
 //!
-//! Gate epochs are stored in the same file as in the full build. There is no log, so lock requests
-//! are rejected: granting locks from memory would reissue fencing tokens after a restart.
+//! Gate epochs are stored in the same state store as in the full build. There is no log, so lock
+//! requests are rejected: granting locks from memory would reissue fencing tokens after a restart.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -26,7 +26,7 @@ fn no_durable_locks() -> Error {
 }
 
 impl EpochsOnlyEngine {
-    /// Opens the state file in `dir`.
+    /// Opens the state store in `dir`.
     ///
     /// # Errors
     /// Same as [`RedbState::open`].

@@ -482,7 +482,7 @@ impl Backend for MemoryEngine {
     ) -> Result<()> {
         self.ready()?;
         let unwind = MemoryPanicGuard(self);
-        // An in-memory ledger's clock never pauses, so there is only one clock run.
+        // An in-memory ledger's clock never pauses, so its `ClockRun` never changes.
         let clock = LedgerTime { now_ms: self.now(), run: ClockRun::default() };
         read(&lock(&self.common.components.schedules), clock);
         std::mem::forget(unwind);

@@ -89,7 +89,7 @@ pub trait EventSink: Send + Sync {
     fn event(&self, event: Event);
 
     /// Called when a new deadline is earlier than all existing ones. A thread sleeping until the
-    /// next tick must call [`Backend::next_tick`] again.
+    /// next clock tick must call [`Backend::next_tick`] again.
     fn nearer_deadline(&self);
 
     /// Called when the lock service acknowledges a grant's renewal. The grant is valid for `ttl_ms`

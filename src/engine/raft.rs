@@ -112,7 +112,7 @@ struct MemberDisk {
 struct RaftEngineCore {
     delivery: OutcomeDelivery,
     state: Arc<RedbState>,
-    /// Writes to `state` in the background, so that the Raft thread does not block. `None` in
+    /// Writes to `state` in the background, so that the consensus thread does not block. `None` in
     /// simulations.
     writer: Option<Arc<WorkerPool>>,
     clients: Arc<ClientService>,

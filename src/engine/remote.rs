@@ -49,7 +49,7 @@ const PAGE: usize = 1_024;
 
 #[derive(Default)]
 struct OwnedSession {
-    /// The nonce with which the session was opened. Proves ownership after a reconnect.
+    /// The secret with which the session was opened. Proves ownership after a reconnect.
     secret: u128,
     /// Grants that this process believes the session holds.
     held: HashMap<Token, Key>,
@@ -129,7 +129,7 @@ struct ClientEngineCore {
 
 impl ClientEngineCore {
     fn kept(&self) -> MutexGuard<'_, ClientEngineState> {
-        // Poisoning can be ignored: single insertions and removals leave the maps consistent.
+        // Mutex poisoning can be ignored: single insertions and removals leave the maps consistent.
         lock(&self.kept)
     }
 

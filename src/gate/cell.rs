@@ -61,7 +61,7 @@ pub enum DenialReason {
     Expired = 2,
     /// Another node holds a higher epoch.
     Superseded = 3,
-    /// The gate is draining, or has been drained, for a handover.
+    /// The gate is draining, or has been drained, for a switchover.
     Draining = 4,
     /// The clocks disagree, or the publisher did not refresh the deadline within the refresh
     /// window.
@@ -74,8 +74,8 @@ pub enum DenialReason {
     Closed = 8,
     /// The machine was suspended, and no lease has been granted since.
     Suspended = 9,
-    /// The machine was restored from a snapshot, cloned or migrated, so another copy may hold the
-    /// same lease. Only a higher epoch reopens the gate.
+    /// The machine was restored from a snapshot, cloned or live-migrated, so another copy may hold
+    /// the same lease. Only a higher epoch reopens the gate.
     Restored = 10,
     /// The host has not sent a watchdog ping within `gate.beat_timeout_ms`.
     HostSilent = 11,

@@ -15,14 +15,14 @@
 //!   unchanged and the completion deadline has not passed. Otherwise its outcome is uncertain.
 //!
 //! Rust writers use [`GateRef`]; C and C++ writers use `include/tenure_gate.h`. For a planned
-//! handover, a drain stops admission and waits for all outstanding permits.
+//! switchover, a drain stops admission and waits for all outstanding permits.
 //!
 //! # Why it is safe
-//! - The TTL counts from before the granter started its own timer, and is shortened by the maximum
+//! - The holder starts its TTL timer before the granter does, and shortens the TTL by the maximum
 //!   clock drift. The lease therefore expires on the holder first.
 //! - Writers read the clock themselves, so expiry does not depend on another thread running.
 //! - A published deadline is never more than one refresh window (`gate.leash_ms`) ahead. The gate
-//!   closes if the node's background thread stops calling [`Publisher::tick`].
+//!   closes if the node's keeper thread stops calling [`Publisher::tick`].
 //! - An epoch is persisted before the gate opens with it, and lower epochs are rejected.
 //!
 //! The unsafe options in [`GateOptions`] weaken these guarantees. The gate controls only admission

@@ -1,8 +1,9 @@
 //! Lock-free synchronization between writers and the publisher. The inline functions in
 //! `include/tenure_gate.h` implement the same protocol.
 //!
-//! A drain must not miss an admitted write, and a write must not be confirmed against another
-//! epoch's deadline. Four ordering rules ensure this without a lock on the write path:
+//! A drain must not miss an admitted write, and a write must not be confirmed (allowed to be
+//! acknowledged) against another epoch's deadline. Four ordering rules ensure this without a lock
+//! on the write path:
 //!
 //! - `admit` increments its counter *before* it reads the deadline. A drain clears the deadline
 //!   *before* it reads the counters. As in Dekker's algorithm, at least one side sees the other's
@@ -189,7 +190,7 @@ pub(super) fn grace<P: Platform, E>(
         wait_idle(next)?;
     }
     cell.phase.store(next, Relaxed);
-    // Make the flip visible to all writers, so that the old phase drains.
+    // Make the flip visible to all writers, so that no new permit is counted in the old phase.
     barrier()?;
     wait_idle(former)
 }

@@ -323,7 +323,8 @@ impl Publisher {
     }
 
     /// Publishes deadlines that admit writes for `soft` ns and confirm them for `hard` ns from
-    /// `now`. `hard` becomes the window's `last` field; the window's `hard` field is earlier.
+    /// `now`. The `hard` argument sets the completion deadline (`DeadlineWindow::last`), not the
+    /// earlier fast-path deadline (`DeadlineWindow::hard`).
     fn publish_windows(&mut self, now: Moment, soft: u64, hard: u64, tsc: Option<u64>) {
         let words = self.cell.words();
         let until =

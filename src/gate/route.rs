@@ -38,7 +38,7 @@ pub enum RouteState {
     Away = 1,
     /// Admission is decided by the gate in the routing entry.
     Open = 2,
-    /// The shard is frozen for migration.
+    /// A migration has fenced the shard against writes.
     Frozen = 3,
 }
 
@@ -49,7 +49,7 @@ pub enum RouteDenial {
     Gate(DenialReason),
     /// The shard belongs to another group.
     Away,
-    /// The shard is frozen for migration. Retry later.
+    /// A migration has fenced the shard against writes. Retry later.
     Frozen,
     /// The shard does not exist, or its placement is not known yet.
     Unknown,

@@ -39,7 +39,7 @@ pub(crate) struct BoundedField {
 
 /// The session that [`preparation`] opens.
 pub(crate) const SESSION: SessionId = SessionId(1 << 24);
-/// The nonce of that session.
+/// The secret of that session.
 pub(crate) const SECRET: u128 = 1;
 /// The token of that session's lock.
 const LOCK: Token = Token(1);

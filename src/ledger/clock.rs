@@ -11,9 +11,10 @@
 //! 3. A stamp whose term differs from the term of its log entry is ignored.
 //!
 //! The clock counts only time that a proposer has measured, so it can fall behind real time but
-//! never runs ahead. A lease may therefore expire late, but never early. In particular, a leader
+//! never runs faster than the proposer's clock. Holders allow for that clock running up to 1% fast,
+//! so a lease may expire late, but never before its holder's deadline. In particular, a leader
 //! change shortens no lease, and a bad stamp or a suspended leader advances the clock by at most
-//! one step.
+//! `max_step_ms`.
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::mutant::mutant;
@@ -42,12 +43,12 @@ pub struct Stamp {
 pub struct LedgerTime {
     /// The ledger time, in ms.
     pub now_ms: u64,
-    /// The clock run to which the reading belongs.
+    /// The uninterrupted period to which the reading belongs.
     pub run: ClockRun,
 }
 
-/// Identifies a period during which the ledger clock counted all elapsed time. An unknown amount
-/// of real time passes between two runs. Run identifiers are never reused.
+/// Identifies a period during which the ledger clock counted all elapsed time. An unknown amount of
+/// real time passes between two such periods. Identifiers are never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClockRun {
     term: u64,

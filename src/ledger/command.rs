@@ -109,9 +109,10 @@ pub type WaitLimit = Option<u64>;
 /// A ledger operation.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Op {
-    /// Opens a session. If a live session has the same nonce, returns that session instead.
+    /// Opens a session. If a live session has the same secret, returns that session instead.
     OpenSession {
-        /// Random value chosen by the caller, which makes the operation idempotent.
+        /// The session's secret: a random value chosen by the caller. It also makes the operation
+        /// idempotent.
         nonce: u128,
         /// Human-readable session name: a node ID.
         name: String,
@@ -207,11 +208,11 @@ pub enum Op {
         metadata: Vec<u8>,
     },
     /// Opens a session that supersedes a live one. The caller proves ownership of the old session
-    /// by presenting its nonce.
+    /// by presenting its secret.
     TakeOver {
-        /// The old session's nonce.
+        /// The old session's secret.
         old: u128,
-        /// The new session's nonce, which makes the takeover idempotent.
+        /// The new session's secret, which makes the takeover idempotent.
         nonce: u128,
         /// The session name, as in `OpenSession`.
         name: String,

@@ -196,7 +196,7 @@ pub trait LedgerAccess {
     /// Returns the resource usage for each session name, sorted by name.
     fn usages(&self) -> Vec<ClientUsage>;
 
-    /// Returns the scheduler state, which a catalog batch can modify. Lock order: the catalog
+    /// Returns the orchestrator state, which a catalog batch can modify. Lock order: the catalog
     /// first, then this mutex.
     fn schedules(&self) -> &Mutex<OrchestratorState>;
 }
@@ -238,7 +238,7 @@ impl ComponentContext<'_> {
     }
 
     /// Notifies a session's node that state relevant to it has changed. Session 0 addresses the
-    /// elected scheduler planner.
+    /// orchestrator's elected driver.
     pub(super) fn wake(&mut self, session: SessionId) {
         self.to_wake.push(session);
     }

@@ -99,7 +99,7 @@ impl ScaledLedger {
         }
     }
 
-    /// Opens a session and returns its nonce, which a takeover requires.
+    /// Opens a session and returns its secret, which a takeover requires.
     fn new_secret(&mut self) -> u128 {
         self.new_session();
         self.last_nonce.into()

@@ -122,7 +122,7 @@ pub enum Outcome {
         /// True if the request had already been granted, in which case the grant was released.
         was_granted: bool,
     },
-    /// The tick was applied.
+    /// The ledger clock tick was applied.
     Ticked,
     /// The operation was rejected. Nothing was changed.
     Refused(Refusal),

@@ -8,8 +8,8 @@ use super::view::{
     BusiestLocks, GrantId, GrantStatus, LedgerCounts, LockView, SessionGrant, SessionInfo,
 };
 
-/// Maximum number of locks or grants in one client query. This bounds how long a query occupies
-/// the member's Raft thread.
+/// Maximum number of locks or grants in one client query. This bounds how long a query occupies the
+/// member's consensus thread.
 pub const PAGE_MAX: u64 = 4_096;
 
 /// A read-only query of the ledger.

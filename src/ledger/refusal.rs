@@ -45,7 +45,7 @@ pub enum RequestFault {
     Why,
     /// The revocation grace period is out of range.
     ForceAfter,
-    /// The old and new sessions have the same nonce.
+    /// The old and new sessions have the same secret.
     Nonce,
     /// The lock to be handed over is not exclusive.
     Exclusive,

@@ -233,7 +233,7 @@ impl Ledger {
         self.clock.now()
     }
 
-    /// Returns the ledger time together with its clock run.
+    /// Returns the ledger time together with the `ClockRun` that it belongs to.
     pub fn clock_reading(&self) -> LedgerTime {
         self.clock.reading()
     }
@@ -245,7 +245,7 @@ impl Ledger {
     }
 
     /// Returns a lower bound on the next expiry, in ledger time, or `None` if nothing can expire. A
-    /// value at or before [`Ledger::clock_ms`] means that another tick is needed immediately.
+    /// value at or before [`Ledger::clock_ms`] means that another clock tick is needed immediately.
     pub fn next_deadline(&self) -> Option<u64> {
         match self.common.nearest() {
             NEVER => None,
@@ -270,7 +270,7 @@ impl Ledger {
     ///   lost entries can have issued. Session serial numbers skip 2^28 for the same reason.
     /// - All sessions are closed. Each held lock gets a lock-delay equal to its longest possible
     ///   lease plus its own lock-delay.
-    /// - The shard table is frozen until an operator confirms it.
+    /// - The routing table is frozen until an operator confirms it.
     /// - Catalog hosts and gossip participants must reload their cached state.
     pub fn recover(&mut self, known: u64, steps: u64) {
         self.generation += 1;
@@ -396,8 +396,7 @@ impl Ledger {
         )
     }
 
-    /// Authenticates a session: reports whether it is live, and whether `secret` matches the nonce
-    /// with which it was opened.
+    /// Authenticates a session: reports whether it is live, and whether `secret` is correct.
     pub fn standing(&self, session: SessionId, secret: Option<u128>) -> SessionStanding {
         self.common.sessions.standing(session, secret, self.clock.now())
     }
@@ -407,12 +406,12 @@ impl Ledger {
         self.common.sessions.infos(self.clock.now())
     }
 
-    /// Calls `look` with the scheduler state.
+    /// Calls `look` with the orchestrator state.
     pub fn orch<R>(&self, look: impl FnOnce(&schedules::OrchestratorState) -> R) -> R {
         look(&lock(&self.common.components.schedules))
     }
 
-    /// Executes a scheduler query.
+    /// Executes an orchestrator query.
     #[cfg(test)]
     pub fn ask(&self, query: &schedules::OrchQuery) -> schedules::OrchQueryResult {
         lock(&self.common.components.schedules).ask(query, self.clock.now())

@@ -43,7 +43,7 @@ pub struct DetectorOptions {
 pub enum GossipInput<'a> {
     /// An authenticated message has arrived.
     Message(&'a [u8]),
-    /// The ledger's host list or gossip keys have changed.
+    /// The ledger's participant list or gossip keys have changed.
     Directory(&'a Directory),
     /// [`Detector::next_deadline_ms`] has been reached. Deliver any pending messages first.
     Deadline,

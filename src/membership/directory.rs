@@ -1,4 +1,4 @@
-//! The gossip directory: the host list and keys stored in the ledger.
+//! The gossip directory: the participant list and keys stored in the ledger.
 
 use std::fmt;
 
@@ -7,16 +7,16 @@ use std::fmt;
 pub struct ListedHost {
     /// The node's name.
     pub name: String,
-    /// UDP address, as `host:port`.
+    /// UDP address, as `participant:port`.
     pub address: String,
     /// The process's session ID.
     pub session: u64,
 }
 
-/// How a registered host's session ended.
+/// How a registered participant's session ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Departure {
-    /// The host closed the session.
+    /// The participant closed the session.
     Closed,
     /// The session expired.
     RanOut,
@@ -41,11 +41,11 @@ impl fmt::Debug for KeyRing {
 /// The authoritative list of gossip participants, read from the ledger.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Directory {
-    /// Revision. Increases with every change to the hosts or keys.
+    /// Revision. Increases with every change to the participants or keys.
     pub rev: u64,
-    /// Registered hosts. Names are unique.
+    /// Registered participants. Names are unique.
     pub hosts: Vec<ListedHost>,
-    /// Hosts no longer registered: name, session ID and how the session ended.
+    /// Participants no longer registered: name, session ID and how the session ended.
     pub departed: Vec<(String, u64, Departure)>,
     /// Datagram keys.
     pub keys: KeyRing,

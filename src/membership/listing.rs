@@ -1,4 +1,4 @@
-//! Applies directory changes: hosts that join, restart or depart.
+//! Applies directory changes: participants that join, restart or depart.
 
 use std::collections::HashMap;
 
@@ -8,7 +8,7 @@ use super::message::is_name;
 use super::peer::{PeerChange, PeerState};
 use super::table::{KnownPeer, OWN, PeerIndex, incarnations_of};
 
-/// Maximum number of hosts to track. The ledger has the same limit.
+/// Maximum number of participants to track. The ledger has the same limit.
 const HOSTS_MAX: usize = 16_384;
 /// How long a departed peer stays in the table.
 const REMEMBERED_MS: u64 = 3_600_000;

@@ -65,7 +65,7 @@ impl UdpDatagrams {
     /// Binds a socket to `host:port`. May block on a DNS lookup.
     ///
     /// # Errors
-    /// [`crate::base::Status::InvalidArgument`] if the host resolves to no address, or
+    /// [`crate::base::Status::InvalidArgument`] if the host name resolves to no address, or
     /// [`crate::base::Status::Io`] if the lookup or the bind fails.
     pub fn bind(address: &str, runtime: &Handle) -> Result<UdpDatagrams> {
         let failed = |e: std::io::Error| Error::io(format!("listening at {address}"), &e);

@@ -15,7 +15,7 @@ use super::frame::HELLO_MAX;
 pub const PROTOCOL: u16 = FeatureLevel::OWN.0;
 /// The oldest wire protocol version that this library supports.
 pub const PROTOCOL_MIN: u16 = 1;
-/// Maximum length of a cluster ID or client name, in bytes.
+/// Maximum length of a cluster name or client name, in bytes.
 pub const NAME_MAX: usize = 255;
 
 /// The identity of a connection endpoint.

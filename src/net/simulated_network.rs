@@ -146,7 +146,7 @@ impl SimulatedNetwork {
         lock(&self.0)
     }
 
-    /// Returns the transport for a host. The host's addresses have the form `name:anything`.
+    /// Returns the transport for a machine. The machine's addresses have the form `name:anything`.
     pub fn host(&self, name: &str) -> Arc<dyn Transport> {
         Arc::new(SimulatedHost { fabric: self.clone(), name: name.to_owned() })
     }
@@ -161,13 +161,13 @@ impl SimulatedNetwork {
         self.world().cut.insert((from.to_owned(), to.to_owned()));
     }
 
-    /// Blocks all data between two hosts until healed.
+    /// Blocks all data between two machines until healed.
     pub fn cut(&self, a: &str, b: &str) {
         self.cut_one_way(a, b);
         self.cut_one_way(b, a);
     }
 
-    /// Heals both directions between two hosts.
+    /// Heals both directions between two machines.
     pub fn heal(&self, a: &str, b: &str) {
         let mut world = self.world();
         world.cut.remove(&(a.to_owned(), b.to_owned()));
@@ -182,7 +182,7 @@ impl SimulatedNetwork {
         world.changed();
     }
 
-    /// Resets every connection between two hosts, as a firewall might.
+    /// Resets every connection between two machines, as a firewall might.
     pub fn reset(&self, a: &str, b: &str) {
         let between =
             |pipe: &Pipe| (pipe.from == a && pipe.to == b) || (pipe.from == b && pipe.to == a);

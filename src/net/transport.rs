@@ -16,7 +16,7 @@ use crate::base::{Error, Result, Status};
 
 use super::socket::{self, TcpOptions};
 
-/// Delay before dialling a host's next address in parallel with the attempts still pending.
+/// Delay before dialling a machine's next address in parallel with the attempts still pending.
 const STAGGER: Duration = Duration::from_millis(250);
 
 /// The boxed future returned by this module's traits.
@@ -89,9 +89,9 @@ impl Tcp {
     }
 }
 
-/// Returns the first connection that succeeds. Some of a host's addresses may be unreachable, so
-/// each attempt starts as soon as the previous one fails or has been pending for [`STAGGER`].
-/// On failure, returns the last error, or `None` if `addresses` is empty.
+/// Returns the first connection that succeeds. Some of a machine's addresses may be unreachable, so
+/// each attempt starts as soon as the previous one fails or has been pending for [`STAGGER`]. On
+/// failure, returns the last error, or `None` if `addresses` is empty.
 async fn connect_any(addresses: Vec<SocketAddr>) -> std::result::Result<TcpStream, Option<Error>> {
     let mut addresses = addresses.into_iter();
     let (mut dials, mut last) = (JoinSet::new(), None);

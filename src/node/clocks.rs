@@ -1,5 +1,5 @@
 //! Detects events that can invalidate a lease's timing: suspends, clock jumps and slewing, machine
-//! restores or migrations, and a local clock that is slow against the ledger clock.
+//! restores or live migrations, and a local clock that is slow against the ledger clock.
 //!
 //! A detection can close gates or trigger an early renewal, but never opens a gate. A false
 //! positive therefore costs only availability. RAW stands for `CLOCK_MONOTONIC_RAW`.
@@ -43,8 +43,8 @@ pub struct ClockStatus {
     pub wall_jumps: u64,
     /// Number of periods in which BOOTTIME ran more than 2% faster or slower than RAW.
     pub slews: u64,
-    /// Number of times the machine was restored, cloned or migrated. Each occurrence closes the
-    /// gates and abandons the sessions.
+    /// Number of times the machine was restored, cloned or live-migrated. Each occurrence closes
+    /// the gates and abandons the sessions.
     pub restores: u64,
 }
 
@@ -163,7 +163,7 @@ pub(super) struct ClockMonitor {
 
 impl ClockMonitor {
     /// # Errors
-    /// Errors of the data directory.
+    /// Any error from accessing the data directory.
     pub(super) fn new(
         config: &Config,
         generations: Option<MachineGenerationStore>,
@@ -185,7 +185,7 @@ impl ClockMonitor {
         Ok(ClockMonitor { clocks: ClockComparator::default(), machine, generations, restored })
     }
 
-    /// Returns the clock anomalies, and whether the machine was restored, cloned or migrated.
+    /// Returns the clock anomalies, and whether the machine was restored, cloned or live-migrated.
     pub(super) fn look(&mut self, clock: &dyn Clock) -> (ClockAnomalies, bool) {
         let signs = self.clocks.look(clock);
         let now = clock.boottime_ns();

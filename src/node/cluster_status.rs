@@ -57,7 +57,7 @@ pub struct LogStatus {
     pub end: u64,
     /// Index after the last entry applied.
     pub applied_end: u64,
-    /// Index after the last entry that is only in the snapshot.
+    /// Index after the last entry that was purged from the log after a snapshot.
     pub purged_end: u64,
 }
 

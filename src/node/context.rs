@@ -236,8 +236,8 @@ impl NodeContext {
         self.secrets.is_some() && session == self.id.as_str()
     }
 
-    /// Persists the default session's nonce if `take_over` is enabled, so that the next process can
-    /// take the session over. Must be called before the session is opened with that nonce.
+    /// Persists the default session's secret if `take_over` is enabled, so that the next process
+    /// can take the session over. Must be called before the session is opened with that secret.
     pub(super) fn remember_secret(&self, session: &str, nonce: u128) -> Result<()> {
         match &self.secrets {
             Some(secrets) if self.stores_secret_of(session) => secrets.put(nonce),

@@ -10,8 +10,8 @@ use crate::base::sync::lock;
 use crate::base::{Error, Key, Result, Status, Token};
 use crate::ledger::{self, Outcome, Spec, WaitEnd};
 
-/// Validates the options and returns whether the holder's view must track the grant on every
-/// engine. A manually renewed grant needs no tracking if the ledger is in this process.
+/// Validates the options and returns whether the session must always track the grant's deadline
+/// locally. For other grants, that depends on the engine.
 #[inline]
 pub(super) fn tracked(terms: &LockTerms<'_>) -> Result<bool> {
     terms.check()?;

@@ -87,7 +87,7 @@ struct PlannerTerm<P: ElectedPlanner> {
     token: Token,
     planner: P,
     /// Proposals whose responses have not been processed. Dropped with the lock, so that they do
-    /// not affect the next term.
+    /// not affect a later election of this node.
     open_proposals: Option<ProposalBatch<P::Op>>,
 }
 

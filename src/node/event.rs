@@ -29,8 +29,8 @@ pub enum LossReason {
     Clock,
     /// This process is a forked child: the grant belongs to its parent.
     Forked,
-    /// The machine was restored from a snapshot, cloned or migrated. Another copy of it may hold
-    /// the same grant.
+    /// The machine was restored from a snapshot, cloned or live-migrated. Another copy of it may
+    /// hold the same grant.
     Restored,
 }
 

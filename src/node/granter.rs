@@ -52,7 +52,7 @@ pub struct Promise {
     pub remaining: Duration,
     /// Set once the holder has confirmed that it stepped down.
     pub settled: bool,
-    /// Term (lock token) of the granter that issued the lease.
+    /// Fencing token of the granter that issued the lease.
     pub term: Token,
 }
 
@@ -101,7 +101,7 @@ impl Granter {
         self.session.poison_node(why);
     }
 
-    /// Returns the granter's term, which is its lock token. A later granter has a higher term.
+    /// Returns the fencing token of the granter's lock. A later granter has a higher token.
     pub fn term(&self) -> Token {
         self.by.term
     }

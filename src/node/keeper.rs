@@ -40,7 +40,7 @@ pub(super) struct SessionTimers {
     next_sweep_ns: u64,
 }
 
-/// Runs one round at `now`. Returns the time until the next one is due, ns.
+/// Runs one round at `now`. Returns the time until the next one is due, in ns.
 pub(super) fn step(core: &Arc<NodeCore>, now: Moment) -> u64 {
     let mut next = LONGEST_NS;
     check_clocks(core);

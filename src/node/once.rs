@@ -34,7 +34,7 @@ pub struct JobTick {
     pub token: Token,
     /// Name of the node or session that made the claim.
     pub node: String,
-    /// Time since the claim on the ledger's clock, ms.
+    /// Time since the claim on the ledger clock, in ms.
     pub age_ms: u64,
 }
 

@@ -16,7 +16,7 @@ use super::place::place;
 use super::proposals::RunProposal;
 
 /// Wait after which a start can no longer be overtaken by later starts that need the same budget,
-/// ms. At one priority level per second, it then outranks any new start (priority 255 at most).
+/// in ms. At one priority level per second, it then outranks any new start (priority 255 at most).
 const PASSED_MS: i64 = 256_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -4,7 +4,7 @@ use crate::ledger::schedules::{MisfirePolicy, Schedule, SkipReason};
 
 use super::calendar::Calendar;
 
-/// Default start deadline under [`MisfirePolicy::Skip`], ms.
+/// Default start deadline under [`MisfirePolicy::Skip`], in ms.
 const SKIP_TOLERANCE_MS: i64 = 60_000;
 /// Counting of missed ticks stops here, so a count of this value is a lower bound.
 const COUNT_MAX: u64 = 10_000;
@@ -16,7 +16,7 @@ pub struct DueTicks {
     pub leave_out: Option<(i64, u64, SkipReason)>,
     /// Ticks to start, oldest first. All but the last wait until the target has no active run.
     pub start: Vec<i64>,
-    /// When to re-evaluate the target if nothing changes earlier, UTC ms.
+    /// When to re-evaluate the target if nothing changes earlier, in Unix ms.
     pub again_ms: Option<i64>,
 }
 

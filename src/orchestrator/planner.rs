@@ -25,12 +25,13 @@ use super::proposals::{
     NOBODY_MS, ScheduleCopy, ScheduleProposals, ShardLookup, schedule_proposals,
 };
 
-/// Backoff before retrying a rejected proposal, ms. A change to its schedule cancels the backoff.
+/// Backoff before retrying a rejected proposal, in ms. A change to its schedule cancels the
+/// backoff.
 const REST_MS: i64 = 250;
 /// Maximum number of schedules evaluated per planning round.
 const PLAN_MAX: usize = 4_096;
 
-/// Changes to the scheduler state since a given version.
+/// Changes to the orchestrator state since a given version.
 #[derive(Debug, Default)]
 pub struct LedgerChanges {
     version: u64,
@@ -73,7 +74,7 @@ impl LedgerChanges {
 pub struct Plan {
     /// Proposals, in the order in which they must be submitted.
     pub ops: Vec<OrchOp>,
-    /// When to plan again if nothing changes earlier, UTC ms.
+    /// When to plan again if nothing changes earlier, in Unix ms.
     pub next_ms: Option<i64>,
 }
 
@@ -131,7 +132,7 @@ impl Planner {
         self.waits.counts()
     }
 
-    /// Returns the planning time, UTC ms: the later of `wall_ms` and the last dispatch time.
+    /// Returns the planning time, in Unix ms: the later of `wall_ms` and the last dispatch time.
     pub fn now_ms(&self, wall_ms: i64) -> i64 {
         wall_ms.max(self.nominal_ms)
     }
@@ -213,8 +214,8 @@ impl Planner {
         self.looks.insert((at, id.to_owned()));
     }
 
-    /// Runs a planning round. `wall_ms` is the caller's wall clock, UTC ms. `local_ms` must come
-    /// from the same clock as in [`LedgerChanges::read`].
+    /// Runs a planning round. `wall_ms` is the caller's wall clock, in Unix ms. `local_ms` must
+    /// come from the same clock as in [`LedgerChanges::read`].
     pub fn plan(&mut self, wall_ms: i64, local_ms: u64, topology: ShardLookup<'_>) -> Plan {
         let now_ms = self.now_ms(wall_ms);
         let mut stock = AvailableCapacity::new(

@@ -15,7 +15,7 @@ use super::calendar::Calendar;
 use super::due::judge;
 use super::place::PlacementRequest;
 
-/// Poll interval for a schedule that is waiting for nodes, shards or workers, ms.
+/// Poll interval for a schedule that is waiting for nodes, shards or workers, in ms.
 pub(super) const NOBODY_MS: i64 = 1_000;
 /// Placeholder for the worker until one is chosen.
 const NOBODY: SessionId = SessionId(0);
@@ -31,7 +31,7 @@ pub(super) struct RunCopy {
     target: String,
     /// True if the run is assigned to a worker.
     running: bool,
-    /// Earliest start on the local clock, ms; `None` unless the run is waiting.
+    /// Earliest start on the local clock, in ms; `None` unless the run is waiting.
     due_at: Option<u64>,
     manual: bool,
     force: bool,
@@ -71,7 +71,7 @@ pub(super) struct ScheduleCopy {
     early: BTreeMap<String, BTreeSet<i64>>,
     pub runs: Vec<RunCopy>,
     pub calendar: Option<Arc<Calendar>>,
-    /// End of the backoff after a rejected proposal, UTC ms.
+    /// End of the backoff after a rejected proposal, in Unix ms.
     pub rests_until: i64,
     /// Oldest tick that has waited since the last start, by target. A tick that supersedes a missed
     /// tick inherits its waiting time. Otherwise a frequent schedule would never gain priority.
@@ -173,7 +173,7 @@ pub(super) struct ScheduleProposals {
     pub all: Vec<RunProposal>,
     /// Maximum number of these proposals that may start a run now.
     pub slots: usize,
-    /// When to re-evaluate the schedule if nothing changes earlier, UTC ms.
+    /// When to re-evaluate the schedule if nothing changes earlier, in Unix ms.
     pub again_ms: Option<i64>,
 }
 

@@ -14,7 +14,7 @@ use crate::ledger::schedules::{
 };
 
 const MINUTES: u16 = 60;
-/// Margin added to the window length to get the default lock TTL, ms.
+/// Margin added to the window length to get the default lock TTL, in ms.
 const TTL_MARGIN_MS: i64 = 30_000;
 const MS_PER_HOUR: i64 = 3_600_000;
 /// Maximum `lock_ttl_ms`: one year.
@@ -67,7 +67,7 @@ fn attribute<T: std::str::FromStr>(schedule: &Schedule, name: &str) -> Option<T>
     schedule.attributes.get(&format!("{PREFIX}{name}"))?.parse().ok()
 }
 
-/// Returns ThemisDB's run lock TTL, ms: `lock_ttl_ms` if set, otherwise the window length plus
+/// Returns ThemisDB's run lock TTL, in ms: `lock_ttl_ms` if set, otherwise the window length plus
 /// 30 s. A window whose start equals its end lasts 24 hours.
 pub fn lock_ttl_ms(lock_ttl_ms: i64, window_start_hour: i64, window_end_hour: i64) -> i64 {
     if lock_ttl_ms > 0 {
@@ -77,15 +77,15 @@ pub fn lock_ttl_ms(lock_ttl_ms: i64, window_start_hour: i64, window_end_hour: i6
     (if hours <= 0 { hours + 24 } else { hours }) * MS_PER_HOUR + TTL_MARGIN_MS
 }
 
-/// Returns the run lock TTL of a schedule, ms, as computed by [`lock_ttl_ms`]. A schedule without
-/// ThemisDB fields is treated as having a 24-hour window.
+/// Returns the run lock TTL of a schedule, in ms, as computed by [`lock_ttl_ms`]. A schedule
+/// without ThemisDB fields is treated as having a 24-hour window.
 pub fn ttl_of(schedule: &Schedule) -> i64 {
     let own = attribute(schedule, "lock_ttl_ms").unwrap_or(0);
     let (start, end) = window_of(schedule).unwrap_or((0, 0));
     lock_ttl_ms(own, i64::from(start), i64::from(end))
 }
 
-/// Required margin between the longest recent run and the lock TTL, ms.
+/// Required margin between the longest recent run and the lock TTL, in ms.
 const SPARE_MS: i64 = 30_000;
 /// Number of recent runs to compare with the lock TTL.
 const LATEST: usize = 10;
@@ -226,7 +226,7 @@ impl ThemisSchedule {
         }
     }
 
-    /// Converts a schedule and its state. `next_run_ms` is its next tick, UTC ms.
+    /// Converts a schedule and its state. `next_run_ms` is its next tick, in Unix ms.
     pub fn export(info: &ScheduleInfo, next_run_ms: Option<i64>) -> ThemisSchedule {
         let last = info.last.as_ref();
         let last_run = last.map(|record| record.run).filter(|run| *run != 0);

@@ -150,7 +150,7 @@ fn first_of() -> GetOptions {
 
 impl EtcdOperations {
     fn held(&self) -> MutexGuard<'_, HashMap<u64, EtcdGrant>> {
-        // Poisoning is safe to ignore: every insertion or removal leaves the map consistent.
+        // Mutex poisoning is safe to ignore: every insertion or removal leaves the map consistent.
         lock(&self.held)
     }
 

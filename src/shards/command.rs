@@ -1,4 +1,4 @@
-//! Commands that the driver issues, and their results.
+//! Commands that the shard driver issues, and their results.
 
 use crate::base::{Error, Token};
 use crate::ledger::routes::{AbortReason, DriveOp, KeptData, MoveStep, RouteOutcome, ShardRun};

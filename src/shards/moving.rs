@@ -9,9 +9,10 @@
 //!
 //! The current step is stored in the ledger, so a new source primary resumes the migration.
 //! 1. Copy. The host copies the data and then streams new writes, while the source keeps serving.
-//! 2. Fence. Once the lag is small enough, the primary records a fence in the ledger, and new
-//!    writes to the shards are parked. It waits for the writes in flight (a grace period), reads
-//!    its log position, and waits for the target to acknowledge that position.
+//! 2. Fence. Once the lag is small enough, the primary records a write fence in the ledger, and new
+//!    writes to the shards are parked (held for a later retry). It waits for the writes in flight
+//!    (an RCU grace period), reads its log position, and waits for the target to acknowledge that
+//!    position.
 //! 3. Cutover. One ledger operation transfers ownership to the target.
 //! 4. Clean. The source deletes its copy.
 //!
@@ -426,7 +427,8 @@ impl MoveDuty {
         true
     }
 
-    /// Aborts the migration if it has run out of attempts or time. Returns whether it did.
+    /// Aborts the migration if it has exhausted its attempts or its time limit. Returns whether it
+    /// did.
     fn has_failed(&mut self, row: &MoveRow, to: u32, view: &mut DriverView<'_>) -> bool {
         let options = view.options;
         let idle_ms = view.clock_ms.saturating_sub(row.progress_ms);

@@ -2,8 +2,16 @@
 //! schema changes and faults.
 //!
 //! The hosts follow the protocol of `node/catalog`. Their clock rates differ by up to 1%, messages
-//! are delayed, and processes are partitioned, paused and killed. The assertions are labelled K1 to
-//! K7, after the rules listed in `ledger/catalog`.
+//! are delayed, and processes are partitioned, paused and killed. The assertions are labelled with
+//! the rule that they check:
+//!
+//! - K1: all replicas have the same catalog.
+//! - K2: a batch is applied atomically and at most once.
+//! - K3: versions only increase.
+//! - K4: live hosts use only the latest two versions of a family.
+//! - K5: a host's objects match the ledger's at the schema version that the host has applied.
+//! - K6: every live host supports the kind of a new object.
+//! - K7: a dead host delays changes by at most its session TTL.
 
 mod hosts;
 
@@ -66,7 +74,7 @@ struct HostProcess {
     is_registering: bool,
     must_reset: bool,
     reported: Option<SeenReport>,
-    /// Schema leases of running transactions: the session, and the family version in use.
+    /// Catalog leases of running transactions: the session, and the family version in use.
     leases: BTreeMap<u64, (SessionId, FamilyVersion)>,
 }
 
@@ -426,7 +434,7 @@ impl CatalogStory {
     }
 }
 
-// Checks the catalog rules K1 to K7, listed in `ledger/catalog`.
+// Checks the catalog rules K1 to K7, listed in the module comment.
 #[test]
 fn two_neighbouring_versions_at_most() {
     let (mut all, seeds) = (BTreeMap::<_, u64>::new(), seeds(0..10));

@@ -40,7 +40,7 @@ pub enum Fault {
     Eio,
     /// A disk is full.
     Enospc,
-    /// A bit in the state file is flipped.
+    /// A bit in the state store is flipped.
     Flip,
     /// A bit in the log is flipped.
     FlipOfLog,

@@ -545,7 +545,7 @@ impl Site {
             .rposition(|byte| *byte != 0)
             .map_or(0, |last| last as u64 + 1);
         if used > 0 {
-            // Bias towards live data: the tail of a log, or the start of the state file.
+            // Bias towards live data: the tail of a log, or the start of the state store.
             let within = 1 + self.rng.below(used * 8);
             let bit = self.rng.below(within);
             let bit = if log { used * 8 - 1 - bit } else { bit };

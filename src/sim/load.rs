@@ -22,7 +22,7 @@ pub const KEYS: [&str; 5] = ["a", "b", "shared", "permits", "again"];
 /// Locks that are held for the whole run, to check durability.
 pub const KEPT: [&str; 3] = ["kept-0", "kept-1", "kept-2"];
 const TTL: Duration = Duration::from_millis(2_000);
-/// Shorter than an idle session's renewal interval, and shorter than most waits.
+/// Lock TTL. Shorter than an idle session's renewal interval, and shorter than most waits.
 const SHORT_TTL: Duration = Duration::from_millis(600);
 
 fn ms(count: u64) -> Duration {

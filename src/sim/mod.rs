@@ -30,7 +30,7 @@
 //! | [`envelope`] | liveness with slow disks, high latency and outages |
 //! | [`runs`] | test entry points and seeds |
 //! | [`shards`] | separate simulation of shard and replica migrations |
-//! | [`catalog`] | separate simulation of schema changes and schema leases |
+//! | [`catalog`] | separate simulation of schema changes and catalog leases |
 //! | [`world`], [`counts`], [`trace`] | shared state, coverage counters and the trace hash |
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
 

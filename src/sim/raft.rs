@@ -12,9 +12,9 @@
 //! just before the member is killed, and reads the member's disk afterwards. Logs are read
 //! incrementally.
 //!
-//! A leader ID is the pair of term and node number, compared in that order. In openraft, a voter
-//! may switch its vote within a term to a candidate with a higher node number, whose leadership
-//! then acts like a later term.
+//! A leader ID is the pair of term and Raft ID, compared in that order. In openraft, a voter may
+//! switch its vote within a term to a candidate with a higher Raft ID, whose leadership then acts
+//! like a later term.
 //!
 //! A member is identified by its disk: a machine that restarts with an empty disk is a new member.
 //! The voter sets are derived from the membership entries in the log.
@@ -56,14 +56,14 @@ impl Entries for LogView {
 
 pub type Log = Arc<dyn Entries>;
 
-/// A leader ID: term and node number.
+/// A leader ID: term and Raft ID.
 type Leader = (u64, u64);
 
 fn of(vote: ObservedVote) -> Leader {
     (vote.term, vote.node)
 }
 
-/// Voters by node number: one set, or two during joint consensus.
+/// Voters by Raft ID: one set, or two during joint consensus.
 type Voters = Vec<BTreeSet<u64>>;
 
 /// Properties of an entry that must match in every log.
@@ -85,7 +85,7 @@ enum Now {
 
 struct Member {
     now: Now,
-    /// Raft node number, or 0 before the first start.
+    /// Raft ID, or 0 before the first start.
     number: u64,
     /// The last vote known to be durable. It never decreases, nor do `purged` and `snapshot`.
     vote: ObservedVote,
@@ -152,7 +152,7 @@ pub struct Raft {
     entries: BTreeMap<ObservedPosition, Entry>,
     /// Committed entries by index, each with the latest leader that may have committed it.
     committed: BTreeMap<u64, (ObservedPosition, Leader)>,
-    /// The voters set by each membership entry, keyed by the entry's index and leader.
+    /// The voters of each membership entry, keyed by the entry's index and leader.
     changes: BTreeMap<(u64, Leader), Voters>,
     /// Voter sets that a leader used for a commit before their membership entry reached any disk,
     /// with the index of that commit.
@@ -178,7 +178,7 @@ impl Raft {
         self.members.insert(host.to_owned(), Member::new());
     }
 
-    /// Records that a process has started. `number` is its Raft node number.
+    /// Records that a process has started. `number` is its Raft ID.
     pub fn rises(&mut self, who: &str, number: u64, log: Log) {
         if let Some(member) = self.members.get_mut(member(who)) {
             (member.now, member.number) = (Now::Log(log), number);

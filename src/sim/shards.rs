@@ -9,7 +9,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | [`cluster`] | the ledger, the machines and the event queue |
-//! | [`process`] | a node's session, leases and gates; executes the driver's commands |
+//! | [`process`] | a node's session, leases and gates; executes the shard driver's commands |
 //! | [`host`] | logs, replication and shard copies |
 //! | [`writers`] | clients that write through the routing table and gates |
 //! | [`checks`] | invariants checked after every event |

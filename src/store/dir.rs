@@ -4,19 +4,20 @@
 //! already acknowledged. It must refuse to start, but a first start must still be able to create
 //! the directory. Two records distinguish these cases:
 //!
-//! - The *identity file* holds the cluster ID, the node ID, a random directory ID and an open
-//!   counter. Creation writes it first, then creates the other files, and finally sets its
-//!   `complete` flag. An incomplete identity therefore means that creation was interrupted and can
-//!   safely restart. Data files without an identity mean data loss. The log and the database also
-//!   store the directory ID, so files from another directory are detected.
+//! - The *identity file* holds the cluster name, the node ID, a random disk ID, which identifies
+//!   this directory, and a count of how often it was opened (the open count). Creation writes it
+//!   first, then creates the other files, and finally sets its `complete` flag. An incomplete
+//!   identity therefore means that creation was interrupted and can safely restart. Data files
+//!   without an identity mean data loss. The log and the state store also record the disk ID, so
+//!   files from another directory are detected.
 //! - The *marker* is a copy of the identity in the parent directory (`.NAME.tenure`), where it
 //!   survives a wipe or restore of the directory itself. If the marker exists, the directory is
-//!   rejected when it is missing or empty, has a different ID, or has a lower open counter.
+//!   rejected when it is missing or empty, has a different ID, or has a lower open count.
 //!
-//! Each open increments the counter and atomically replaces the identity file, then the marker. A
-//! crash can leave the marker behind the identity file but never ahead of it, so a crash is never
-//! mistaken for a rollback. The counter cannot detect a restored copy that was taken after the most
-//! recent open. An exclusive file lock on the directory prevents concurrent use.
+//! Each open increments the count and atomically replaces the identity file, then the marker. After
+//! a crash the marker's count can be lower than the identity file's but never higher, so a crash is
+//! never mistaken for a rollback. The count cannot detect a restored copy that was taken after the
+//! most recent open. An exclusive file lock on the directory prevents concurrent use.
 //!
 //! If the parent directory is not writable, the directory is *unmarked* and the marker checks do
 //! not apply. See [`DataDir::is_marked`].
@@ -38,17 +39,18 @@ use crate::base::{Error, NodeId, Result, Rng, Status, SystemRng, process};
 const IDENTITY: &str = "identity";
 /// Maximum size of the identity file, in bytes, including the envelope header.
 const IDENTITY_CAP: u64 = 4096;
-/// Maximum length of a cluster ID, in bytes.
+/// Maximum length of a cluster name, in bytes.
 const CLUSTER_ID_MAX: usize = 255;
 
 /// Identity of a data directory, as stored in its identity file and in its marker.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct DirectoryIdentity {
-    /// ID of the cluster that owns the directory.
+    /// Name of the cluster that owns the directory.
     pub cluster_id: String,
     /// ID of the node that owns the directory.
     pub node_id: String,
-    /// Random ID generated when the directory was created. Also stored in the log and the database.
+    /// Random ID generated when the directory was created. Also stored in the log and the state
+    /// store.
     pub disk_id: u128,
     /// Always 0. The ledger keeps its own recovery count.
     pub generation: u64,
@@ -120,7 +122,7 @@ impl Drop for DirectoryLock {
 /// The cluster and node that are opening a data directory.
 #[derive(Clone, Copy, Debug)]
 pub struct DirectoryOwner<'a> {
-    /// Cluster ID.
+    /// Cluster name.
     pub cluster_id: &'a str,
     /// Node ID. `None` uses the stored ID, or generates a random one for a new directory.
     pub node_id: Option<&'a NodeId>,

@@ -164,7 +164,7 @@ fn in_file(file: impl std::fmt::Display, error: &Error) -> Error {
     Error::new(error.status(), format!("{file}: {}", error.message())).with_errno(error.os_errno())
 }
 
-/// Creates the log and the state database in a new data directory with the ID `disk_id`.
+/// Creates the log and the state store in a new data directory with the ID `disk_id`.
 ///
 /// # Errors
 /// [`Status::Io`](crate::base::Status::Io).

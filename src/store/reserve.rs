@@ -13,7 +13,7 @@ use crate::base::{Error, Result, Status};
 pub(super) const BALLAST: &str = "ballast";
 /// Minimum interval between free space checks.
 const PERIOD_NS: u64 = 500_000_000;
-/// Space that the database needs for a snapshot beyond the snapshot's own size, in bytes.
+/// Space that the state store needs for a snapshot beyond the snapshot's own size, in bytes.
 const STATE_ROOM: u64 = 1 << 20;
 
 /// Returns whether `errno` indicates exhausted disk space, file descriptors or memory. The failed
@@ -58,7 +58,7 @@ impl SpaceReserve {
     }
 
     /// Returns the free space, in bytes, below which new sessions and locks are rejected: two log
-    /// segments, two snapshots, and database overhead.
+    /// segments, two snapshots, and state store overhead.
     fn needed(&self) -> u64 {
         2 * self.segment_bytes + 2 * self.snapshot_bytes + STATE_ROOM
     }

@@ -22,7 +22,7 @@ const SNAPSHOT: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("snapshot
 /// Key of the snapshot manifest. It sorts after every chunk key.
 const HEAD: u64 = u64::MAX;
 const DISK_ID: &str = "disk_id";
-/// Key of the version and feature level that last opened the database, such as `0.1.0 1`.
+/// Key of the version and feature level that last opened the state store, such as `0.1.0 1`.
 const RELEASE: &str = "release";
 /// redb cache size, in bytes. redb's default is a gigabyte.
 const CACHE: usize = 2 << 20;
@@ -80,7 +80,7 @@ enum DatabaseState {
 }
 
 impl RedbState {
-    /// Creates and opens the database. The directory must not already contain one.
+    /// Creates and opens the state store. The directory must not already contain one.
     ///
     /// # Errors
     /// [`Status::Limit`] if the disk is full, or [`Status::Io`].
@@ -97,7 +97,7 @@ impl RedbState {
         Ok(state)
     }
 
-    /// Opens the database of the data directory with the ID `disk_id`.
+    /// Opens the state store of the data directory with the ID `disk_id`.
     ///
     /// If `rewrite` is set, the whole file is rewritten first. This is necessary if an earlier sync
     /// may have failed, because the kernel then marks pages clean that never reached the disk.
@@ -156,7 +156,7 @@ impl RedbState {
         }
     }
 
-    /// Records this release as the last one to open the database.
+    /// Records this release as the last one to open the state store.
     fn note_release(&self) -> Result<()> {
         let (before, now) = (self.get_meta(RELEASE)?, own_release());
         if before.as_deref() == Some(now.as_bytes()) {
@@ -171,8 +171,8 @@ impl RedbState {
         }
     }
 
-    /// Runs `body` on the database, reopening it if necessary. An I/O error poisons the store, but
-    /// a full disk does not.
+    /// Runs `body` on the state store, reopening it if necessary. An I/O error poisons the store,
+    /// but a full disk does not.
     fn with<T>(&self, body: impl FnOnce(&Database) -> Result<T>) -> Result<T> {
         let mut inner = lock(&self.inner);
         if matches!(*inner, DatabaseState::Shut) {
@@ -413,7 +413,7 @@ impl StateStore for RedbState {
         let ended = DatabaseState::Dead(Error::new(Status::Closed, "it was closed"));
         let before = std::mem::replace(&mut *lock(&self.inner), ended);
         if let DatabaseState::Open(db) = before {
-            // Dropping the database writes to it, which needs a large stack. If no thread can be
+            // Dropping the state store writes to it, which needs a large stack. If no thread can be
             // spawned, the destructor runs on the current thread.
             let _ = process::with_enough_stack(move || drop(db));
         }

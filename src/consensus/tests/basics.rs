@@ -373,7 +373,7 @@ async fn a_disk_that_was_wiped_copied_or_doubled_is_refused() {
         (0..3).all(|i| rig.core(i).shared.live().state.roster.is_known(&me.name, &me.sighting))
     })
     .await;
-    // A cloned disk: same open count, different boot ID.
+    // A cloned disk: same open count, different instance ID.
     rig.kill(victim).await;
     rig.hosts[victim].opens -= 1;
     rig.boot(victim).await.unwrap();

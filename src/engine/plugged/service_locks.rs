@@ -238,7 +238,7 @@ fn together(n: usize, done: Completion, closing: bool) -> Vec<Completion> {
         let shared = shared.clone();
         Box::new(move |answer| {
             let ended = {
-                // Poisoning can be ignored: no update leaves the counters inconsistent.
+                // Mutex poisoning can be ignored: no update leaves the counters inconsistent.
                 let mut all = lock(&shared);
                 all.left -= 1;
                 match answer {

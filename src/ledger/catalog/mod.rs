@@ -23,8 +23,8 @@
 //! A host never grants a new lease on a version that it has superseded, so a converged change stays
 //! converged. A new host grants no leases until it has applied the schema version at which it
 //! registered. The ledger stops waiting for a host when the host closes or its session ends. By
-//! then the host's leases already fail: it checks its session against its local clock, which
-//! expires the session before the ledger does. `node::catalog` implements the host side.
+//! then the host's leases already fail: they check the session's local deadline, which passes
+//! before the session expires in the ledger. `node::catalog` implements the host side.
 //!
 //! Invariants after every operation:
 //! - A batch is applied atomically, and a retry with the same ID is not applied again.
@@ -62,7 +62,7 @@ pub use table::CatalogTable;
 /// lock this key may register as a catalog host.
 pub const WATCHED: &[u8] = b"tenure/catalog";
 
-/// The kind that identifies scheduler schedules in a batch. No catalog object has this kind.
+/// The kind that identifies schedules in a batch. No catalog object has this kind.
 pub const SCHEDULE: &str = "schedule";
 /// Maximum length of a kind, in bytes.
 pub const KIND_MAX: usize = 32;

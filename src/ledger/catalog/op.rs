@@ -97,7 +97,7 @@ pub enum CatalogStep {
     Schedule {
         /// The kind [`SCHEDULE`] and the schedule ID.
         name: ObjectName,
-        /// The scheduler operation that defines or removes the schedule.
+        /// The orchestrator operation that defines or removes the schedule.
         op: Box<OrchOp>,
         /// Precondition: true if the schedule must exist, false if it must not.
         exists: bool,
@@ -121,7 +121,7 @@ impl CatalogStep {
         CatalogStep::Schedule { name, op, exists, is_lenient }
     }
 
-    /// Returns a step that creates a schedule. `now_ms` is this process's wall clock, in UTC ms.
+    /// Returns a step that creates a schedule. `now_ms` is this process's wall clock, in Unix ms.
     pub fn create_schedule(schedule: Schedule, if_not_exists: bool, now_ms: i64) -> CatalogStep {
         let id = schedule.id.clone();
         let op = OrchOp::Define { schedule: Box::new(schedule), expected: None, now_ms };
@@ -235,7 +235,7 @@ pub enum CatalogObjection {
         /// The limit.
         max: u64,
     },
-    /// The scheduler rejects the schedule.
+    /// The orchestrator rejects the schedule.
     InvalidSchedule,
     /// A cascading drop would exceed the limit on effects.
     TooManyEffects {

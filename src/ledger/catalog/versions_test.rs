@@ -191,7 +191,8 @@ impl Story {
     }
 }
 
-// K4. Every mutant of these rules in `scripts/mutants.py` is detected within eight steps.
+// Rule K4 of `sim::catalog`. Every mutant of these rules in `scripts/mutants.py` is detected within
+// eight steps.
 #[test]
 fn two_neighbouring_versions_at_most() {
     const STEPS: usize = 9;

@@ -4,7 +4,7 @@
 //! are gate leases, and the names of the gates that campaign for them.
 //!
 //! A switchover command is addressed to the session that holds the lease. That session accepts the
-//! command, performs the handover itself and reports the result. A command expires unless it is
+//! command, performs the switchover itself and reports the result. A command expires unless it is
 //! accepted before its deadline, so a process that resumes after a pause cannot execute a stale
 //! command.
 

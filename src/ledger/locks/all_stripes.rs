@@ -351,8 +351,8 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
     pub(crate) fn serve_groups(&mut self) {
         while let Some(first) = self.cx.ready.iter().copied().min() {
             self.serve_group(first);
-            // `serve_group` has checked all keys of this group, so also drop any duplicates that it
-            // has just added to `ready`.
+            // `serve_group` has checked all keys of this multi-key request, so also drop any
+            // duplicates that it has just added to `ready`.
             self.cx.ready.retain(|other| *other != first);
         }
     }
@@ -577,14 +577,15 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
             stripe.prune();
             nearest = nearest.min(stripe.nearest().unwrap_or(NEVER));
         }
-        // Scheduler runs can start and sessions can terminate without any stripe lock. Hold the
+        // Orchestrator runs can start and sessions can terminate without any stripe lock. Hold the
         // component and session index mutexes until the store below, or it could overwrite an
         // earlier deadline.
         let components: Vec<_> = self.common().components.all().map(lock).collect();
         let deadlines = components.iter().filter_map(|component| component.deadline());
         nearest = deadlines.fold(nearest, u64::min);
         let mut index = self.common().sessions.index();
-        // Reschedule the timers of renewed sessions now, to avoid one needless tick per session.
+        // Reschedule the timers of renewed sessions now, to avoid one needless clock tick per
+        // session.
         index.due(&self.common().sessions, NEVER);
         nearest = nearest.min(index.nearest().unwrap_or(NEVER));
         self.common().set_nearest(nearest);

@@ -13,7 +13,7 @@ use super::stripe::Stripe;
 #[derive(Default)]
 pub(crate) struct StripeIndex {
     /// Entries in key order. Not maintained when the ledger is shared between threads: such a
-    /// ledger has no Raft thread that a scan could stall, and the index would slow down every
+    /// ledger has no consensus thread that a scan could stall, and the index would slow down every
     /// acquisition.
     pub(super) keys: BTreeMap<Key, u32>,
     /// Keys that have waiters, grouped by queue length, longest first.

@@ -1,7 +1,8 @@
 //! [`KeyTable`]: the hash table that maps keys to their entries.
 //!
 //! A hash table rehashes all of its items when it grows. With a million keys that would stall the
-//! Raft thread for over 100 ms, so a large table is split into partitions that grow independently.
+//! consensus thread for over 100 ms, so a large table is split into partitions that grow
+//! independently.
 
 use hashbrown::HashTable;
 

@@ -13,9 +13,9 @@
 //!   the deadline, so they cannot revive an expired grant.
 //! - When a grant is lost rather than released, its *lock-delay* keeps the key unavailable for a
 //!   while. This protects resources that do not check tokens.
-//! - A multi-key request (a *group*) joins all its queues in one step, and is granted only when it
-//!   is at the head of all of them. All queues are in ticket order, so waiting groups cannot
-//!   deadlock with each other.
+//! - A multi-key request (`group` in identifiers) joins all its queues in one step, and is granted
+//!   only when it is at the head of all of them. All queues are in ticket order, so multi-key
+//!   requests cannot deadlock with each other.
 //!
 //! The lock table is partitioned into *stripes* by key hash, so that several threads can use an
 //! in-memory ledger concurrently. Expiry is ordered by deadline and then by token or ticket, so the

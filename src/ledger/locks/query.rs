@@ -245,7 +245,7 @@ impl Stripe {
 }
 
 impl Sessions {
-    /// Returns whether a session is live at `now`, and whether `secret` matches its nonce.
+    /// Returns whether a session is live at `now`, and whether `secret` is correct.
     pub(crate) fn standing(
         &self,
         id: SessionId,

@@ -9,10 +9,10 @@
 //! 2. The grant ends when the holder confirms by releasing it, or when it expires.
 //!
 //! A holder that keeps renewing and never confirms would make the lease irrevocable. The ledger
-//! therefore ends its session after a confirmation timeout. When a session is superseded while its
-//! holder may still be running, as here or in a takeover, one TTL is added to the lock-delay of its
-//! gate leases. No renewal succeeds after that point, so the delay outlasts the holder's view of
-//! the lease.
+//! therefore terminates its session after a confirmation timeout. When a session is superseded
+//! while its holder may still be running, as here or in a takeover, one TTL is added to the
+//! lock-delay of its gate leases. No renewal succeeds after that point, so the delay outlasts the
+//! holder's view of the lease.
 
 use crate::base::Token;
 use crate::base::mutant::mutant;

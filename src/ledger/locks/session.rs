@@ -487,12 +487,12 @@ impl Sessions {
         }
     }
 
-    /// Returns whether a session with this nonce is live or awaits cleanup.
+    /// Returns whether a session with this secret is live or awaits cleanup.
     pub(crate) fn knows_nonce(&self, nonce: u128) -> bool {
         self.index().by_nonce.contains_key(&nonce)
     }
 
-    /// Returns the session with this nonce, if it is live at `now`.
+    /// Returns the session with this secret, if it is live at `now`.
     pub(crate) fn by_nonce(&self, nonce: u128, now: u64) -> Option<SessionId> {
         let id = self.index().by_nonce.get(&nonce).copied()?;
         self.living(id, now).map(|_| id)

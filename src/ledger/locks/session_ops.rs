@@ -108,7 +108,7 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
         let mut left = self.common().params.slice.max(1);
         self.reap(&mut left);
         if self.common().sessions.index().nearest() == Some(0) {
-            // The batch was not enough. Request an immediate tick to continue the cleanup.
+            // The batch was not enough. Request an immediate clock tick to continue the cleanup.
             self.cx.nearer |= self.common().note_deadline(0);
         }
     }

@@ -29,7 +29,7 @@ impl RightsTable {
     /// on all names.
     ///
     /// # Errors
-    /// [`Status::Forbidden`], identifying the client, the verb and the name.
+    /// [`Status::Forbidden`], identifying the client, the permission and the name.
     pub(crate) fn require(&self, client: Option<&str>, verb: Verb, name: &[u8]) -> Result<()> {
         if self.allows(client, verb, name) || mutant!("right-not-checked") {
             return Ok(());

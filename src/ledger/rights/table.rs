@@ -16,7 +16,7 @@ const CLIENT_MAX: usize = 255;
 /// A permission that an ACL rule can grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verb {
-    /// View locks, leases, schedules and sessions. Implied by every other verb except
+    /// View locks, leases, schedules and sessions. Implied by every other permission except
     /// [`Verb::Operate`].
     Read,
     /// Acquire locks, and issue leases as a granter.
@@ -35,7 +35,7 @@ impl Verb {
     pub(super) const ALL: [Verb; 6] =
         [Verb::Read, Verb::Lock, Verb::Revoke, Verb::Schedule, Verb::Operate, Verb::Define];
 
-    /// Returns the verb's keyword in the ACL syntax.
+    /// Returns the permission's keyword in the ACL syntax.
     pub const fn as_str(self) -> &'static str {
         match self {
             Verb::Read => "read",

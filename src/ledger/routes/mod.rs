@@ -2,7 +2,8 @@
 //!
 //! The host database stores and replicates the data. The ledger decides which group owns each shard
 //! and which replicas may become primary. As in Kafka, each group has a set of in-sync replicas,
-//! which have every acknowledged write. The other replicas are *learners*.
+//! which have every acknowledged write. The other replicas are *learners* (unrelated to Raft
+//! learners).
 //!
 //! The primary is not stored in the table: it is the holder of the group's lock ([`office_of`]).
 //! The lock's fencing token is the primary's *epoch*. Every change that a primary proposes carries

@@ -35,7 +35,7 @@ pub enum NodeState {
     /// The node may become primary and may receive new replicas.
     #[default]
     Active,
-    /// The node hands over its primary roles, and becomes primary only if no other replica can.
+    /// The node transfers its primary roles, and becomes primary only if no other replica can.
     Draining,
     /// The node is being decommissioned: it is drained, and its replicas migrate to other nodes.
     Leaving,

@@ -1,4 +1,4 @@
-//! Applies scheduler commands. The result is deterministic: it depends only on the state, the
+//! Applies orchestrator commands. The result is deterministic: it depends only on the state, the
 //! ledger clock and the command.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

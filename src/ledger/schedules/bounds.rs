@@ -1,4 +1,4 @@
-//! Size limits for the fields of scheduler commands.
+//! Size limits for the fields of orchestrator commands.
 
 use crate::base::Result;
 use crate::base::mutant::mutant;

@@ -1,4 +1,4 @@
-//! Implements the ledger's [`Component`] interface for the scheduler.
+//! Implements the ledger's [`Component`] interface for the orchestrator.
 
 use crate::base::{Result, SessionId};
 

@@ -1,4 +1,4 @@
-//! Snapshot encoding of the scheduler state.
+//! Snapshot encoding of the orchestrator state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,14 +14,14 @@ use super::time::ClusterTime;
 /// Maximum number of schedules or runs per snapshot part.
 const PART: usize = 64;
 
-/// One snapshot part of the scheduler state.
+/// One snapshot part of the orchestrator state.
 #[derive(Debug, Encode, Decode)]
 pub enum OrchImage {
     /// Scalar fields.
     Common {
         /// `version`, `revisions`, `last_run`, `journal` and `common`, in this order.
         numbers: [u64; 5],
-        /// Latest wall time at which the driver dispatched work, UTC ms.
+        /// Latest wall time at which the driver dispatched work, in Unix ms.
         nominal_ms: i64,
         /// Cumulative counters.
         counts: OrchCounts,
@@ -44,7 +44,7 @@ pub enum OrchImage {
 #[derive(Debug, Encode, Decode)]
 pub enum OrchestratorItem {
     Worker(Worker),
-    /// A worker name and when it was first seen, UTC ms.
+    /// A worker name and when it was first seen, in Unix ms.
     Name(String, i64),
     Budget(String, RunBudget),
     /// The version at which a schedule was removed, and its ID.

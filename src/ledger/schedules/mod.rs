@@ -1,4 +1,4 @@
-//! Replicated state of the scheduler (the orchestrator): schedules, runs, budgets and workers.
+//! Replicated state of the orchestrator (the job scheduler): schedules, runs, budgets and workers.
 //!
 //! A scheduled job must not start twice for the same scheduled time, even if nodes crash, clocks
 //! disagree, or two nodes dispatch work at once.
@@ -7,7 +7,8 @@
 //!
 //! - A *tick* is a scheduled fire time, identified by its nominal UTC timestamp.
 //! - A *target* is the unit that a tick runs for: the whole cluster, one node or one shard.
-//! - A *run* executes one tick for one target. An *attempt* assigns a run to one worker.
+//! - A *run* executes one tick for one target. An *attempt* assigns a run to one worker. A *try* is
+//!   one handler call within an attempt.
 //! - The *driver* is the node that dispatches work by proposing claims. It also computes ticks and
 //!   window status, which keeps cron and time zone logic out of the state machine.
 //!

@@ -1,4 +1,4 @@
-//! Scheduler commands and their responses.
+//! Orchestrator commands and their responses.
 
 use std::collections::BTreeMap;
 
@@ -21,17 +21,17 @@ pub const MESSAGE_MAX: usize = 256;
 pub enum WindowStatus {
     /// Runs may start.
     Open {
-        /// When the window closes or a blackout starts, UTC ms; `i64::MAX` for never.
+        /// When the window closes or a blackout starts, in Unix ms; `i64::MAX` for never.
         until_ms: i64,
     },
     /// No window is open.
     Outside {
-        /// When the next window opens or a blackout starts, UTC ms.
+        /// When the next window opens or a blackout starts, in Unix ms.
         until_ms: i64,
     },
     /// A blackout is in effect.
     Blackout {
-        /// When the blackout ends, UTC ms.
+        /// When the blackout ends, in Unix ms.
         until_ms: i64,
     },
 }
@@ -45,12 +45,12 @@ pub struct Claim {
     pub target: String,
     /// Schedule revision from which the proposer computed `tick_ms` and `view`.
     pub revision: u64,
-    /// Expected watermark of the target, UTC ms; `i64::MIN` for none. The proposer guarantees that
-    /// no other tick lies between the watermark and `tick_ms`.
+    /// Expected watermark of the target, in Unix ms; `i64::MIN` for none. The proposer guarantees
+    /// that no other tick lies between the watermark and `tick_ms`.
     pub from_ms: i64,
-    /// Nominal time of the tick, UTC ms.
+    /// Nominal time of the tick, in Unix ms.
     pub tick_ms: i64,
-    /// The proposer's wall clock, UTC ms. Cluster time replaces a reading that is too far off.
+    /// The proposer's wall clock, in Unix ms. Cluster time replaces a reading that is too far off.
     pub now_ms: i64,
     /// Window status at `now_ms`.
     pub view: WindowStatus,
@@ -111,7 +111,7 @@ pub enum AttemptEnd {
     /// The attempt cannot start now, for example because a host precondition failed. The run is
     /// retried later.
     Postponed {
-        /// Delay before the retry, ms.
+        /// Delay before the retry, in ms.
         retry_ms: u32,
     },
     /// The window closed. The run resumes from its checkpoint in the next window.
@@ -120,7 +120,7 @@ pub enum AttemptEnd {
     Skipped,
 }
 
-/// A scheduler command. Every `now_ms` is the proposer's wall clock, UTC ms.
+/// An orchestrator command. Every `now_ms` is the proposer's wall clock, in Unix ms.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum OrchOp {
     /// Creates or replaces a schedule. An identical definition keeps the current revision.
@@ -164,9 +164,9 @@ pub enum OrchOp {
         target: String,
         /// As in [`Claim`].
         revision: u64,
-        /// Expected watermark, UTC ms; `i64::MIN` for none.
+        /// Expected watermark, in Unix ms; `i64::MIN` for none.
         from_ms: i64,
-        /// New watermark, UTC ms.
+        /// New watermark, in Unix ms.
         upto_ms: i64,
         /// Number of skipped ticks, possibly a lower bound. 0 only advances the watermark past a
         /// tick that was started early.
@@ -185,7 +185,7 @@ pub enum OrchOp {
         /// Idempotency key: triggers with the same schedule, target and key create one run. Empty
         /// disables deduplication.
         key: String,
-        /// Nominal time of the run, UTC ms; `None` for now.
+        /// Nominal time of the run, in Unix ms; `None` for now.
         tick_ms: Option<i64>,
         /// Allows the run to start outside the schedule's windows. Blackouts still apply.
         force: bool,
@@ -266,7 +266,7 @@ pub enum OrchOp {
         schedule: Option<String>,
         /// Human-readable reason.
         note: String,
-        /// When the pause expires, UTC ms; `i64::MAX` for never.
+        /// When the pause expires, in Unix ms; `i64::MAX` for never.
         until_ms: i64,
     },
     /// Lifts a pause.
@@ -283,7 +283,7 @@ pub enum OrchOp {
     },
     /// Reports the wall clock of the caller's node.
     Time {
-        /// The wall clock, UTC ms.
+        /// The wall clock, in Unix ms.
         now_ms: i64,
     },
     /// Rewinds future watermarks to the current time, to recover from a clock that ran ahead.
@@ -360,7 +360,7 @@ pub enum OrchAnswer {
         token: Token,
         /// Attempt number, starting at 1.
         attempt: u32,
-        /// Lease TTL, ms.
+        /// Lease TTL, in ms.
         lease_ms: u32,
     },
     /// The tick was already processed, or the run is already assigned or not yet due for a retry.
@@ -371,7 +371,7 @@ pub enum OrchAnswer {
         token: Token,
         /// Session of the run's worker; 0 if unknown.
         by: SessionId,
-        /// When the run first started, UTC ms; 0 if unknown.
+        /// When the run first started, in Unix ms; 0 if unknown.
         since_ms: i64,
     },
     /// The start is blocked by an active run of the same target, or by the schedule's parallelism
@@ -384,17 +384,17 @@ pub enum OrchAnswer {
     },
     /// No window is open.
     OutsideWindow {
-        /// When the next window opens or a blackout starts, UTC ms.
+        /// When the next window opens or a blackout starts, in Unix ms.
         until_ms: i64,
     },
     /// A blackout is in effect.
     Blackout {
-        /// When the blackout ends, UTC ms.
+        /// When the blackout ends, in Unix ms.
         until_ms: i64,
     },
     /// The schedule is paused, or a global pause is in effect.
     Paused {
-        /// When the pause expires, UTC ms.
+        /// When the pause expires, in Unix ms.
         until_ms: i64,
     },
     /// The schedule is disabled.
@@ -438,7 +438,7 @@ pub enum OrchAnswer {
     },
     /// The lease of the attempt was renewed.
     Renewed {
-        /// TTL of the renewed lease, ms.
+        /// TTL of the renewed lease, in ms.
         remaining_ms: u32,
         /// True if the run was cancelled and the attempt must stop.
         cancel: bool,
@@ -448,7 +448,7 @@ pub enum OrchAnswer {
     /// The target's watermark differs from the expected one. Accepting the claim could silently
     /// drop the ticks in between.
     OtherMark {
-        /// Current watermark, UTC ms; `i64::MIN` for none.
+        /// Current watermark, in Unix ms; `i64::MIN` for none.
         mark_ms: i64,
     },
 }

@@ -1,4 +1,4 @@
-//! Scheduler queries and their results.
+//! Orchestrator queries and their results.
 //!
 //! The C and Python APIs return these results as JSON, so the field names are public API.
 
@@ -18,7 +18,7 @@ use super::state::{
 use super::tasks::{TaskState, states};
 use super::time::ClusterTime;
 
-/// A query of the scheduler state.
+/// A query of the orchestrator state.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum OrchQuery {
     /// One schedule.
@@ -85,7 +85,7 @@ pub struct ScheduleInfo {
     pub revision: u64,
     /// See [`ScheduleEntry::created_ms`].
     pub created_ms: i64,
-    /// Time of the last write, UTC ms.
+    /// Time of the last write, in Unix ms.
     pub updated_ms: i64,
     /// Set if this schedule is paused.
     pub paused: Option<Pause>,
@@ -119,9 +119,9 @@ pub struct RunInfo {
     #[serde(serialize_with = "per_mille_as_fraction")]
     pub progress: u16,
     pub started_ms: i64,
-    /// Time since the run was created, ms.
+    /// Time since the run was created, in ms.
     pub age_ms: u64,
-    /// Time until the lease expires or, for a waiting run, until it may start, ms.
+    /// Time until the lease expires or, for a waiting run, until it may start, in ms.
     pub remaining_ms: u64,
     /// The run's tasks, in definition order.
     pub tasks: Vec<TaskInfo>,
@@ -161,18 +161,18 @@ pub struct OrchestratorStatus {
     pub counts: OrchCounts,
     /// Enabled schedules that no worker can execute, with the reason.
     pub unable: BTreeMap<String, String>,
-    /// Wall time of the latest assignment of work, UTC ms.
+    /// Wall time of the latest assignment of work, in Unix ms.
     pub nominal_ms: i64,
-    /// Offset of each node's wall clock from the cluster time, ms.
+    /// Offset of each node's wall clock from the cluster time, in ms.
     pub clocks: BTreeMap<String, i64>,
-    /// Schedules with a watermark far in the future, and that watermark, UTC ms.
+    /// Schedules with a watermark far in the future, and that watermark, in Unix ms.
     pub judged_ahead: BTreeMap<String, i64>,
     /// Digest of the journal, in hexadecimal.
     pub journal: String,
 }
 
 impl OrchestratorState {
-    /// Executes a query. `now` is the ledger clock, ms.
+    /// Executes a query. `now` is the ledger clock, in ms.
     pub fn ask(&self, query: &OrchQuery, now: u64) -> OrchQueryResult {
         let found = match query {
             OrchQuery::Schedule(id) => {
@@ -293,7 +293,7 @@ impl OrchestratorState {
         self.version
     }
 
-    /// Returns the latest wall time at which the driver dispatched work, UTC ms.
+    /// Returns the latest wall time at which the driver dispatched work, in Unix ms.
     pub fn nominal_ms(&self) -> i64 {
         self.nominal_ms
     }

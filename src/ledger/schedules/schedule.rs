@@ -19,9 +19,9 @@ pub const PARAMS_MAX: usize = 16 << 10;
 /// Maximum total encoded size of all schedules and of the copies held by their runs, in bytes.
 /// Prevents a few large schedules with many runs from exhausting every member's memory.
 pub const TEXT_BYTES_MAX: u64 = 128 << 20;
-/// Maximum run lease TTL, ms.
+/// Maximum run lease TTL, in ms.
 pub const LEASE_MAX_MS: u32 = 3_600_000;
-/// Minimum run lease TTL, ms.
+/// Minimum run lease TTL, in ms.
 pub const LEASE_MIN_MS: u32 = 100;
 
 const MINUTES_PER_DAY: u16 = 1440;
@@ -163,9 +163,9 @@ pub enum PlacementPolicy {
 pub struct RetryPolicy {
     /// Maximum number of retries; 0 for none.
     pub max: u32,
-    /// Backoff before the first retry, ms. Doubles with each further retry.
+    /// Backoff before the first retry, in ms. Doubles with each further retry.
     pub base_ms: u32,
-    /// Maximum backoff, ms.
+    /// Maximum backoff, in ms.
     pub cap_ms: u32,
     /// Randomly shortens each backoff by up to this percentage.
     pub jitter_percent: u32,
@@ -202,7 +202,8 @@ pub struct Task {
     pub retry: RetryPolicy,
     /// Retry only failures whose message starts with one of these prefixes; empty to retry all.
     pub retry_on: Vec<String>,
-    /// Time limit for one try, ms; 0 for no limit. Exceeding it times out the whole attempt.
+    /// Time limit for one try (handler call), in ms; 0 for no limit. Exceeding it times out the
+    /// whole attempt.
     pub max_runtime_ms: u64,
     /// Whether the task is idempotent.
     pub idempotent: bool,
@@ -255,10 +256,10 @@ pub struct Schedule {
     /// Cron expression with 5 fields, or 6 with seconds first, or an alias such as `@daily`; empty
     /// for none.
     pub cron: String,
-    /// Fixed interval between ticks, ms; 0 for none. A schedule with neither a cron expression nor
-    /// an interval runs only when triggered.
+    /// Fixed interval between ticks, in ms; 0 for none. A schedule with neither a cron expression
+    /// nor an interval runs only when triggered.
     pub every_ms: u64,
-    /// Origin of the fixed intervals, UTC ms.
+    /// Origin of the fixed intervals, in Unix ms.
     pub anchor_ms: i64,
     /// IANA time zone of the cron expression, the windows and the blackouts.
     pub zone: String,
@@ -283,12 +284,12 @@ pub struct Schedule {
     pub on_close: WindowClosePolicy,
     /// Policy for missed ticks.
     pub misfire: MisfirePolicy,
-    /// Maximum delay before a tick counts as missed, ms. 0 means no deadline, or 60 s with
+    /// Maximum delay before a tick counts as missed, in ms. 0 means no deadline, or 60 s with
     /// [`MisfirePolicy::Skip`].
     pub start_deadline_ms: u64,
     /// Policy for ticks that are due during a run.
     pub overlap: OverlapPolicy,
-    /// Maximum start jitter, ms. The delay is a hash of schedule, target and tick, and never
+    /// Maximum start jitter, in ms. The delay is a hash of schedule, target and tick, and never
     /// reaches the next tick.
     pub jitter_ms: u64,
     /// Units of each named budget that a run acquires when it starts. A budget is a cluster-wide
@@ -296,12 +297,12 @@ pub struct Schedule {
     pub budgets: BTreeMap<String, u32>,
     /// Priority, 0 to 255; higher starts first. A waiting run gains one level per second.
     pub priority: u8,
-    /// Run lease TTL, ms.
+    /// Run lease TTL, in ms.
     pub lease_ms: u32,
-    /// Grace period for a handler to stop after cancellation, ms. A run that takes longer is marked
-    /// stuck.
+    /// Grace period for a handler to stop after cancellation, in ms. A run that takes longer is
+    /// marked stuck.
     pub grace_ms: u32,
-    /// Time limit for each attempt of a run, ms; 0 for no limit.
+    /// Time limit for each attempt of a run, in ms; 0 for no limit.
     pub max_runtime_ms: u64,
     /// How many times a run is restarted after its lease expires. `None` means 3 if every task is
     /// idempotent, otherwise 0.

@@ -1,4 +1,4 @@
-//! [`OrchestratorState`]: the scheduler's part of the replicated state machine.
+//! [`OrchestratorState`]: the orchestrator's part of the replicated state machine.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -92,7 +92,7 @@ pub struct Run {
     pub schedule: String,
     /// Node or shard name; empty for a singleton.
     pub target: String,
-    /// Nominal time of the tick, UTC ms.
+    /// Nominal time of the tick, in Unix ms.
     pub tick_ms: i64,
     /// Number of attempts so far.
     pub attempt: u32,
@@ -116,11 +116,11 @@ pub struct Run {
     pub force: bool,
     /// Overrides the schedule's parameters, if set.
     pub params: Option<String>,
-    /// Lease expiry on the ledger clock, ms. For a waiting run, the earliest start time.
+    /// Lease expiry on the ledger clock, in ms. For a waiting run, the earliest start time.
     pub until: u64,
-    /// When the run first started, UTC ms; 0 if it has not started.
+    /// When the run first started, in Unix ms; 0 if it has not started.
     pub started_ms: i64,
-    /// Creation time on the ledger clock, ms.
+    /// Creation time on the ledger clock, in ms.
     pub since: u64,
     /// The schedule definition that the run executes. Fixed once the first attempt starts.
     pub definition: Arc<Schedule>,
@@ -128,7 +128,7 @@ pub struct Run {
     pub tasks: Vec<TaskRecord>,
     /// Progress, per mille.
     pub progress: u16,
-    /// When the run's window closes, UTC ms; `i64::MAX` for never.
+    /// When the run's window closes, in Unix ms; `i64::MAX` for never.
     pub closes_ms: i64,
 }
 
@@ -139,7 +139,7 @@ pub struct HistoryRecord {
     pub run: u64,
     /// Node or shard name; empty for a singleton.
     pub target: String,
-    /// Nominal time of the tick, or of the last tick in a range, UTC ms.
+    /// Nominal time of the tick, or of the last tick in a range, in Unix ms.
     pub tick_ms: i64,
     /// Number of ticks that the record covers.
     pub count: u64,
@@ -155,9 +155,9 @@ pub struct HistoryRecord {
     pub node: String,
     /// Idempotency key of the trigger.
     pub key: String,
-    /// When the run first started, UTC ms; 0 if it never started.
+    /// When the run first started, in Unix ms; 0 if it never started.
     pub started_ms: i64,
-    /// Completion time, UTC ms.
+    /// Completion time, in Unix ms.
     pub ended_ms: i64,
     /// The tasks that did not succeed. Empty unless a multi-task run started and did not succeed.
     pub tasks: BTreeMap<String, TaskState>,
@@ -168,7 +168,7 @@ pub struct HistoryRecord {
 pub struct Pause {
     /// Human-readable note.
     pub note: String,
-    /// When the pause expires, UTC ms.
+    /// When the pause expires, in Unix ms.
     pub until_ms: i64,
 }
 
@@ -190,7 +190,7 @@ pub struct Worker {
     pub capacity: u32,
     /// Number of runs assigned to the worker.
     pub running: u32,
-    /// When a worker with this name first registered, UTC ms.
+    /// When a worker with this name first registered, in Unix ms.
     #[serde(skip)]
     pub since_ms: i64,
 }
@@ -312,14 +312,15 @@ pub struct ScheduleEntry {
     pub definition: Arc<Schedule>,
     /// Revision of the definition. Unique across all schedules in this ledger, and never reused.
     pub revision: u64,
-    /// Floor for all targets, UTC ms: no tick at or before this time is due. Set when the schedule
-    /// is created or re-enabled, or when its calendar changes.
+    /// Floor for all targets, in Unix ms: no tick at or before this time is due. Set when the
+    /// schedule is created or re-enabled, or when its calendar changes.
     pub created_ms: i64,
-    /// Time of the last write, UTC ms.
+    /// Time of the last write, in Unix ms.
     pub updated_ms: i64,
     /// The schedule's own pause, if any.
     pub paused: Option<Pause>,
-    /// Watermark of each target, UTC ms. All ticks up to it have been started, buffered or skipped.
+    /// Watermark of each target, in Unix ms. All ticks up to it have been started, buffered or
+    /// skipped.
     pub marks: BTreeMap<String, i64>,
     /// Ticks queued behind an active run, as (target, nominal time).
     pub buffer: VecDeque<(String, i64)>,
@@ -353,14 +354,14 @@ impl ScheduleEntry {
     }
 }
 
-/// The scheduler's part of the replicated state machine.
+/// The orchestrator's part of the replicated state machine.
 #[derive(Debug, Default)]
 pub struct OrchestratorState {
     pub(super) version: u64,
-    /// Latest wall time at which the driver dispatched work, UTC ms.
+    /// Latest wall time at which the driver dispatched work, in Unix ms.
     pub(super) nominal_ms: i64,
     pub(super) time: ClusterTime,
-    /// Cluster time of the operation being applied, UTC ms. Derived from `time`.
+    /// Cluster time of the operation being applied, in Unix ms. Derived from `time`.
     pub(super) present_ms: Option<i64>,
     pub(super) early: EarlyTicks,
     pub(super) last_run: u64,
@@ -371,7 +372,7 @@ pub struct OrchestratorState {
     pub(super) schedules: BTreeMap<String, ScheduleEntry>,
     pub(super) runs: BTreeMap<u64, Run>,
     pub(super) workers: BTreeMap<u64, Worker>,
-    /// When each worker name was first seen, UTC ms.
+    /// When each worker name was first seen, in Unix ms.
     pub(super) first_seen: BTreeMap<String, i64>,
     pub(super) budgets: BTreeMap<String, RunBudget>,
     /// Tombstones of removed schedules, by removal version, so that cached copies see removals.

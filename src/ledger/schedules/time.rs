@@ -10,10 +10,10 @@
 //! cluster time, and replaced by cluster time otherwise.
 //!
 //! Cluster time can step backward, after a clock correction or on the first report. Watermarks that
-//! are then in the future are rewound, so that ticks skipped by mistake become due again. Ticks
-//! that were already started are recorded as *early* and are not started twice. If the history is
-//! too short to show which ticks were started, the watermark stays until an operator resets it.
-//! Run leases use only the ledger clock and are unaffected.
+//! are then in the future are rewound, so that ticks skipped under the wrong time become due again.
+//! Ticks that were already started are recorded as *early* and are not started twice. If the
+//! history is too short to show which ticks were started, the watermark stays until an operator
+//! resets it. Run leases use only the ledger clock and are unaffected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,18 +24,18 @@ use super::super::component::ComponentContext;
 use super::op::{OrchAnswer, OrchFault};
 use super::state::{HISTORY, OrchestratorState, ScheduleEntry};
 
-/// Maximum accepted skew between a proposer's clock and cluster time, ms.
+/// Maximum accepted skew between a proposer's clock and cluster time, in ms.
 pub const STEP_MS: i64 = 5_000;
-/// Cluster time adjustments up to this size do not increment the state version, ms.
+/// Cluster time adjustments up to this size do not increment the state version, in ms.
 const SLIGHT_MS: i64 = 1_000;
-/// Upper bound for reported times, UTC ms: the year 9000.
+/// Upper bound for reported times, in Unix ms: the year 9000.
 const LATEST_MS: i64 = 221_845_392_000_000;
 
 /// One node's wall clock report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ClockReport {
     pub(super) session: SessionId,
-    /// The node's wall clock minus the ledger clock, ms.
+    /// The node's wall clock minus the ledger clock, in ms.
     offset_ms: i64,
 }
 
@@ -44,7 +44,7 @@ pub struct ClockReport {
 pub struct ClusterTime {
     /// Latest report of each node, by node name.
     pub(super) said: BTreeMap<String, ClockReport>,
-    /// Cluster time minus the ledger clock, ms; `None` before the first report.
+    /// Cluster time minus the ledger clock, in ms; `None` before the first report.
     offset_ms: Option<i64>,
 }
 
@@ -52,7 +52,7 @@ pub struct ClusterTime {
 pub(super) type EarlyTicks = BTreeMap<String, BTreeMap<String, BTreeSet<i64>>>;
 
 impl ClusterTime {
-    /// Converts a ledger clock reading to cluster time, UTC ms; `None` before the first report.
+    /// Converts a ledger clock reading to cluster time, in Unix ms; `None` before the first report.
     pub(super) fn at(&self, clock: u64) -> Option<i64> {
         self.offset_ms.map(|offset| offset.saturating_add(clock as i64))
     }
@@ -64,7 +64,7 @@ impl ClusterTime {
         Some((said.offset_ms - self.offset_ms?, said.offset_ms))
     }
 
-    /// Returns the offset of each node's wall clock from cluster time, ms.
+    /// Returns the offset of each node's wall clock from cluster time, in ms.
     pub(super) fn all_ahead(&self) -> BTreeMap<String, i64> {
         let offset = self.offset_ms.unwrap_or(0);
         self.said.iter().map(|(name, said)| (name.clone(), said.offset_ms - offset)).collect()
@@ -115,7 +115,7 @@ impl OrchestratorState {
         OrchAnswer::Done
     }
 
-    /// Returns the effective wall time of a driver operation, UTC ms, and records it in
+    /// Returns the effective wall time of a driver operation, in Unix ms, and records it in
     /// `nominal_ms`. The result stays close to cluster time and is monotonic, except across
     /// `rewind_all`.
     pub(super) fn advance_time(&mut self, now_ms: i64) -> i64 {
@@ -124,14 +124,14 @@ impl OrchestratorState {
         self.nominal_ms
     }
 
-    /// Returns the effective wall time of a non-driver operation, UTC ms. Does not advance
+    /// Returns the effective wall time of a non-driver operation, in Unix ms. Does not advance
     /// `nominal_ms` once cluster time is known.
     pub(super) fn hear_now(&mut self, now_ms: i64) -> i64 {
         // Before the first clock report there is no other source of time.
         if self.present_ms.is_none() { self.advance_time(now_ms) } else { self.bounded(now_ms) }
     }
 
-    /// Returns the wall time for an operation that carries no timestamp, UTC ms.
+    /// Returns the wall time for an operation that carries no timestamp, in Unix ms.
     pub(super) fn present(&self) -> i64 {
         self.present_ms.unwrap_or(self.nominal_ms)
     }
@@ -309,7 +309,7 @@ impl OrchestratorState {
     }
 
     /// Returns the schedules with a watermark further in the future than the tolerated clock skew
-    /// explains, each with its highest watermark, UTC ms.
+    /// explains, each with its highest watermark, in Unix ms.
     pub(super) fn judged_ahead(&self, clock: u64) -> BTreeMap<String, i64> {
         let Some(present) = self.time.at(clock) else { return BTreeMap::new() };
         let last = |entry: &ScheduleEntry| {

@@ -258,7 +258,7 @@ fn foreign_position_is_refused() {
     node.catalog_open(&options(None), Arc::new(SchemaStore::default())).unwrap();
 }
 
-// K7. Simulates a killed host with a session that is never renewed.
+// Rule K7 of `sim::catalog`. Simulates a killed host with a session that is never renewed.
 #[test]
 fn killed_holder_delays_by_its_ttl() {
     let node = node_with(&[]);

@@ -1,10 +1,10 @@
-//! The catalog follower: delivers batches to the host in order, publishes the new versions to
-//! leases, and reports the host's progress to the ledger.
+//! The catalog thread: delivers batches to the host in order, publishes the new versions to leases,
+//! and reports the host's progress to the ledger.
 //!
 //! One thread, `tenure-catalog`, runs [`CatalogFollower::round`]. It wakes when the ledger's
 //! catalog changes and when the last lease on a superseded version is released. A cluster member
-//! reads batches from its local copy of the ledger, so it needs no extra round trip between a
-//! change and its report.
+//! reads batches from its local ledger replica, so it needs no extra round trip between a change
+//! and its report.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -75,7 +75,7 @@ impl ProgressSignal {
     }
 }
 
-/// State shared between the follower thread and callers.
+/// State shared between the catalog thread and callers.
 pub(super) struct CatalogCore {
     pub(super) session: Session,
     pub(super) host: Arc<dyn SchemaHost>,
@@ -238,7 +238,7 @@ struct HostReport {
     trouble: String,
 }
 
-/// State owned by the follower thread.
+/// State owned by the catalog thread.
 pub(super) struct CatalogFollower {
     /// Local copy of the objects, at `table_version`. It is never behind the host's position.
     table: CatalogTable,
@@ -272,7 +272,7 @@ impl CatalogFollower {
     /// if the catalog contains kinds that the host does not support; any engine error.
     pub(super) fn new(core: &CatalogCore) -> Result<CatalogFollower> {
         let (wake, progress) = (core.wake.clone(), core.progress.clone());
-        // Wake waiters directly: a caller waiting for convergence should not depend on the follower
+        // Wake waiters directly: a caller waiting for convergence should not depend on the catalog
         // thread, which may be blocked in the host or in a report.
         let ready = Arc::new(move || {
             wake.raise();

@@ -5,15 +5,15 @@
 //! takes no ledger lock and sends no message. It pins a snapshot of the catalog and increments a
 //! reference count on each family version that it reads.
 //!
-//! After a batch, the follower thread publishes the new versions and then marks the old ones as
-//! superseded. It reports the superseded versions that are still referenced to the ledger.
-//! Releasing the last reference wakes the thread to report again.
+//! After a batch, the catalog thread publishes the new versions and then marks the old ones as
+//! superseded. It reports to the ledger which superseded versions are still referenced. Releasing
+//! the last reference wakes the thread to report again.
 //!
 //! This is safe for two reasons:
 //! - The mark and the reference count share one atomic word. A lease either increments the count
 //!   before the mark is set, and is reported, or sees the mark and fails.
 //! - The ledger waits for a host only while its session is live. `get` and `finish` therefore check
-//!   the session against the local clock, which expires it before the ledger does.
+//!   the session's local deadline, which passes before the session expires in the ledger.
 
 use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -117,12 +117,12 @@ struct LeaseHost {
     is_closed: AtomicBool,
     /// `CLOCK_BOOTTIME` instant until which the current session is known to be live.
     lives_until_ns: AtomicU64,
-    /// Wakes the follower thread.
+    /// Wakes the catalog thread.
     wake: Arc<WakeSignal>,
 }
 
 impl LeaseHost {
-    /// Checks that the ledger still waits for leases opened under `session`.
+    /// Checks that `session` is still live, so that its leases still block the next change.
     #[inline]
     fn check(&self, session: SessionId) -> Result<()> {
         self.session.context.check()?;
@@ -367,7 +367,7 @@ fn replaced(name: &ObjectName) -> Error {
     Error::new(Status::Replaced, text)
 }
 
-/// Publishes new snapshots. Owned by the follower thread.
+/// Publishes new snapshots. Owned by the catalog thread.
 pub(super) struct LeasePublisher {
     table: Arc<LeaseTable>,
     /// Current version of each family, keyed by family ID.

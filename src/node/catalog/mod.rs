@@ -87,7 +87,7 @@ impl Node {
     /// Starts a catalog change. The process need not be a catalog host.
     ///
     /// # Errors
-    /// [`Status::Misuse`] if the node runs on a lock service, and the errors common to all calls.
+    /// [`Status::Misuse`] if the node runs on a lock service, and the common errors.
     pub fn catalog_change(&self) -> Result<CatalogChange> {
         check_engine(&self.0.context)?;
         Ok(CatalogChange::new(&self.session(), None))
@@ -174,7 +174,7 @@ impl Session {
     }
 }
 
-/// Main loop of the follower thread. Holds a strong reference to the core only during a round.
+/// Main loop of the catalog thread. Holds a strong reference to the core only during a round.
 fn follow(core: &Weak<CatalogCore>, wake: &WakeSignal, mut follower: CatalogFollower) {
     loop {
         let next = {
@@ -197,7 +197,7 @@ impl Catalog {
     ///
     /// # Errors
     /// [`Status::Unavailable`] if the host has not caught up within `request_timeout_ms`, or
-    /// immediately inside a callback; [`Status::Closed`], and the errors common to all calls.
+    /// immediately inside a callback; [`Status::Closed`], and the common errors.
     #[inline]
     pub fn lease(&self) -> Result<CatalogLease> {
         match self.0.core.leases.open() {

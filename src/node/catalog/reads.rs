@@ -12,7 +12,7 @@ use crate::ledger::{ComponentQuery, ComponentResult, Query, QueryResult};
 /// Maximum number of children listed in an error message.
 const NAMES: usize = 10;
 
-/// Returns the node's local copy of the ledger; `None` on a client.
+/// Returns the node's local ledger replica; `None` on a client.
 fn own_copy(engine: &Engine) -> Option<LocalLedger<'_>> {
     (!engine.is_client()).then_some(LocalLedger(engine))
 }
@@ -82,7 +82,7 @@ pub(super) fn read_waits(
 }
 
 /// Returns the names of the hosts on which a committed change has not converged. Convergence is
-/// permanent, so a stale local copy is safe to read once it contains the change.
+/// permanent, so a stale local replica is safe to read once it contains the change.
 ///
 /// # Errors
 /// Any engine error.
@@ -116,7 +116,8 @@ pub(super) fn read_batches(
     {
         return Ok(Some(batches));
     }
-    // The local copy may be behind the host's data, so only a linearizable read may force a reload.
+    // The local replica may be behind the host's data, so only a linearizable read may force a
+    // reload.
     Ok(later(query_catalog(engine, query)?))
 }
 

@@ -4,7 +4,7 @@
 //! exclusive lock held by the node's default session, and the lock's fencing token becomes the
 //! gate's epoch. This file holds the state machine, which `GateState` drives:
 //!
-//! 1. `Idle`: the keeper requests the lock once the retry time is reached.
+//! 1. `Idle`: the keeper thread requests the lock once the retry time is reached.
 //! 2. `Waiting`: the request waits in the lock's queue, without a timeout.
 //! 3. `Held`: the epoch is persisted, then the gate opens. Each acknowledged renewal extends the
 //!    gate's deadline. Losing the lock closes the gate and returns to `Idle`.

@@ -1,7 +1,7 @@
 //! Per-gate state: drives the publisher and the campaign, and applies hard fencing (a watchdog
 //! device or a process abort).
 //!
-//! Lock order: `office`, then `publisher`. Opening the gate under a grant and giving that grant up
+//! Lock order: `office`, then `publisher`. Opening the gate under a grant and releasing that grant
 //! both hold `office`, so a late response cannot reopen the gate after its lease was released.
 
 use std::collections::BTreeMap;
@@ -221,7 +221,7 @@ impl GateState {
         }
     }
 
-    /// Runs the gate's part of a keeper round. Returns the time until the next one is due, ns.
+    /// Runs the gate's part of a keeper round. Returns the time until the next one is due, in ns.
     pub(in crate::node) fn keep(self: &Arc<GateState>) -> u64 {
         self.listen();
         // One busy gate must not stall the keeper, which also serves all other gates.
@@ -229,8 +229,8 @@ impl GateState {
             Ok(publisher) => {
                 let next = self.step_locked(publisher, |p, now, events| {
                     let next = p.tick(now, events);
-                    // Feed with the publisher locked. Otherwise a concurrent drain could disarm the
-                    // watchdog just before this call rearms it.
+                    // Feed the watchdog device with the publisher locked. Otherwise a concurrent
+                    // drain could disarm the watchdog just before this call rearms it.
                     if let Some(watchdog) = self.watchdog.as_ref().filter(|_| p.is_open()) {
                         lock(watchdog).feed();
                     }
@@ -346,8 +346,8 @@ impl GateState {
             office.failed(self.context.now());
             return false;
         }
-        // Index before checking the lease: a later loss then finds this gate, and the check catches
-        // an earlier loss.
+        // Add the gate to the lease index before checking the lease: a later loss then finds this
+        // gate, and the check catches an earlier loss.
         let entry = self.offices.add(token, self);
         if self.lease_of(token).is_none() {
             office.failed(self.context.now());

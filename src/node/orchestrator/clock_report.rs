@@ -14,12 +14,12 @@ use crate::base::{Result, SessionId};
 use crate::ledger::ClockRun;
 use crate::ledger::schedules::{OrchAnswer, OrchOp, STEP_MS};
 
-/// Wall clock drift that triggers a new report, ms.
+/// Wall clock drift that triggers a new report, in ms.
 const SLACK_MS: u64 = 1_000;
-/// Ledger clock lag that triggers a new report, ms. The ledger clock stalls without a leader.
+/// Ledger clock lag that triggers a new report, in ms. The ledger clock stalls without a leader.
 const BEHIND_MS: i64 = 3_000;
-/// Report interval for a clock that is far from cluster time, ms. The nodes that outvoted it may
-/// have left, and only a report recomputes the median.
+/// Report interval for a clock that is far from cluster time, in ms. The nodes that determined the
+/// median may have left, and only a report recomputes the median.
 const AGAIN_MS: u64 = 10_000;
 
 /// State of this node's clock reporting.
@@ -27,22 +27,22 @@ const AGAIN_MS: u64 = 10_000;
 pub(super) struct WallClockReport {
     /// Session of the last confirmed report.
     known: SessionId,
-    /// Wall clock minus BOOTTIME at that report, ms. A change reveals a clock step or drift.
+    /// Wall clock minus BOOTTIME at that report, in ms. A change reveals a clock step or drift.
     base_ms: i64,
-    /// Upper bound on how far that report's latency makes this node's clock appear behind, ms.
+    /// Upper bound on how far that report's latency makes this node's clock appear behind, in ms.
     late_ms: i64,
-    /// How far this node's clock is ahead of cluster time, ms; 0 if within `STEP_MS`. Deliberately
-    /// overestimated, so that ticks start late rather than early.
+    /// How far this node's clock is ahead of cluster time, in ms; 0 if within `STEP_MS`.
+    /// Deliberately overestimated, so that ticks start late rather than early.
     ahead_ms: i64,
-    /// Uninterrupted span of the ledger clock in which that report was made; `None` while a newer
-    /// report is in flight. `ahead_ms` is updated only within this span: an unknown time passes
-    /// between spans, and other nodes' reports may already include it.
+    /// The [`ClockRun`] (uninterrupted period of the ledger clock) in which that report was made;
+    /// `None` while a newer report is in flight. `ahead_ms` is updated only within this period: an
+    /// unknown time passes between periods, and other nodes' reports may already include it.
     run: Option<ClockRun>,
     /// An acknowledged report that has not been read back from the local replica yet.
     taken: Option<TakenReport>,
-    /// When the last report was sent, BOOTTIME ms.
+    /// When the last report was sent, in BOOTTIME ms.
     told_ms: u64,
-    /// Last observed value of the ledger clock, ms.
+    /// Last observed value of the ledger clock, in ms.
     clock: u64,
     /// Sequence number of the last report.
     last: u64,
@@ -53,17 +53,17 @@ pub(super) struct WallClockReport {
 /// A report that the ledger has acknowledged.
 struct TakenReport {
     number: u64,
-    /// This node's wall clock in the report, UTC ms.
+    /// This node's wall clock in the report, in Unix ms.
     wall_ms: i64,
-    /// When the report was sent, BOOTTIME ms.
+    /// When the report was sent, in BOOTTIME ms.
     local_ms: i64,
-    /// Span of the ledger clock before the report was sent. If the span is unchanged afterwards,
-    /// the report was applied within it.
+    /// The [`ClockRun`] before the report was sent. If it is unchanged afterwards, the report was
+    /// applied within that period.
     run: ClockRun,
 }
 
 impl OrchestratorCore {
-    /// Returns this node's estimate of cluster time, UTC ms.
+    /// Returns this node's estimate of cluster time, in Unix ms.
     pub(super) fn present_ms(&self) -> i64 {
         let (wall_ms, local_ms) = (self.wall_ms(), self.uptime_ms());
         let dial = lock(&self.dial);
@@ -103,8 +103,9 @@ impl OrchestratorCore {
             let waited_ms = (local_ms as u64).saturating_sub(dial.told_ms);
             if let Some(taken) = dial.taken.take().filter(|taken| taken.run == clock.run) {
                 let late_ms = waited_ms as i64 + 1;
-                // The local replica may still hold a report from an earlier span of the ledger
-                // clock, whose offset omits the time since. Confirm only an offset that fits.
+                // The local replica may still hold a report from an earlier `ClockRun`, whose
+                // offset omits the uncounted time since then. Accept the stored offset only if this
+                // report could have produced it.
                 let latest_ms = (clock.now_ms as i64).saturating_add(late_ms);
                 if said.is_some_and(|(_, offset)| taken.wall_ms.saturating_sub(offset) <= latest_ms)
                 {

@@ -11,7 +11,7 @@ use crate::ledger::schedules::{CHECKPOINT_MAX, OrchAnswer, OrchOp, Schedule, Thr
 use crate::orchestrator::calendar::Calendar;
 
 const NS_PER_S: u128 = 1_000_000_000;
-/// How often a throttled handler rereads the schedule's throttle while sleeping, ns.
+/// How often a throttled handler rereads the schedule's throttle while sleeping, in ns.
 const LOOK_NS: u64 = 1_000 * NS_PER_MS;
 
 /// Why an attempt must stop.
@@ -64,7 +64,7 @@ impl Stop {
     }
 }
 
-/// Returns how long the holder may rely on a lease after sending its renewal, ns. To allow for
+/// Returns how long the holder may rely on a lease after sending its renewal, in ns. To allow for
 /// clock drift, subtracts 2% of the TTL and a margin of 200 ms (at most a quarter of the TTL).
 fn believed_ns(lease_ms: u32) -> u64 {
     let lease = u64::from(lease_ms) * NS_PER_MS;
@@ -89,7 +89,7 @@ pub(super) struct RunAttempt {
     over: AtomicBool,
     /// Send time of the latest acknowledged renewal.
     acked: Mutex<Moment>,
-    /// Send time of the latest renewal, acknowledged or not, BOOTTIME ns.
+    /// Send time of the latest renewal, acknowledged or not, in BOOTTIME ns.
     pub(super) sent_ns: AtomicU64,
     /// Set when the first renewal is sent; cleared if that renewal fails with an error.
     pub(super) renewing: AtomicBool,
@@ -153,20 +153,20 @@ impl RunAttempt {
         self.began.get().is_some()
     }
 
-    /// Returns the time since the attempt started, ns.
+    /// Returns the time since the attempt started, in ns.
     pub(super) fn ran_ns(&self, now: Moment) -> u64 {
         self.began.get().map_or(0, |began| began.elapsed_ns(now))
     }
 
     pub(super) fn renewed(&self, sent: Moment) {
         let mut acked = self.acked.lock().unwrap_or_else(PoisonError::into_inner);
-        // Never move backward if acknowledgments arrive out of order.
+        // Never move backward if acknowledgements arrive out of order.
         if sent.boottime_ns > acked.boottime_ns {
             *acked = sent;
         }
     }
 
-    /// Returns the holder's conservative estimate of the remaining lease time, ns.
+    /// Returns the holder's conservative estimate of the remaining lease time, in ns.
     pub(super) fn left_ns(&self, now: Moment) -> u64 {
         if self.stop() == Stop::Lost {
             return 0;
@@ -213,7 +213,7 @@ pub(super) struct TaskTry {
     checkpoint: Mutex<Vec<u8>>,
     shared: Weak<OrchestratorCore>,
     finished: AtomicBool,
-    /// Start of the current unit of work, BOOTTIME ns.
+    /// Start of the current unit of work, in BOOTTIME ns.
     segment_ns: AtomicU64,
     bytes: Mutex<ThrottleBucket>,
 }
@@ -223,7 +223,7 @@ pub(super) struct TaskTry {
 struct ThrottleBucket {
     /// Debt in bytes, scaled by 10^9 so that frequent updates lose nothing to rounding.
     owed: u128,
-    /// Time up to which the bucket has been drained, BOOTTIME ns.
+    /// Time up to which the bucket has been drained, in BOOTTIME ns.
     paid_ns: u64,
 }
 
@@ -234,7 +234,7 @@ impl ThrottleBucket {
         self.owed = self.owed.saturating_add(u128::from(bytes) * NS_PER_S);
     }
 
-    /// Returns how long to sleep until the debt is at most one second's worth of bytes, ns.
+    /// Returns how long to sleep until the debt is at most one second's worth of bytes, in ns.
     fn owes_ns(&mut self, rate: u64, now_ns: u64) -> u64 {
         self.pay(rate, now_ns);
         if rate == 0 {
@@ -336,7 +336,7 @@ impl TaskContext {
         self.0.attempt.schedule.tasks[self.0.task].name()
     }
 
-    /// Returns the run's tick, which is its nominal start time, UTC ms.
+    /// Returns the run's tick, which is its nominal start time, in Unix ms.
     pub fn tick_ms(&self) -> i64 {
         self.0.attempt.tick_ms
     }
@@ -384,7 +384,7 @@ impl TaskContext {
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] if `data` exceeds 64 KiB, [`Status::Fenced`] if this attempt is
-    /// no longer current, and the errors common to all calls.
+    /// no longer current, and the common errors.
     pub fn save_checkpoint(&self, data: &[u8]) -> Result<()> {
         if data.len() > CHECKPOINT_MAX {
             return Err(Error::invalid(

@@ -16,16 +16,16 @@ use crate::node::convert::unexpected;
 use crate::node::elected::{ElectedPlanner, LOOK_NS, Proposal};
 use crate::orchestrator::planner::{LedgerChanges, Planner};
 
-/// A backward time step larger than this resets the planner, ms. Smaller steps are waited out.
+/// A backward time step larger than this resets the planner, in ms. Smaller steps are waited out.
 const BACK_MS: i64 = 1_000;
 
 pub(super) struct ScheduleDriver {
     planner: Planner,
-    /// Latest time for which the driver has planned, UTC ms.
+    /// Latest time for which the driver has planned, in Unix ms.
     planned_ms: i64,
-    /// When this node became the driver, BOOTTIME ns.
+    /// When this node became the driver, in BOOTTIME ns.
     began_ns: u64,
-    /// Start of the current round, BOOTTIME ns.
+    /// Start of the current round, in BOOTTIME ns.
     now_ns: u64,
 }
 
@@ -138,7 +138,7 @@ impl ElectedPlanner for ScheduleDriver {
 }
 
 impl OrchestratorCore {
-    /// Dispatches the work that is due. Returns the time until the next round, ns.
+    /// Dispatches the work that is due. Returns the time until the next round, in ns.
     pub(super) fn drive_step(self: &Arc<Self>) -> u64 {
         loop {
             let next = self.drive_round();

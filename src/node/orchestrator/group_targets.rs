@@ -1,5 +1,5 @@
 //! Default targets of `each_shard` schedules when the host sets no topology callback: the groups in
-//! the shard table.
+//! the routing table.
 
 use super::host::ShardList;
 use crate::engine::Engine;

@@ -1,4 +1,4 @@
-//! Host callbacks for the scheduler: run preconditions (`HostGate`) and the shard topology.
+//! Host callbacks for the orchestrator: run preconditions (`HostGate`) and the shard topology.
 //!
 //! Callbacks run on separate threads with no lock held. If a precondition times out, the run is
 //! postponed. If the topology callback times out, the last known shards stay in use.
@@ -18,7 +18,7 @@ use crate::ledger::schedules::{AttemptEnd, NAME_MAX, Schedule};
 
 /// Maximum number of concurrent precondition checks. A hung check keeps its slot.
 const CALLS_MAX: u32 = 64;
-/// Cache TTL of a shard list, ns. All targets of a tick are planned from the same list.
+/// Cache TTL of a shard list, in ns. All targets of a tick are planned from the same list.
 const FRESH_NS: u64 = 1_000 * NS_PER_MS;
 /// Maximum number of shards per schedule.
 const SHARDS_MAX: usize = 4_096;
@@ -32,9 +32,9 @@ pub type ShardList = Vec<(String, Vec<String>)>;
 #[derive(Default)]
 struct KnownShards {
     shards: Option<ShardList>,
-    /// When the last lookup completed, BOOTTIME ns.
+    /// When the last lookup completed, in BOOTTIME ns.
     heard_ns: Option<u64>,
-    /// When the pending lookup was requested, BOOTTIME ns.
+    /// When the pending lookup was requested, in BOOTTIME ns.
     asked_ns: Option<u64>,
     failure: Option<String>,
 }
@@ -247,7 +247,7 @@ impl Orchestrator {
     /// 5 s, the last known shards stay in use, and the status and health reports show the error.
     /// The schedule has no targets until the first successful call.
     ///
-    /// Without a callback, the targets are the groups in the [shard table](crate::node::shards),
+    /// Without a callback, the targets are the groups in the [routing table](crate::node::shards),
     /// and each run executes on an in-sync replica.
     ///
     /// # Errors

@@ -14,7 +14,7 @@ use crate::base::{Error, Result};
 use crate::engine::LedgerReader;
 use crate::ledger::schedules::{OrchQuery, STEP_MS};
 
-/// Maximum ramp-up, ms: one day.
+/// Maximum ramp-up, in ms: one day.
 const RAMP_UP_MAX_MS: u64 = 86_400_000;
 /// Maximum absolute `wall_offset_ms`: one day.
 const OFFSET_MAX_MS: u64 = 86_400_000;
@@ -70,8 +70,7 @@ impl Orchestrator {
     /// - `status`, `health`, `handlers`: the result of the method with that name.
     ///
     /// # Errors
-    /// [`crate::base::Status::InvalidArgument`] for an unknown query name, and the errors common to
-    /// all calls.
+    /// [`crate::base::Status::InvalidArgument`] for an unknown query name, and the common errors.
     pub fn ask_about(&self, what: &str, name: &str, number: u64) -> Result<Value> {
         let limit = u32::try_from(number).unwrap_or(u32::MAX);
         let query = match what {
@@ -108,7 +107,7 @@ impl Orchestrator {
     /// - `zone_data`: the version of the time zone database.
     ///
     /// # Errors
-    /// The errors common to all calls.
+    /// The common errors.
     pub fn status(&self) -> Result<Value> {
         let shared = self.shared()?;
         let mut status = json!(shared.engine().orchestrator_status()?);
@@ -137,7 +136,7 @@ impl Orchestrator {
         Ok(status)
     }
 
-    /// Returns the scheduler's health:
+    /// Returns the orchestrator's health:
     /// `{"status": "healthy" | "degraded" | "unhealthy", "reasons": [..], "running": 0}`.
     ///
     /// The status is `unhealthy` if schedules exist but no worker is registered. It is `degraded`
@@ -145,7 +144,7 @@ impl Orchestrator {
     /// failed, a clock is skewed, a run lock TTL is too short, or an unsafe option is enabled.
     ///
     /// # Errors
-    /// The errors common to all calls.
+    /// The common errors.
     pub fn health(&self) -> Result<Value> {
         let shared = self.shared()?;
         let status = shared.engine().orchestrator_status()?;

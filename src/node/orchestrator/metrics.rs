@@ -2,7 +2,7 @@
 
 use crate::base::histogram::DurationSummary;
 
-/// Inclusive upper bounds of the histogram buckets, ms.
+/// Inclusive upper bounds of the histogram buckets, in ms.
 const CLASSES_MS: [u64; 15] =
     [1, 2, 5, 10, 20, 50, 100, 250, 500, 1_000, 5_000, 60_000, 600_000, 3_600_000, 86_400_000];
 
@@ -26,8 +26,8 @@ impl DurationHistogram {
         self.0[class] += 1;
     }
 
-    /// Returns the upper bound of the bucket that contains quantile `p`, ms. Returns 0 for an empty
-    /// histogram and `u64::MAX` for the overflow bucket.
+    /// Returns the upper bound of the bucket that contains quantile `p`, in ms. Returns 0 for an
+    /// empty histogram and `u64::MAX` for the overflow bucket.
     pub(super) fn share_ms(&self, p: f64) -> u64 {
         let wanted = (self.0.iter().sum::<u64>() as f64 * p).ceil() as u64;
         let mut seen = 0;
@@ -48,13 +48,13 @@ pub(super) struct OrchestratorMetrics {
     pub started: u64,
     /// Delay from a tick to the start of its attempt.
     pub lags: DurationHistogram,
-    /// Sum of `lags`, ms.
+    /// Sum of `lags`, in ms.
     pub lag_sum_ms: u64,
     /// Latency from proposing a start to receiving the response.
     pub claims: DurationHistogram,
     /// Attempt durations.
     pub durations: DurationHistogram,
-    /// Longest gap between two renewals of an attempt, ms.
+    /// Longest gap between two renewals of an attempt, in ms.
     pub renewal_gap_max_ms: u64,
     /// Number of proposals by response type.
     pub proposals: std::collections::BTreeMap<String, u64>,

@@ -1,4 +1,4 @@
-//! The per-node scheduler runtime: dispatches scheduled work and executes its tasks.
+//! The per-node orchestrator runtime: dispatches scheduled work and executes its tasks.
 //!
 //! Nodes elect one *driver*, which dispatches work, by competing for a lock. The lock only avoids
 //! redundant proposals. The ledger validates every proposal, so two concurrent drivers cannot start
@@ -109,8 +109,8 @@ pub struct OrchestratorOptions {
     /// the lock service of [`Orchestrator::set_distributed_lock`], which defaults to this session's
     /// locks.
     pub lock_only: bool,
-    /// Offset added to this orchestrator's wall clock to simulate clock skew, ms. A nonzero value
-    /// is reported as an unsafe option.
+    /// Offset added to this orchestrator's wall clock to simulate clock skew, in ms. A nonzero
+    /// value is reported as an unsafe option.
     pub wall_offset_ms: i64,
 }
 
@@ -180,7 +180,7 @@ pub(super) struct OrchestratorCore {
     closed: AtomicBool,
 }
 
-/// A session's scheduler handle. Thread-safe; clones refer to the same orchestrator.
+/// A session's orchestrator handle. Thread-safe; clones refer to the same orchestrator.
 ///
 /// Dropping the last clone closes the orchestrator without waiting. Its runs are signaled to stop,
 /// and the leases of any that keep running expire.
@@ -248,7 +248,7 @@ impl Session {
     /// - [`Status::Misuse`] if the node is backed by a host's lock service, or if this session
     ///   already has an open orchestrator.
     /// - [`Status::Io`] if a thread cannot be spawned.
-    /// - The errors common to all calls.
+    /// - The common errors.
     pub fn orchestrator(&self, options: OrchestratorOptions, manual: bool) -> Result<Orchestrator> {
         self.context.check()?;
         check_labels(&options.labels)?;
@@ -390,7 +390,7 @@ impl OrchestratorCore {
         self.engine().is_client()
     }
 
-    /// Returns the raw wall clock, UTC ms. Scheduling uses [`OrchestratorCore::present_ms`].
+    /// Returns the raw wall clock, in Unix ms. Scheduling uses [`OrchestratorCore::present_ms`].
     fn wall_ms(&self) -> i64 {
         let now_ms = i64::try_from(self.clock().realtime_ns() / NS_PER_MS).unwrap_or(i64::MAX);
         now_ms.saturating_add(self.options.wall_offset_ms)
@@ -442,7 +442,7 @@ impl OrchestratorCore {
         });
     }
 
-    /// Runs one iteration of the main thread. Returns the time until the next iteration, ns.
+    /// Runs one iteration of the main thread. Returns the time until the next iteration, in ns.
     fn step(self: &Arc<Self>) -> u64 {
         if !self.works {
             return u64::MAX;

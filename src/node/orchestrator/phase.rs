@@ -15,11 +15,11 @@ use super::run_lock::{RunLockGuard, RunLockService};
 use crate::base::clock::NS_PER_MS;
 use crate::ledger::schedules::{AttemptEnd, Schedule};
 
-/// Retry interval for an unacknowledged operation, ns.
+/// Retry interval for an unacknowledged operation, in ns.
 pub(super) const RESEND_NS: u64 = 300 * NS_PER_MS;
-/// Timeout for host callbacks, ns.
+/// Timeout for host callbacks, in ns.
 pub(super) const GATE_LIMIT_NS: u64 = 5_000 * NS_PER_MS;
-/// Retry delay after a failed precondition, ms.
+/// Retry delay after a failed precondition, in ms.
 pub(super) const POSTPONE_MS: u32 = 5_000;
 
 /// Outcome of an attempt, as reported to the ledger.
@@ -35,7 +35,7 @@ pub(super) enum RunPhase {
     Confirming,
     /// Waiting for the host's preconditions.
     AskingGates {
-        /// When the check started, BOOTTIME ns.
+        /// When the check started, in BOOTTIME ns.
         since_ns: u64,
     },
     /// Waiting for the lock service to grant the run lock.
@@ -46,7 +46,7 @@ pub(super) enum RunPhase {
     /// The handlers have been signaled to stop.
     Stopping {
         lock: Option<RunLockGuard>,
-        /// Start of the grace period, BOOTTIME ns.
+        /// Start of the grace period, in BOOTTIME ns.
         since_ns: u64,
     },
     /// The attempt has finished, and its run lock is being released.
@@ -54,7 +54,7 @@ pub(super) enum RunPhase {
     /// The outcome is being written to the ledger.
     Reporting {
         end: RunEnd,
-        /// When the outcome was last sent, BOOTTIME ns.
+        /// When the outcome was last sent, in BOOTTIME ns.
         sent_ns: Option<u64>,
     },
     /// Terminal state.
@@ -79,7 +79,7 @@ pub(super) enum RunProgress {
     Unfinished {
         /// Tasks that can start now.
         ready: Vec<usize>,
-        /// Time until the next time limit or retry backoff expires, ns.
+        /// Time until the next time limit or retry backoff expires, in ns.
         next_ns: u64,
     },
 }
@@ -88,14 +88,14 @@ pub(super) enum RunProgress {
 pub(super) struct RunFacts<'a> {
     pub(super) run: u64,
     pub(super) schedule: &'a Schedule,
-    /// Current time, BOOTTIME ns.
+    /// Current time, in BOOTTIME ns.
     pub(super) now_ns: u64,
     pub(super) stop: Stop,
-    /// The holder's conservative estimate of the remaining lease time, ns.
+    /// The holder's conservative estimate of the remaining lease time, in ns.
     pub(super) lease_left_ns: u64,
     /// Set once the ledger has acknowledged the first renewal.
     pub(super) confirmed: bool,
-    /// Time until the first renewal must be sent or resent, ns.
+    /// Time until the first renewal must be sent or resent, in ns.
     pub(super) renewal_due_ns: u64,
     /// Whether the host has registered preconditions.
     pub(super) gated: bool,
@@ -119,7 +119,7 @@ pub(super) enum RunAction {
     ReleaseLock(RunLockGuard),
     StartTasks {
         tasks: Vec<usize>,
-        /// Time until the next transition is due, ns.
+        /// Time until the next transition is due, in ns.
         next_ns: u64,
     },
     /// Send the outcome to the ledger.

@@ -22,7 +22,7 @@ use crate::plug::{AcquireOutcome, Capabilities, LockService, ReportedHolder};
 
 /// Timeout for lock service calls.
 const LIMIT: Duration = Duration::from_secs(5);
-/// Retry delay when the state of the lock cannot be determined, ms.
+/// Retry delay when the state of the lock cannot be determined, in ms.
 const RETRY_MS: u32 = 5_000;
 
 /// Wraps the lock service for run locks. Serializes calls per key, and never tries to acquire a
@@ -62,7 +62,7 @@ impl RunLockService {
         lock(&self.keys).entry(key.to_owned()).or_default().clone()
     }
 
-    /// Returns the service's maximum TTL, ns.
+    /// Returns the service's maximum TTL, in ns.
     fn most_ns(&self) -> u64 {
         u64::try_from(self.caps.ttl_max.as_nanos()).unwrap_or(u64::MAX)
     }
@@ -126,9 +126,9 @@ pub(super) struct RunLockGuard {
     key: String,
     token: u64,
     given: bool,
-    /// Time until which the lock is needed, BOOTTIME ns.
+    /// Time until which the lock is needed, in BOOTTIME ns.
     wanted_ns: u64,
-    /// When the lock was acquired or last renewed, BOOTTIME ns.
+    /// When the lock was acquired or last renewed, in BOOTTIME ns.
     taken_ns: u64,
 }
 

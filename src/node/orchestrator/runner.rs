@@ -5,7 +5,7 @@
 //!
 //! A worker must stop relying on its lease before the ledger can reassign the run. The worker does
 //! not know when the ledger granted the lease, and its replica may be stale, so it sends a renewal
-//! and waits for the acknowledgment before it runs any host code. It then renews every TTL / 3.
+//! and waits for the acknowledgement before it runs any host code. It then renews every TTL / 3.
 //!
 //! The worker measures the lease from the time it *sent* the last acknowledged renewal, minus a
 //! margin for clock drift. The ledger measures the full TTL from that renewal's log entry, which is
@@ -35,9 +35,9 @@ use crate::orchestrator::dag::{DagDecision, TaskStage, advance, pause_ms, tries_
 #[derive(Default)]
 struct TaskProgress {
     tries: u32,
-    /// Earliest time of the next try after a failure, BOOTTIME ns.
+    /// Earliest time of the next try after a failure, in BOOTTIME ns.
     again_ns: Option<u64>,
-    /// Start of the current try, BOOTTIME ns.
+    /// Start of the current try, in BOOTTIME ns.
     began_ns: u64,
     checkpoint: Vec<u8>,
 }
@@ -54,7 +54,7 @@ pub(super) struct AttemptState {
 
 impl AttemptState {
     /// Signals the attempt to stop if a time limit has expired, its window has closed, or a task
-    /// has failed under `halt_on_failure`. Returns the time until the next check, ns.
+    /// has failed under `halt_on_failure`. Returns the time until the next check, in ns.
     fn check_limits(&self, now: Moment, wall_ms: i64) -> u64 {
         let (attempt, definition) = (&self.attempt, &self.attempt.schedule);
         let mut next = attempt.left_ns(now);
@@ -151,7 +151,7 @@ pub(super) struct AssignedRun {
 type AttemptTable = BTreeMap<(u64, u64), AttemptState>;
 
 impl OrchestratorCore {
-    /// Advances all attempts. Returns the time until the next round, ns.
+    /// Advances all attempts. Returns the time until the next round, in ns.
     pub(super) fn run_step(self: &Arc<Self>) -> u64 {
         self.find_runs();
         self.take_ends();
@@ -292,7 +292,7 @@ impl OrchestratorCore {
     }
 
     /// Advances an attempt's state machine until it has to wait. Returns the time until the next
-    /// transition is due, ns.
+    /// transition is due, in ns.
     fn look_at(
         self: &Arc<Self>,
         key: (u64, u64),
@@ -513,7 +513,7 @@ impl OrchestratorCore {
     }
 
     /// Sends the renewals that are due without waiting for responses. Returns the time until the
-    /// next renewal, ns.
+    /// next renewal, in ns.
     pub(super) fn renew_step(self: &Arc<Self>) -> u64 {
         let now = self.now();
         let attempts: Vec<Arc<RunAttempt>> = lock(&self.runs)

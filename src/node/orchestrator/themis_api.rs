@@ -13,7 +13,7 @@ use crate::ledger::schedules::{OrchQuery, OrchQueryResult, Schedule, ScheduleInf
 use crate::orchestrator::calendar::Calendar;
 use crate::orchestrator::themis::{self, ThemisSchedule};
 
-/// The interval of `max_schedule_changes_per_interval`, ms.
+/// The interval of `max_schedule_changes_per_interval`, in ms.
 const INTERVAL_MS: u64 = 60_000;
 /// Maximum number of schedules, runs or history records read per list.
 const LIST_MAX: u32 = 100_000;

@@ -27,7 +27,7 @@ pub struct RunNow {
     /// Ignores the schedule's windows. Blackouts, pauses, overlap limits, budgets and locks still
     /// apply.
     pub force: bool,
-    /// Nominal time of the run, UTC ms; `None` for now.
+    /// Nominal time of the run, in Unix ms; `None` for now.
     pub tick_ms: Option<i64>,
     /// Overrides the schedule's parameters, if set.
     pub params: Option<String>,
@@ -202,7 +202,7 @@ impl Orchestrator {
     /// Executes a query.
     ///
     /// # Errors
-    /// The errors common to all calls.
+    /// The common errors.
     pub fn ask(&self, query: OrchQuery) -> Result<OrchQueryResult> {
         self.shared()?.engine().ask(query)
     }
@@ -236,7 +236,7 @@ impl Orchestrator {
         }
     }
 
-    /// Triggers a run for each tick in `from_ms..=to_ms` (UTC ms) and returns the run IDs.
+    /// Triggers a run for each tick in `from_ms..=to_ms` (Unix ms) and returns the run IDs.
     /// Repeating the call does not duplicate a run that is active or still in the history.
     ///
     /// # Errors
@@ -282,7 +282,7 @@ impl Orchestrator {
         }
     }
 
-    /// Pauses a schedule, or all schedules if `id` is `None`, until `until_ms` (UTC ms; `i64::MAX`
+    /// Pauses a schedule, or all schedules if `id` is `None`, until `until_ms` (Unix ms; `i64::MAX`
     /// for indefinitely). No run starts during the pause. Runs in progress continue.
     ///
     /// # Errors
@@ -330,7 +330,8 @@ impl Orchestrator {
         }
     }
 
-    /// Returns up to `count` fire times of a schedule after `after_ms` (`None` for now), UTC ms.
+    /// Returns up to `count` fire times of a schedule after `after_ms` (`None` for now), in Unix
+    /// ms.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] if the schedule does not exist.
@@ -358,7 +359,7 @@ impl Orchestrator {
     /// Returns the journal digest: an order-sensitive hash of all run starts and outcomes.
     ///
     /// # Errors
-    /// The errors common to all calls.
+    /// The common errors.
     pub fn journal(&self) -> Result<u64> {
         self.shared()?.engine().orch(|state, _| state.journal_digest())
     }

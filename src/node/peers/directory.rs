@@ -45,7 +45,7 @@ pub(in crate::node) struct HostList {
     rev: u64,
     pub(in crate::node) hosts: BTreeMap<String, ListedHost>,
     pub(in crate::node) keys: GossipKeys,
-    /// The ledger's clock at the last update, ms.
+    /// The ledger clock at the last update, in ms.
     clock_ms: u64,
 }
 
@@ -57,7 +57,7 @@ fn query_page(ledger: &impl LedgerReader, after: u64) -> Result<GossipPage> {
 }
 
 impl HostList {
-    /// Reads the changes since the last update. Returns the hosts that have departed.
+    /// Reads the changes since the last update. Returns the participants that have departed.
     pub(in crate::node) fn update(
         &mut self,
         ledger: &impl LedgerReader,
@@ -91,7 +91,7 @@ impl HostList {
         Ok(departed)
     }
 
-    /// Returns the host that the row removes or replaces.
+    /// Returns the participant that the row removes or replaces.
     fn apply(&mut self, row: GossipRow) -> Option<(ListedHost, Departure)> {
         let (name, session) = (row.name, row.session.0);
         let departure = match row.status {
@@ -103,7 +103,7 @@ impl HostList {
             ParticipantStatus::Closed => Departure::Closed,
             ParticipantStatus::Expired => Departure::RanOut,
         };
-        // A reload also returns departures that are older than the host's current session.
+        // A reload also returns departures that are older than the participant's current session.
         self.hosts.get(&name).filter(|host| host.session <= session)?;
         let host = self.hosts.remove(&name)?;
         let departure = if host.session == session { departure } else { Departure::RanOut };

@@ -1,5 +1,5 @@
-//! Leader election on top of a lock. The holder is the leader, and the grant's metadata is the
-//! leader's proclaimed value.
+//! Leader election on top of a lock. The holder is the leader (unrelated to the Raft leader), and
+//! the grant's metadata is the leader's proclaimed value.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::node::options::{LockOptions, METADATA_MAX, ttl_ms};
 use crate::node::watch::Watch;
 
 /// A session's handle to an election. An election is a lock of the same name, so `holder`,
-/// `contenders` and `watch` work on it. The leader's term is the grant's fencing token.
+/// `contenders` and `watch` work on it. The leader's epoch is the grant's fencing token.
 #[derive(Clone)]
 pub struct Election {
     session: Session,
@@ -27,7 +27,7 @@ pub struct Leader {
     pub node: String,
     /// The leader's session.
     pub session: SessionId,
-    /// The leader's term, which is higher than that of any earlier leader.
+    /// The leader's epoch, which is higher than that of any earlier leader.
     pub token: Token,
     /// Value that the leader has proclaimed.
     pub value: Vec<u8>,
@@ -130,7 +130,7 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    /// Returns the leader's term, which is higher than that of any earlier leader. Send it with
+    /// Returns the leader's epoch, which is higher than that of any earlier leader. Send it with
     /// every write, so that receivers can fence a deposed leader.
     pub fn token(&self) -> Token {
         self.grant.token()

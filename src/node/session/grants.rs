@@ -5,7 +5,8 @@
 //! another session. It therefore computes each deadline from local clocks alone:
 //!
 //! - A lease starts when the last acknowledged request or renewal was *sent*. The ledger starts
-//!   counting later, when it applies the request, so network delay only shortens the holder's view.
+//!   counting later, from the timestamp of the request's log entry, so network delay only shortens
+//!   the holder's view.
 //! - The holder uses 99/101 of the TTL (`base::clock::holder_ttl`), which tolerates 1% drift of
 //!   both its own clock and the ledger's.
 //! - Elapsed time is the larger of BOOTTIME and MONOTONIC_RAW, so neither a suspend nor slewing can
@@ -51,7 +52,7 @@ pub(super) enum LeaseStart {
     Own(Moment),
 }
 
-/// Percentage of its TTL that a new grant must have left when it is returned. I-37 promises half,
+/// Percentage of its TTL that a new grant must have left when it is returned. I-37 guarantees half,
 /// and the excess covers delivery to the caller. The excess is small so that a lock with a 10 s TTL
 /// can still be acquired when the disk takes 4 s.
 const FRESH_PERCENT: u64 = 55;
@@ -101,9 +102,9 @@ struct GrantTable {
 #[derive(Clone, Copy)]
 struct QuietPeriod {
     since: Moment,
-    /// Length of the period for grants with their own deadline, ns.
+    /// Length of the period for grants with their own deadline, in ns.
     own_ns: u64,
-    /// Shortest TTL of the grants that the session's renewals extend, and of the session, ns.
+    /// Shortest TTL of the grants that the session's renewals extend, and of the session, in ns.
     shortest_ns: u64,
 }
 

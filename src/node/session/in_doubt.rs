@@ -30,7 +30,7 @@ const CONFIRM_AFTER_NS: u64 = 400 * NS_PER_MS;
 pub(super) struct UnconfirmedReleases {
     young: Vec<GrantId>,
     old: Vec<GrantId>,
-    /// Time at which `old` is checked, BOOTTIME ns.
+    /// Time at which `old` is checked, in BOOTTIME ns.
     due_ns: u64,
 }
 
@@ -148,7 +148,7 @@ impl SessionState {
         }
     }
 
-    /// Checks the acknowledged releases that are due. Returns the time until the next check, ns.
+    /// Checks the acknowledged releases that are due. Returns the time until the next check, in ns.
     pub(super) fn confirm_releases(self: &Arc<SessionState>, now: Moment) -> u64 {
         let mut releases = lock(&self.unconfirmed);
         if releases.young.is_empty() && releases.old.is_empty() {

@@ -33,7 +33,7 @@ const REOPEN_NS: u64 = 100 * NS_PER_MS;
 /// Time after which a failure to open the session is logged as a warning. Long enough to avoid
 /// warnings during normal cluster startup.
 const UNOPENED_NS: u64 = 5_000 * NS_PER_MS;
-/// Delay before a failed renewal is retried, ns.
+/// Delay before a failed renewal is retried, in ns.
 const RETRY_NS: u64 = 100 * NS_PER_MS;
 /// Maximum number of renewals in flight. A slow renewal does not delay the next one.
 const RENEWALS_IN_FLIGHT: u32 = 3;
@@ -145,7 +145,7 @@ pub(in crate::node) struct SessionState {
 
 /// A series of consecutive failures to open the session.
 struct FailedOpening {
-    /// Time of the first failure, BOOTTIME ns.
+    /// Time of the first failure, in BOOTTIME ns.
     since: u64,
     logged: bool,
     /// The last attempt's error, if the cluster rejected it.
@@ -155,7 +155,7 @@ struct FailedOpening {
 /// The session's credentials and takeover state.
 #[derive(Default)]
 struct SessionIdentity {
-    /// Nonce that opened the current ledger session. Serves as proof of ownership.
+    /// Secret of the current ledger session. Serves as proof of ownership.
     nonce: u128,
     /// Old session to take over. `None` once this session is open.
     takeover: Option<Takeover>,
@@ -299,7 +299,7 @@ impl SessionState {
     fn opening(&self) -> Result<Request> {
         let nonce = self.context.nonce();
         // Persist the secret before opening the session. A crash in between is harmless: the next
-        // process finds no session for this nonce.
+        // process finds no session for this secret.
         self.context.remember_secret(&self.name, nonce)?;
         let mut identity = self.identity();
         identity.nonce = nonce;
@@ -631,7 +631,7 @@ impl SessionState {
     }
 
     /// Runs the session's part of a keeper round: reports grants that have expired or soon will,
-    /// and sends a renewal if one is due. Returns the time until the next round is due, ns.
+    /// and sends a renewal if one is due. Returns the time until the next round is due, in ns.
     pub(in crate::node) fn keep(self: &Arc<SessionState>, now: Moment) -> u64 {
         if self.closed.load(SeqCst) {
             return u64::MAX;
@@ -668,7 +668,7 @@ impl SessionState {
         self.confirm_releases(now).min(self.renew_if_due(now))
     }
 
-    /// Returns the time until the next renewal is due, ns.
+    /// Returns the time until the next renewal is due, in ns.
     fn renew_if_due(self: &Arc<SessionState>, now: Moment) -> u64 {
         let (id, period) = (self.id(), self.period_ns());
         if id.0 != 0 && self.observer.upgrade().is_some_and(|node| node.host_silent(id)) {

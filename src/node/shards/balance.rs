@@ -345,8 +345,8 @@ impl ShardsCore {
     /// the table revision that the plan is based on.
     ///
     /// # Errors
-    /// The inner error is the reason for rejecting `order`. The outer error is one of the errors
-    /// common to all calls.
+    /// The inner error is the reason for rejecting `order`. The outer error is one of the common
+    /// errors.
     pub(super) fn dry_run(
         &self,
         order: Option<&RouteOrder>,
@@ -370,7 +370,7 @@ impl ShardsCore {
     /// Runs the rebalancer once, even if automatic balancing is disabled.
     ///
     /// # Errors
-    /// The errors common to all calls.
+    /// The common errors.
     pub(super) fn balance_now(&self) -> Result<()> {
         let Ok((plan, rev)) = self.dry_run(Some(&RouteOrder::Balance(true)))? else {
             return Ok(());

@@ -51,7 +51,7 @@ const DECLINED: Duration = Duration::from_secs(10);
 /// Maximum time that a switchover waits for writes in flight.
 const HANDOVER: Duration = Duration::from_secs(1);
 
-/// Input for the driver, queued by other threads.
+/// Input for the shard driver, queued by other threads.
 enum DriverInput {
     Elected(String, Token),
     Answer(CallId, CallAnswer),
@@ -496,8 +496,8 @@ impl ShardsCore {
         let polled = state.driver.poll(now_us);
         let groups = state.gates.keys();
         let acks = groups.filter_map(|g| Some((g.clone(), Arc::new(state.driver.ack_set(g)?))));
-        // Publish before any command runs: a write that finishes after a grace period must have
-        // waited for the new set.
+        // Publish before any command runs. A command may start an RCU grace period, and every write
+        // that finishes after it must have waited for the new acknowledgement set.
         *self.acks.write().unwrap_or_else(PoisonError::into_inner) = acks.collect();
         polled
     }

@@ -32,7 +32,7 @@ pub trait ShardHost: Send + Sync {
     /// every replica in [`super::Shards::acks`] has acknowledged them. The group's gate then opens.
     ///
     /// # Errors
-    /// `Timeout` if not ready yet; the call is retried. Any other error gives up the lease, so that
+    /// `Timeout` if not ready yet; the call is retried. Any other error releases the lease, so that
     /// another replica can be elected.
     fn lead(&self, group: &str, epoch: u64, timeout: Duration) -> Result<()>;
 
@@ -76,9 +76,9 @@ pub trait ShardHost: Send + Sync {
     /// Any error; the call is retried.
     fn copy_cancel(&self, copy: &ShardCopy) -> Result<()>;
 
-    /// Retries the requests that were parked because these shards were frozen. Called on every
-    /// replica of the source group. A retried request may find its shard open, owned by another
-    /// group, or frozen again.
+    /// Retries the requests that were parked because a migration had fenced these shards. Called on
+    /// every replica of the source group. A retried request may find its shard open, owned by
+    /// another group, or fenced again.
     ///
     /// # Errors
     /// Any error; the call is retried.

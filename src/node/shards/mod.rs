@@ -200,7 +200,7 @@ impl Shards {
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] if the command names a node or group that does not exist, and
-    /// the errors common to all calls.
+    /// the common errors.
     pub fn plan(&self, command: Option<ShardCommand>) -> Result<ShardPlan> {
         check_may_block()?;
         let change = command.map(|command| match command {
@@ -292,7 +292,7 @@ impl Shards {
     /// - `plan`: the result of [`Shards::plan`] for the JSON command in `name`, which may be empty.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for an invalid query, and the errors common to all calls.
+    /// [`Status::InvalidArgument`] for an invalid query, and the common errors.
     pub fn ask(&self, what: &str, name: &str, number: u64) -> Result<String> {
         if what == "plan" {
             let command = (!name.is_empty()).then(|| ShardCommand::from_json(name)).transpose()?;

@@ -32,7 +32,7 @@ struct ReadQuestion {
 struct ReadState {
     group: u32,
     position: u64,
-    /// Closed timestamp: all writes that started before it have finished. UTC ms; 0 if none.
+    /// Closed timestamp: all writes that started before it have finished. Unix ms; 0 if none.
     closed_ms: u64,
 }
 
@@ -50,7 +50,7 @@ struct ReadAnswer {
 #[derive(Debug, Default)]
 pub(super) struct FollowerReads {
     points: ReadPoints,
-    /// Closed timestamps by group ID, in UTC ms.
+    /// Closed timestamps by group ID, in Unix ms.
     closed_ms: BTreeMap<u32, u64>,
 }
 
@@ -81,7 +81,7 @@ impl Shards {
     /// which it has applied the primary's log.
     ///
     /// # Errors
-    /// The errors common to all calls.
+    /// The common errors.
     pub fn may_read(&self, read: &ReadTicket, shard: u32, applied: u64) -> Result<ReadDecision> {
         let name = self.0.core.session.name();
         let owner = self.0.core.look(|state| {
@@ -104,7 +104,7 @@ impl Shards {
     /// Send a request every 200 ms, and an extra one when a strong read gets [`ReadDecision::Ask`].
     ///
     /// # Errors
-    /// The errors common to all calls.
+    /// The common errors.
     pub fn ask_reads(&self, peer: &str) -> Result<Vec<u8>> {
         let asked_us = self.now_us();
         let name = self.0.core.session.name();
@@ -168,7 +168,8 @@ impl Shards {
     }
 
     /// Returns a group's closed timestamp, for hosts with multi-version storage: all writes that
-    /// started before it have finished. It is in UTC ms on the primary's clock; 0 if none is known.
+    /// started before it have finished. It is in Unix ms on the primary's clock; 0 if none is
+    /// known.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] if the group does not exist.

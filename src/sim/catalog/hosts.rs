@@ -189,7 +189,7 @@ impl CatalogStory {
         });
     }
 
-    /// Runs a transaction that holds a schema lease on the host's current version of one family.
+    /// Runs a transaction that holds a catalog lease on the host's current version of one family.
     fn transact(&mut self, pid: HostPid) {
         let pause_us = self.between(2_000, 60_000);
         self.on(pid, pause_us, move |s| s.transact(pid));

@@ -48,7 +48,7 @@ impl Checks {
         self.count += 1;
     }
 
-    /// S5: checks that a write is not admitted to a fenced shard.
+    /// Checks that a write is not admitted to a fenced shard.
     pub fn admitted(&self, table: &RouteTable, shard: u32) {
         let run = ShardRun { first: shard, last: shard };
         let row = table.move_of(&[run]).filter(|row| row.step == MoveStep::Fence);
@@ -56,9 +56,9 @@ impl Checks {
         assert!(!is_sealed, "a write to shard {shard} was let in behind the fence: {row:?}");
     }
 
-    /// S2: checks that a group's primary is an in-sync replica. `session` holds the group's lock,
-    /// and `is_new` is set if it has just acquired it. `before` is the group's previous state,
-    /// needed because re-registering a replica may first grant the lock to its old session.
+    /// Checks that a group's primary is an in-sync replica. `session` holds the group's lock, and
+    /// `is_new` is set if it has just acquired it. `before` is the group's previous state, needed
+    /// because re-registering a replica may first grant the lock to its old session.
     pub fn leads(
         &self,
         group: &GroupRow,
@@ -78,7 +78,7 @@ impl Checks {
         assert!(in_sync, "{session} leads {group:?}");
     }
 
-    /// S6: checks that a cutover happens only while the target primary that received the copy still
+    /// Checks that a cutover happens only while the target primary that received the copy still
     /// holds its lease.
     pub fn cuts(&self, before: &RouteTable, now: &RouteTable, leaders: &Leaders) {
         for row in now.moves.values().filter(|row| row.step == MoveStep::Clean) {
@@ -89,7 +89,7 @@ impl Checks {
         }
     }
 
-    /// S1, S4, S7: checks the routing table after a change.
+    /// Checks the routing table after a change.
     pub fn table(&mut self, table: &RouteTable) {
         for group in table.groups.values() {
             let names = group.members.iter().map(|member| member.node.clone());

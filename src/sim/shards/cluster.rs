@@ -41,7 +41,7 @@ pub struct Cluster {
     second: (u64, u64),
     pub rng: SeededRng,
     pub ledger: Ledger,
-    /// Time of the ledger's next tick.
+    /// Time of the ledger's next clock tick.
     tick_us: u64,
     /// The ledger's current routing table.
     pub table: RouteTable,

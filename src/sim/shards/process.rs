@@ -18,7 +18,7 @@ const SESSION_US: u64 = 6_000_000;
 const RENEWAL_US: u64 = 500_000;
 /// Timeout for a proposal.
 const ANSWER_US: u64 = 400_000;
-/// Timeout for draining writes before a handover.
+/// Timeout for draining writes before a switchover.
 const DRAIN_US: u64 = 1_000_000;
 /// Campaign backoff after declining a lease.
 const DECLINED_US: u64 = 1_000_000;
