@@ -397,9 +397,10 @@ impl MemberCore {
             if why.status() != Status::Closed {
                 tracing::error!(node = %self.me.name, error = %why, "this node's part in the cluster has ended");
             }
+            // First, so that the node's gates are closed before any caller sees the error.
+            self.shared.observer.ended(why);
             self.queue.end(why);
             self.shared.room.stop();
-            self.shared.observer.ended(why);
         }
     }
 
