@@ -12,7 +12,7 @@
 //!
 //! 1. Before the write, it compares the clock with the admission deadline and takes a [`Permit`].
 //! 2. After the write, it finishes the permit. The write may be acknowledged only if the epoch is
-//!   unchanged and the completion deadline has not passed. Otherwise its outcome is uncertain.
+//!    unchanged and the completion deadline has not passed. Otherwise its outcome is uncertain.
 //!
 //! Rust writers use [`GateRef`]; C and C++ writers use `include/tenure_gate.h`. For a planned
 //! switchover, a drain stops admission and waits for all outstanding permits.
