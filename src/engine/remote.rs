@@ -568,7 +568,7 @@ impl Backend for ClientEngine {
 
     fn close(&self) {
         self.link.close();
-        self.front.delivery.fail(&Status::Closed.into());
+        self.front.delivery.end(&Status::Closed.into());
         self.front.delivery.deliver();
     }
 

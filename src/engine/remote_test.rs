@@ -41,3 +41,12 @@ fn a_wait_whose_end_was_told_over_the_former_connection_ends() {
     assert_eq!(ended.unwrap_err().status(), Status::Unavailable);
     drop(member);
 }
+
+#[test]
+fn closing_a_client_closes_its_watches() {
+    let place = RaftTestCluster::new(1);
+    let (engine, _) = connect(&place, "c1", &[0]);
+    let watch = engine.watch_later(KeyPattern::Key(key("k"))).unwrap().unwrap();
+    engine.close();
+    assert_eq!(watch.try_next().unwrap_err().status(), Status::Closed);
+}
