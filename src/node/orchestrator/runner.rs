@@ -59,14 +59,15 @@ impl AttemptState {
         let (attempt, definition) = (&self.attempt, &self.attempt.schedule);
         let mut next = attempt.left_ns(now);
         if definition.max_runtime_ms != 0 {
-            let left = (definition.max_runtime_ms * NS_PER_MS).saturating_sub(attempt.ran_ns(now));
+            let bound = definition.max_runtime_ms.saturating_mul(NS_PER_MS);
+            let left = bound.saturating_sub(attempt.ran_ns(now));
             if left == 0 {
                 attempt.tell(Stop::TimedOut);
             }
             next = next.min(left.max(1));
         }
         for (at, task) in self.tasks.iter().enumerate() {
-            let bound = definition.tasks[at].max_runtime_ms * NS_PER_MS;
+            let bound = definition.tasks[at].max_runtime_ms.saturating_mul(NS_PER_MS);
             if bound != 0 && self.steps[at] == TaskStage::Running {
                 let left = bound.saturating_sub(now.boottime_ns.saturating_sub(task.began_ns));
                 if left == 0 {
@@ -80,7 +81,7 @@ impl AttemptState {
             if left <= 0 {
                 attempt.tell(Stop::WindowClosed);
             }
-            next = next.min(left.max(1) as u64 * NS_PER_MS);
+            next = next.min((left.max(1) as u64).saturating_mul(NS_PER_MS));
         }
         if definition.halt_on_failure && self.steps.contains(&TaskStage::Ended(false)) {
             attempt.tell(Stop::Halted);

@@ -232,6 +232,23 @@ fn a_try_has_a_time_limit_of_its_own() {
 }
 
 #[test]
+fn huge_time_limits_do_not_overflow() {
+    // In nanoseconds, this wraps around to less than 1 ms.
+    let huge = u64::MAX / 1_000_000 + 1;
+    for fields in [
+        json!({"max_runtime_ms": huge}),
+        json!({"tasks": [{"kind": "work", "max_runtime_ms": huge}]}),
+    ] {
+        let sim = sim();
+        put(&sim, "s", fields);
+        sim.orchestrator().run_now("s", &RunNow::default()).unwrap();
+        let task = sim.next_task(START + MINUTE).unwrap();
+        assert!(sim.next_task(START + MINUTE).is_none());
+        assert_eq!(task.stop(), Stop::No);
+    }
+}
+
+#[test]
 fn as_many_tasks_at_once_as_the_width_and_those_that_need_a_failed_one_are_skipped() {
     for (width, at_once) in [(1, 1), (2, 2), (0, 3)] {
         let sim = sim();
