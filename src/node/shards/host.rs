@@ -136,6 +136,18 @@ impl ShardOptions {
         if let Some((name, _)) = zero.into_iter().find(|(_, value)| *value == 0) {
             return Err(Error::invalid(name, "has to be above 0"));
         }
+        // The shard driver converts these to microseconds and adds them to timestamps.
+        let durations = [
+            ("pause_ms", self.pause_ms),
+            ("pause_max_ms", self.pause_max_ms),
+            ("unreachable_ms", self.unreachable_ms),
+            ("lag_ms", self.lag_ms),
+            ("lead_ms", self.lead_ms),
+            ("balance_ms", self.balance_ms),
+        ];
+        if let Some((name, _)) = durations.into_iter().find(|(_, ms)| *ms > u64::from(u32::MAX)) {
+            return Err(Error::invalid(name, format_args!("must be at most {}", u32::MAX)));
+        }
         if !(0.0 < self.balance_end && self.balance_end <= self.balance_begin) {
             return Err(Error::invalid("balance_end", "has to be above 0, up to balance_begin"));
         }
@@ -149,5 +161,23 @@ impl ShardOptions {
 
     pub(super) fn office_ttl(&self) -> Duration {
         Duration::from_millis(self.office_ttl_ms)
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_that_could_overflow_are_rejected() {
+        for name in
+            ["pause_ms", "pause_max_ms", "unreachable_ms", "lag_ms", "lead_ms", "balance_ms"]
+        {
+            let parse = |ms: u64| ShardOptions::from_json(&format!(r#"{{"{name}": {ms}}}"#));
+            parse(u32::MAX.into()).unwrap();
+            let error = parse(u64::from(u32::MAX) + 1).unwrap_err();
+            assert!(error.message().contains(name), "{error}");
+        }
     }
 }
