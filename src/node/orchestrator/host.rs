@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
 use super::group_targets::group_targets;
 use super::phase::{GATE_LIMIT_NS, HostAnswer, POSTPONE_MS, RunEnd};
@@ -141,6 +141,15 @@ fn refusal(gates: &[Arc<HostGate>], schedule: &Schedule, target: &str) -> Option
     })
 }
 
+/// One of the [`CALLS_MAX`] slots. Dropping it frees the slot, even if the check never ran.
+struct CheckSlot(Arc<AtomicU32>);
+
+impl Drop for CheckSlot {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, SeqCst);
+    }
+}
+
 impl OrchestratorCore {
     /// Starts an asynchronous check of the host's preconditions for a run.
     pub(super) fn ask_gates(
@@ -160,11 +169,11 @@ impl OrchestratorCore {
             lock(&self.lock_ends).push((key, answer));
             return self.wake.raise();
         }
-        let (schedule, target, asking) =
-            (schedule.clone(), target.to_owned(), self.gate_calls.clone());
+        let (schedule, target, slot) =
+            (schedule.clone(), target.to_owned(), CheckSlot(self.gate_calls.clone()));
         self.aside(key, move || {
             let said = refusal(&gates, &schedule, &target);
-            asking.fetch_sub(1, SeqCst);
+            drop(slot);
             match said {
                 None => HostAnswer::GatesOpen,
                 Some(why) => {
@@ -261,5 +270,26 @@ impl Orchestrator {
         drop(shards);
         shared.wake.raise();
         Ok(())
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::super::OrchestratorOptions;
+    use super::*;
+    use crate::base::Config;
+    use crate::node::Node;
+
+    #[test]
+    fn precondition_check_that_never_runs_frees_its_slot() {
+        let node = Node::open(&Config::new()).unwrap();
+        let options = OrchestratorOptions::default();
+        let orchestrator = node.session().orchestrator(options, false).unwrap();
+        let core = &orchestrator.0.shared;
+        // A stopped pool drops the job, as does a pool that cannot spawn a thread.
+        core.session.context.workers.stop();
+        core.ask_gates((1, 1), &Arc::default(), "");
+        assert_eq!(core.gate_calls.load(SeqCst), 0);
     }
 }
