@@ -55,6 +55,8 @@ pub(super) struct ProposalWaiter {
     pub deadline: Instant,
     pub forwarding: Forwarding,
     pub done: OutcomeCallback,
+    /// Whether an earlier proposal of the operation had an unknown outcome.
+    maybe_applied: bool,
 }
 
 /// Operations dequeued together, in order.
@@ -247,7 +249,8 @@ impl ProposalQueue {
                 Op::RenewSession => inner.waiting.partition_point(|p| p.request.op == request.op),
                 _ => inner.waiting.len(),
             };
-            let waiting = ProposalWaiter { deadline: now() + timeout, forwarding, done };
+            let deadline = now() + timeout;
+            let waiting = ProposalWaiter { deadline, forwarding, done, maybe_applied: false };
             inner.waiting.insert(position, QueuedProposal { request, bytes, waiting });
             drop(inner);
             if first {
@@ -365,7 +368,8 @@ impl ProposalQueue {
         );
         let pairs: Vec<_> = batch.requests.into_iter().zip(batch.waiting).collect();
         for (request, waiting) in pairs.into_iter().rev() {
-            let Some(waiting) = waiting else { continue };
+            let Some(mut waiting) = waiting else { continue };
+            waiting.maybe_applied |= maybe_applied;
             if ended.is_some() || (maybe_applied && !request.may_repeat()) {
                 lost.push(waiting.done);
                 continue;
@@ -412,12 +416,14 @@ impl ProposalQueue {
             .collect();
         inner.under_way.values().filter_map(OperationBatch::deadline).for_each(&mut near);
         drop(inner);
-        let error =
+        let unsent =
             unavailable("no leader could be reached in time; the operation was not applied");
-        late.into_iter().for_each(|p| (p.waiting.done)(Err(error.clone())));
         let error = unavailable(
             "no majority has answered in time; whether the operation was applied is not known",
         );
+        for QueuedProposal { waiting, .. } in late {
+            (waiting.done)(Err(if waiting.maybe_applied { &error } else { &unsent }.clone()));
+        }
         for (_, batch) in &mut partly {
             batch.fail_late(now, &error);
         }
@@ -553,6 +559,22 @@ mod tests {
         assert_eq!(queue.sweep(), None);
         assert_eq!(under_way.try_recv().unwrap().unwrap_err().status(), Status::Unavailable);
         assert!(queue.take_in_flight(number).unwrap().is_answered());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn timeout_after_an_uncertain_proposal_reports_an_unknown_outcome() {
+        let queue = ProposalQueue::new(QueueBounds::default());
+        let uncertain = submit(&queue, request(1, Op::ReleaseAll), 50);
+        queue.put_back(queue.take().unwrap(), true);
+        let rejected = submit(&queue, request(2, Op::ReleaseAll), 50);
+        // A later rejection says nothing about the first proposal.
+        queue.put_back(queue.take().unwrap(), false);
+        tokio::time::advance(Duration::from_millis(60)).await;
+        queue.sweep();
+        for (result, expected) in [(uncertain, "is not known"), (rejected, "was not applied")] {
+            let error = result.try_recv().unwrap().unwrap_err();
+            assert!(error.message().contains(expected), "{error}");
+        }
     }
 
     #[test]
