@@ -28,7 +28,9 @@ pub enum OwnListing {
 pub(super) struct DepartedPeer {
     forget_ms: u64,
     peer: PeerIndex,
-    session: u64,
+    /// The peer's [`KnownPeer::list`] at departure. It changes if the peer is listed again, even
+    /// with the same session.
+    list: u64,
 }
 
 impl Detector {
@@ -119,21 +121,20 @@ impl Detector {
             self.rumours.remove(peer);
             let known = &mut self.table[peer];
             known.suspicion = None;
-            let (state, session) = (known.state, known.session);
+            let (state, session, list) = (known.state, known.session, known.list);
             let has_left = ends.get(&(&*known.name, session)) == Some(&Departure::Closed);
             let end = if has_left { PeerState::Left } else { PeerState::Dead };
             self.change(peer, state.max(end));
             let forget_ms = self.now_ms + REMEMBERED_MS;
-            self.departed.push_back(DepartedPeer { forget_ms, peer, session });
+            self.departed.push_back(DepartedPeer { forget_ms, peer, list });
         }
     }
 
     /// Removes peers whose retention period has elapsed, unless they have rejoined.
     pub(super) fn forget_departed(&mut self) {
         while self.departed.front().is_some_and(|departed| departed.forget_ms <= self.now_ms) {
-            if let Some(DepartedPeer { peer, session, .. }) = self.departed.pop_front()
-                && !self.table[peer].is_listed
-                && self.table[peer].session == session
+            if let Some(DepartedPeer { peer, list, .. }) = self.departed.pop_front()
+                && self.table[peer].list == list
             {
                 self.table.forget(peer);
             }

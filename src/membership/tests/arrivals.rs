@@ -98,6 +98,24 @@ fn who_leaves_has_left_and_does_not_die() {
 }
 
 #[test]
+fn session_that_is_delisted_twice_frees_its_index_once() {
+    let mut world = GossipWorld::new(2, LAN, 1);
+    let row = world.directory.hosts[1].clone();
+    world.end_session(1, Departure::Closed);
+    world.run(1_000);
+    world.start_as(1, &row, row.clone());
+    world.run(1_000);
+    world.end_session(1, Departure::Closed);
+    world.crash(1);
+    world.run(3_700_000);
+    world.start(2);
+    world.start(3);
+    world.run(1_000);
+    let peers = world.processes[0].detector.peers(0);
+    assert_eq!(peers.iter().map(|peer| &peer.name).collect::<Vec<_>>(), ["n2", "n3"]);
+}
+
+#[test]
 fn the_ledger_ends_what_gossip_has_not_noticed() {
     for (end, state) in [(Departure::Closed, PeerState::Left), (Departure::RanOut, PeerState::Dead)]
     {
