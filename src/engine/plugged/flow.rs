@@ -318,11 +318,15 @@ impl ServiceLocks {
         }
     }
 
-    /// Returns whether a queued call should still be sent. A release is sent even if abandoned.
-    pub(super) fn wanted(&self, id: u64) -> bool {
-        self.calls
-            .get(&id)
-            .is_some_and(|c| !c.given_up || matches!(c.what, CallPurpose::Release { .. }))
+    /// Returns whether a queued call should still be sent, and removes it otherwise, because it
+    /// will get no response. A release is sent even if abandoned.
+    pub(super) fn confirm_send(&mut self, id: u64) -> bool {
+        let Some(call) = self.calls.get(&id) else { return false };
+        let is_wanted = !call.given_up || matches!(call.what, CallPurpose::Release { .. });
+        if !is_wanted {
+            self.calls.remove(&id);
+        }
+        is_wanted
     }
 
     /// Handles the response to a call sent at `sent`. Returns false if the call is unknown, which

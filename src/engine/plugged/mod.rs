@@ -155,7 +155,7 @@ impl PluggedEngineCore {
 
     /// Calls the service. Runs on a pool thread, because the call may block indefinitely.
     fn make(self: &Arc<PluggedEngineCore>, call: &LockServiceCall) {
-        if !self.desk().is_ok_and(|desk| desk.wanted(call.id)) {
+        if !self.desk().is_ok_and(|mut desk| desk.confirm_send(call.id)) {
             return;
         }
         let (service, key) = (&self.service, call.key.as_bytes());
@@ -354,5 +354,61 @@ impl Drop for PluggedEngine {
             // In a forked child. The service and the threads belong to the parent, so leak them.
             std::mem::forget(self.shared.clone());
         }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::super::client_test::{ClientEventLog, acquire};
+    use super::*;
+    use crate::base::{SeededRng, VirtualClock};
+    use crate::ledger::Op;
+
+    /// A service on which no lock is ever free.
+    struct BusyService;
+
+    impl LockService for BusyService {
+        fn node_id(&self) -> Result<String> {
+            Ok("here".to_owned())
+        }
+
+        fn capabilities(&self) -> Capabilities {
+            Capabilities::default()
+        }
+
+        fn try_acquire(&self, _: &[u8], _: Duration, _: Duration) -> Result<AcquireOutcome> {
+            Ok(AcquireOutcome::Held { token: 0 })
+        }
+
+        fn release(&self, _: &[u8], _: u64, _: Duration) -> Result<bool> {
+            Ok(false)
+        }
+
+        fn holder(&self, _: &[u8], _: Duration) -> Result<Option<ReportedHolder>> {
+            Ok(None)
+        }
+    }
+
+    #[test]
+    fn call_abandoned_while_queued_is_removed() {
+        let (clock, second) = (Arc::new(VirtualClock::new(0)), Duration::from_secs(1));
+        let options = PluggedOptions { params: Params::default(), limit: second, poll: second };
+        let (rng, sink) = (Box::new(SeededRng::new(1)), Arc::new(ClientEventLog::default()));
+        let engine =
+            PluggedEngine::open(Arc::new(BusyService), options, clock.clone(), rng, sink).unwrap();
+        let core = &engine.shared;
+        // The effects are not executed, so the call stays queued.
+        let mut out = DeferredEffects::default();
+        let open = Op::OpenSession { nonce: 1, name: "s".into(), ttl_ms: 10_000 };
+        for op in [open, acquire("k", None, 1)] {
+            let request = Request { session: SessionId(1), seq: 0, op };
+            core.desk().unwrap().submit(&request, Box::new(drop), core.now(), &mut out);
+        }
+        clock.advance(2_000 * NS_PER_MS);
+        engine.tick().unwrap();
+        assert_eq!(core.desk().unwrap().calls.len(), 1);
+        core.make(&out.calls[0]);
+        assert!(core.desk().unwrap().calls.is_empty());
     }
 }
