@@ -160,10 +160,11 @@ impl<T: FeedItem, S> ChangeFeed<T, S> {
 
     /// Closes the feed and discards undelivered changes. Readers receive [`Status::Closed`].
     pub fn close(&self) {
-        self.change(|queue| {
-            queue.items.clear();
-            queue.end(Status::Closed.into());
-        });
-        lock(&self.queue).ready = None;
+        // This wakes readers, but has no effect on a feed that has already ended with an error.
+        self.change(|queue| queue.end(Status::Closed.into()));
+        let mut queue = lock(&self.queue);
+        queue.items.clear();
+        queue.end(Status::Closed.into());
+        queue.ready = None;
     }
 }

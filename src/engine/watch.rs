@@ -440,6 +440,15 @@ mod tests {
     }
 
     #[test]
+    fn close_discards_queued_changes_after_an_error() {
+        let watches = Arc::new(KeyWatches::default());
+        let watch = open(&watches, KeyPattern::Key(key("a")), 0, vec![change(0, "a", 1)]);
+        watches.end(&Status::Poisoned.into());
+        watch.close();
+        assert_eq!(watch.try_next().unwrap_err().status(), Status::Closed);
+    }
+
+    #[test]
     fn it_ends_with_its_engine_and_is_forgotten_when_dropped() {
         let watches = Arc::new(KeyWatches::default());
         let watch = open(&watches, KeyPattern::Key(key("a")), 0, vec![change(0, "a", 1)]);
