@@ -12,7 +12,7 @@ use crate::ledger::{HolderChange, KeyPattern};
 use crate::net::Connection;
 
 /// Maximum number of watched patterns per connection.
-const PATTERNS_MAX: usize = 1_024;
+pub(super) const PATTERNS_MAX: usize = 1_024;
 /// Maximum number of held keys in a watch's initial state. More would fill the send queue.
 const BEGINS_MAX: usize = 16_384;
 /// Maximum number of changes per message.
@@ -96,6 +96,18 @@ impl ClientWatches {
         watches: &Arc<KeyWatches>,
         member: &ConsensusHandle,
     ) -> Result<()> {
+        // A connection's requests run one at a time, so the count cannot grow before the insert.
+        let is_full = lock(&self.told)
+            .get(&connection.number())
+            .is_some_and(|mine| mine.len() >= PATTERNS_MAX && !mine.contains_key(&pattern));
+        if is_full {
+            return Err(Error::new(
+                Status::Limit,
+                format!(
+                    "{PATTERNS_MAX} patterns are watched over this connection, which is the limit"
+                ),
+            ));
+        }
         let watch = watches.open(pattern.clone(), |pattern| {
             member.read_local(|ledger| ledger.limited_watch_start(pattern, BEGINS_MAX + 1))
         })?;
@@ -110,18 +122,9 @@ impl ClientWatches {
         // is rejected above.
         self.end(connection, &pattern);
         told.begin(&first);
-        let mut all = lock(&self.told);
-        let mine = all.entry(connection.number()).or_default();
-        if mine.len() >= PATTERNS_MAX {
-            return Err(Error::new(
-                Status::Limit,
-                format!(
-                    "{PATTERNS_MAX} patterns are watched over this connection, which is the limit"
-                ),
-            ));
-        }
-        drop(mine.insert(pattern, told.clone()));
-        drop(all);
+        drop(
+            lock(&self.told).entry(connection.number()).or_default().insert(pattern, told.clone()),
+        );
         let weak: Weak<ClientWatch> = Arc::downgrade(&told);
         told.watch.on_ready(Arc::new(move || {
             if let Some(told) = weak.upgrade() {

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::super::client_test::{TestClient, acquire, connect, key};
+use super::super::client_watches::PATTERNS_MAX;
 use super::super::raft_test::RaftTestCluster;
 use super::*;
 use crate::waiting::{LIMIT, wait_until};
@@ -49,4 +50,19 @@ fn closing_a_client_closes_its_watches() {
     let watch = engine.watch_later(KeyPattern::Key(key("k"))).unwrap().unwrap();
     engine.close();
     assert_eq!(watch.try_next().unwrap_err().status(), Status::Closed);
+}
+
+#[test]
+fn watch_above_the_pattern_limit_receives_no_initial_state() {
+    let place = RaftTestCluster::new(1);
+    let _member = place.open(0).unwrap();
+    let client = TestClient::new(connect(&place, "c1", &[0]), 1);
+    client.try_acquire("k", 1).unwrap();
+    let pattern = |n: usize| KeyPattern::Key(key(&n.to_string()));
+    let _watches: Vec<_> =
+        (0..PATTERNS_MAX).map(|n| client.engine.watch(pattern(n)).unwrap()).collect();
+    let rejected = client.engine.watch_later(KeyPattern::Key(key("k"))).unwrap().unwrap();
+    assert_eq!(rejected.next(Some(*LIMIT)).unwrap_err().status(), Status::Limit);
+    // A pattern that is already watched does not count again.
+    client.engine.watch(pattern(0)).unwrap();
 }
