@@ -42,9 +42,9 @@ pub(super) fn lexemes(text: &str) -> Result<Vec<PlacedLexeme>, StatementError> {
             at += c.len_utf8();
         } else if rest.starts_with("--") {
             at += rest.find('\n').unwrap_or(rest.len());
-        } else if rest.starts_with("/*") {
-            let end = rest.find("*/").ok_or_else(|| wrong(at, "a comment has no end"))?;
-            at += end + 2;
+        } else if let Some(inside) = rest.strip_prefix("/*") {
+            let end = inside.find("*/").ok_or_else(|| wrong(at, "a comment has no end"))?;
+            at += end + 4;
         } else if let Some(inside) = rest.strip_prefix("$$") {
             let end = inside.find("$$").ok_or_else(|| wrong(at, "a text has no end"))?;
             found.push((at, Lexeme::Text(inside[..end].into())));

@@ -85,6 +85,14 @@ fn texts_are_read_in_all_their_forms() {
 }
 
 #[test]
+fn comment_delimiters_do_not_overlap() {
+    assert!(lexemes("/*/").is_err());
+    for comment in ["/**/", "/*/ a */"] {
+        assert!(lexemes(comment).unwrap().is_empty(), "{comment}");
+    }
+}
+
+#[test]
 fn errors_name_the_place_and_a_remedy() {
     let error = |text: &str| {
         let failed = parser::parse(text).unwrap_err();
