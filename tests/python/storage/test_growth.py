@@ -73,8 +73,12 @@ def test_grown_cluster_requires_join_tokens_if_configured(tmp_path):
     a = free_address()
     with member(tmp_path, "a", a, peers={"a": a}, join_tokens="required") as first:
         first.wait_ready(LIMIT)
-        with member(tmp_path, "b", free_address(), seeds=[a]) as intruder:
-            wait_until(lambda: "join token" in intruder.status()["poisoned"], "the rejection")
+        # The rejection may arrive before the constructor returns.
+        with (
+            pytest.raises(tenure.PoisonedError, match="join token"),
+            member(tmp_path, "b", free_address(), seeds=[a]) as intruder,
+        ):
+            intruder.wait_ready(LIMIT)
         token = first.join_token_create("c", 600)
         with member(tmp_path, "c", free_address(), seeds=[a], join_token=token):
             wait_until(lambda: voters(first) == ["a", "c"], "two voters")
