@@ -311,13 +311,17 @@ impl Raft {
     /// [`Raft::learn`] checks that the leader's next membership entry contains exactly that set.
     fn is_on_the_next_majority(&mut self, at: ObservedPosition) -> bool {
         let leader = (at.term, at.leader);
-        let changes = self.changes.range(..(at.index, (0, 0))).rev();
-        let mut own = changes.filter(|((_, by), _)| *by == leader);
-        let Some(((index, _), joint)) = own.next() else { return false };
+        // An earlier leader may have proposed the joint configuration and failed before leaving it.
+        let is_committed = |(index, by): &(u64, Leader)| {
+            self.committed.get(index).is_some_and(|(known, _)| (known.term, known.leader) == *by)
+        };
+        let mut changes = self.changes.range(..(at.index, (0, 0))).rev();
+        let Some((_, joint)) = changes.find(|(change, _)| is_committed(change)) else {
+            return false;
+        };
         let [_, next] = &joint[..] else { return false };
-        let is_committed = self.committed.contains_key(index);
         let next = vec![next.clone()];
-        let decides = is_committed && self.decides(&next, |m| m.has(at));
+        let decides = self.decides(&next, |m| m.has(at));
         if decides {
             self.proposed.insert(leader, (at.index, next));
         }
