@@ -74,7 +74,7 @@ pub(super) fn open_serving(config: &Config, open: impl FnOnce() -> Result<Node>)
     return crate::ops::open(config, open);
     #[cfg(not(feature = "cluster"))]
     match config.get("ops_listen")? {
-        "" => open(),
+        "off" => open(),
         _ => Err(Error::not_in_minimal_build("use the setting ops_listen")),
     }
 }
