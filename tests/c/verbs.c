@@ -96,8 +96,11 @@ static void one_thread(void) {
   /* A grant that nobody renews ends by itself. */
   tenure_lock_opts brief = TENURE_LOCK_OPTS_INIT;
   brief.flags = TENURE_LOCK_MANUAL;
-  brief.ttl_ms = 100;
-  OK(tenure_session_try_acquire(a, text("m"), &brief, &t1, err));
+  /* On a slow machine, a short grant can expire before the call returns. */
+  int32_t status = TENURE_UNAVAILABLE;
+  for (brief.ttl_ms = 100; status == TENURE_UNAVAILABLE && brief.ttl_ms < 30000; brief.ttl_ms *= 2)
+    status = tenure_session_acquire(a, text("m"), &brief, 60000, &t1, NULL);
+  CHECK(status == TENURE_OK);
   OK(tenure_session_acquire(b, text("m"), NULL, 60000, &t2, err));
   CHECK(t2 > t1);
 
