@@ -233,7 +233,7 @@ enum tenure_status
   /**
    * Somebody else holds the lock.
    */
-  TENURE_HELD = 1,
+  TENURE_BUSY = 1,
   /**
    * The time given for waiting ran out. If the call asked for a lock, the lock is not held.
    */
@@ -293,7 +293,7 @@ enum tenure_status
    * The last change of the object has not reached every host, or some still use the version
    * before it. The message names them.
    */
-  TENURE_UNSETTLED = 15,
+  TENURE_NOT_CONVERGED = 15,
   /**
    * The object has changed since the transaction began. Begin it anew.
    */
@@ -814,7 +814,7 @@ typedef struct tenure_error {
   int32_t os_errno;
   /**
    * Fencing token or epoch that the error is about, for example the holder's with
-   * #TENURE_HELD; or 0.
+   * #TENURE_BUSY; or 0.
    */
   uint64_t token;
   /**
@@ -1461,7 +1461,7 @@ typedef struct tenure_lock_service {
   void *user;
   /**
    * Takes the lock for ttl_ms if it is free. #TENURE_OK: *out_token is the grant's token, 0
-   * without fencing. #TENURE_HELD: the lock is not free; *out_token is the holder's token, or
+   * without fencing. #TENURE_BUSY: the lock is not free; *out_token is the holder's token, or
    * stays 0. Required.
    */
   int32_t (*try_acquire)(void *user,
@@ -2136,7 +2136,7 @@ int32_t tenure_catalog_change_add(struct tenure_catalog_change change,
  * has no second effect. So it may after #TENURE_CLOSED and #TENURE_POISONED, if this node began to
  * send it. After any other status nothing has happened: #TENURE_EXISTS;
  * #TENURE_NOT_FOUND; #TENURE_CONFLICT if an object has another version, which is err->token;
- * #TENURE_UNSAFE with the children of a dropped object; #TENURE_UNSETTLED with the hosts that an
+ * #TENURE_UNSAFE with the children of a dropped object; #TENURE_NOT_CONVERGED with the hosts that an
  * earlier change waits for; #TENURE_UNSUPPORTED with a host that does not know a kind;
  * #TENURE_INVALID_ARGUMENT; #TENURE_LIMIT; #TENURE_FORBIDDEN; the status of the host's
  * `check_batch`; #TENURE_CLOSED; #TENURE_POISONED; #TENURE_WOULD_DEADLOCK in a callback;
@@ -2418,7 +2418,7 @@ int32_t tenure_node_gates(struct tenure_node node,
  * office had its new holder; both may be NULL; err - may be NULL.
  * Returns: #TENURE_OK, also if that node holds the office already; #TENURE_UNSAFE when nobody
  * waits for the office; #TENURE_INVALID_ARGUMENT when no gate holds it or the successor does not
- * wait for it; #TENURE_HELD when another order for it is under way; #TENURE_CANCELLED when the
+ * wait for it; #TENURE_BUSY when another order for it is under way; #TENURE_CANCELLED when the
  * holder could not hand it over, the message says why; #TENURE_TIMEOUT when the holder has not
  * answered; #TENURE_FORBIDDEN for a client that may not operate the cluster; #TENURE_MISUSE for
  * the office of a group of shards, and over a lock service; #TENURE_UNAVAILABLE; #TENURE_CLOSED;
@@ -2509,7 +2509,7 @@ int32_t tenure_config_load(struct tenure_config config,
 void tenure_config_free(struct tenure_config config);
 
 /**
- * Returns the name of a status, for example "TENURE_HELD".
+ * Returns the name of a status, for example "TENURE_BUSY".
  *
  * Parameters: status - any number.
  * Returns: the name; "TENURE_?" for a number that this library does not know. Never NULL.
@@ -3043,7 +3043,7 @@ void tenure_gate_free(struct tenure_gate gate);
  * Parameters: node; lock - the granter's lock, 1 to 1024 bytes; ttl_ms - the lock's, 100 to
  * 86400000; timeout_ms - how long to wait for the lock, 0 for not at all, or TENURE_FOREVER;
  * out_granter - where the handle goes; err - may be NULL.
- * Returns: #TENURE_OK; #TENURE_HELD for a timeout of 0; #TENURE_TIMEOUT;
+ * Returns: #TENURE_OK; #TENURE_BUSY for a timeout of 0; #TENURE_TIMEOUT;
  * #TENURE_INVALID_ARGUMENT; #TENURE_UNAVAILABLE; #TENURE_LIMIT; #TENURE_CLOSED;
  * #TENURE_POISONED; #TENURE_WOULD_DEADLOCK in a callback; #TENURE_BAD_HANDLE; #TENURE_FORKED.
  * Memory: end it with tenure_granter_resign(), free the handle with tenure_granter_free().
@@ -3437,7 +3437,7 @@ int32_t tenure_node_dispatch(struct tenure_node node,
  * at which the job is due by its timetable, ms since 1970 in UTC: the same one for all callers,
  * whatever their clocks show; out_token - where the fencing token goes, which is larger than those
  * of all earlier ticks; err - may be NULL.
- * Returns: #TENURE_OK; #TENURE_HELD when this tick or a later one was claimed before, and remains
+ * Returns: #TENURE_OK; #TENURE_BUSY when this tick or a later one was claimed before, and remains
  * so, err->token is that of the last claim; #TENURE_INVALID_ARGUMENT, also for a tick more than a
  * day ahead of this node's clock; #TENURE_UNAVAILABLE, after which the same call, repeated on this
  * node, gets the tick that it may have claimed; #TENURE_LIMIT; #TENURE_UNSUPPORTED over a lock
@@ -3973,7 +3973,7 @@ void tenure_session_free(struct tenure_session session);
  * Parameters: session; key - 1 to 1024 bytes; opts - NULL for an exclusive lock, 10 s, renewed
  * by the library; out_token - where the grant's fencing token goes, which increases with every
  * grant of any lock; err - may be NULL.
- * Returns: #TENURE_OK; #TENURE_HELD, err->token is the holder's; #TENURE_LOCK_DELAY;
+ * Returns: #TENURE_OK; #TENURE_BUSY, err->token is the holder's; #TENURE_LOCK_DELAY;
  * #TENURE_INVALID_ARGUMENT; #TENURE_LIMIT; #TENURE_CLOSED; #TENURE_POISONED;
  * #TENURE_UNAVAILABLE; #TENURE_IO; #TENURE_BAD_HANDLE; #TENURE_FORKED.
  * Memory: nothing is kept.
@@ -3991,7 +3991,7 @@ int32_t tenure_session_try_acquire(struct tenure_session session,
  *
  * Parameters: session; key - 1 to 1024 bytes; opts - may be NULL; timeout_ms - how long to
  * wait, or TENURE_FOREVER; out_token - where the fencing token goes; err - may be NULL.
- * Returns: #TENURE_OK; #TENURE_TIMEOUT, the lock is not held; #TENURE_HELD for a timeout of 0;
+ * Returns: #TENURE_OK; #TENURE_TIMEOUT, the lock is not held; #TENURE_BUSY for a timeout of 0;
  * #TENURE_CLOSED, #TENURE_EXPIRED when the session ends; #TENURE_WOULD_DEADLOCK in a callback;
  * #TENURE_INVALID_ARGUMENT; #TENURE_LIMIT; #TENURE_POISONED; #TENURE_UNAVAILABLE; #TENURE_IO;
  * #TENURE_BAD_HANDLE; #TENURE_FORKED.
@@ -4374,7 +4374,7 @@ int32_t tenure_shards_gate(struct tenure_shards shards,
  * Parameters: shards; order - JSON; out_id - where the number of the move goes, 0 if none has
  * begun; may be NULL; err - may be NULL.
  * Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT naming the field; #TENURE_UNSAFE with what depends
- * on that which would be taken away; #TENURE_HELD if the move err->token is in the way;
+ * on that which would be taken away; #TENURE_BUSY if the move err->token is in the way;
  * #TENURE_CONFLICT if a row has changed since `rev`; #TENURE_MISUSE; #TENURE_LIMIT;
  * #TENURE_REFUSED; #TENURE_FORBIDDEN; #TENURE_UNAVAILABLE; #TENURE_CLOSED; #TENURE_POISONED;
  * #TENURE_WOULD_DEADLOCK in a callback; #TENURE_BAD_HANDLE; #TENURE_FORKED.
@@ -4548,9 +4548,9 @@ int32_t tenure_statements_open(struct tenure_node node,
  *
  * Parameters: statements; statement - UTF-8, at most 1 MiB; err - may be NULL.
  * Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT for the statement; #TENURE_FORBIDDEN for a client
- * without the right; #TENURE_UNAVAILABLE; #TENURE_UNSUPPORTED; #TENURE_UNSAFE, #TENURE_HELD and
+ * without the right; #TENURE_UNAVAILABLE; #TENURE_UNSUPPORTED; #TENURE_UNSAFE, #TENURE_BUSY and
  * #TENURE_CONFLICT for orders that cannot be carried out; for definitions also #TENURE_EXISTS,
- * #TENURE_NOT_FOUND and #TENURE_UNSETTLED, as tenure_catalog_change_commit(); #TENURE_MISUSE;
+ * #TENURE_NOT_FOUND and #TENURE_NOT_CONVERGED, as tenure_catalog_change_commit(); #TENURE_MISUSE;
  * #TENURE_LIMIT; #TENURE_CLOSED; #TENURE_POISONED; #TENURE_WOULD_DEADLOCK in a callback;
  * #TENURE_BAD_HANDLE; #TENURE_FORKED.
  * Threads: any; waits for the cluster.

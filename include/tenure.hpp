@@ -134,7 +134,7 @@ class Error {
  public:
   explicit Error(const tenure_error& raw) noexcept : raw_(raw) {}
 
-  // The tenure_status, and its name, for example "TENURE_HELD".
+  // The tenure_status, and its name, for example "TENURE_BUSY".
   int32_t code() const noexcept { return raw_.status; }
   const char* name() const noexcept { return tenure_status_name(raw_.status); }
   // One sentence that names the argument, file, key or limit concerned.
@@ -521,7 +521,7 @@ class Session {
  public:
   explicit Session(tenure_session s) noexcept : handle_(s) {}
 
-  // Takes the lock if it is free. If it is not, error() is TENURE_HELD, with the holder's token,
+  // Takes the lock if it is free. If it is not, error() is TENURE_BUSY, with the holder's token,
   // or TENURE_LOCK_DELAY. After any other error failed() is true.
   Maybe<Grant> try_acquire(std::string_view key, const LockOptions& options = {}) {
     const tenure_lock_opts o = options.raw();
@@ -529,7 +529,7 @@ class Session {
     tenure_error err;
     const int32_t status = tenure_session_try_acquire(get(), detail::bytes(key), &o, &token, &err);
     if (status == TENURE_OK) return Grant(get(), std::string(key), token);
-    if (status == TENURE_HELD || status == TENURE_LOCK_DELAY) return Maybe<Grant>::none(Error(err));
+    if (status == TENURE_BUSY || status == TENURE_LOCK_DELAY) return Maybe<Grant>::none(Error(err));
     return Error(err);
   }
 

@@ -245,7 +245,7 @@ class Node {
     });
   }
   // Claims a tick of a job and returns its fencing token. Of all callers in the cluster one gets
-  // it; for the others the status is TENURE_HELD. `tick` is the instant at which the job is due by
+  // it; for the others the status is TENURE_BUSY. `tick` is the instant at which the job is due by
   // its timetable, the same one for all callers, whatever their clocks show.
   Result<uint64_t> once(std::string_view job, std::chrono::system_clock::time_point tick) const {
     uint64_t token = 0;

@@ -41,12 +41,12 @@ class LockService {
   struct Outcome {
     int32_t status = TENURE_OK;
     // After an acquisition: with TENURE_OK the grant's token, 0 without fencing; with
-    // TENURE_HELD the holder's token, or 0.
+    // TENURE_BUSY the holder's token, or 0.
     uint64_t token = 0;
     // Description of a failure, for people.
     std::string message;
     static Outcome acquired(uint64_t token) { return {TENURE_OK, token, {}}; }
-    static Outcome held(uint64_t token = 0) { return {TENURE_HELD, token, {}}; }
+    static Outcome held(uint64_t token = 0) { return {TENURE_BUSY, token, {}}; }
     static Outcome done(bool was_holder = true) {
       return {was_holder ? TENURE_OK : TENURE_NOT_HOLDER, 0, {}};
     }

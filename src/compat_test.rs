@@ -126,7 +126,7 @@ fn is_hello(bytes: &[u8]) -> bool {
 }
 
 fn frames() -> Vec<Vec<u8>> {
-    let error = frame::encode_error(&Error::new(Status::Held, "no").with_token(3));
+    let error = frame::encode_error(&Error::new(Status::Busy, "no").with_token(3));
     let frame = |kind, payload: &[u8]| {
         let mut out = Vec::new();
         frame::encode_into(kind, 7, Method(1), payload, &mut out).unwrap();
@@ -139,7 +139,7 @@ fn is_frame(bytes: &[u8]) -> bool {
     let read = frame::decode(&mut BytesMut::from(bytes), |_, _, _| 1 << 16);
     read.ok().flatten().is_some_and(|frame| {
         frame.kind != EnvelopeKind::NetFailure
-            || frame::decode_error(&frame.payload).status() == Status::Held
+            || frame::decode_error(&frame.payload).status() == Status::Busy
     })
 }
 

@@ -33,7 +33,7 @@ SLOTS = 16_384
 def take_step(node: tenure.Node, index: dict[str, Any]) -> None:
     """Brings an index to its next state.
 
-    The catalog refuses that, with ``UnsettledError``, until all servers have taken the step before
+    The catalog refuses that, with ``NotConvergedError``, until all servers have taken the step before
     and no write is under way that does not know of it.
     """
     state, field = index["payload"].split(" ", 1)

@@ -10,7 +10,7 @@ from tenure._aio_grant import Grant, Grants, Request
 from tenure._aio_watch import Watch
 from tenure._bound import Bound
 from tenure._types import DEFAULT_TTL, Contenders, Duration, Holder, Key, LocalHolder
-from tenure.errors import HeldError, LockDelayError, MisuseError
+from tenure.errors import BusyError, LockDelayError, MisuseError
 
 if TYPE_CHECKING:
     from typing_extensions import ParamSpec, Unpack
@@ -71,7 +71,7 @@ class Locks(Bound):
         grants = Grants([Grant(self._sync, key, 0, ttl)])
         try:
             await self._ask(grants, ttl, 0.0, options)
-        except (HeldError, LockDelayError):
+        except (BusyError, LockDelayError):
             return None
         return grants[0]
 
@@ -108,7 +108,7 @@ class Locks(Bound):
         grants = Grants(Grant(self._sync, key, 0, ttl) for key in keys)
         try:
             await self._ask(grants, ttl, timeout, options)
-        except (HeldError, LockDelayError):
+        except (BusyError, LockDelayError):
             raise self._sync._core.not_free([g.key for g in grants]) from None
         return grants
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from tenure._inbox import inbox
 from tenure._threads import Flag
 from tenure._types import Duration
-from tenure.errors import Error, HeldError, LockDelayError
+from tenure.errors import Error, BusyError, LockDelayError
 
 if TYPE_CHECKING:
     from tenure import _core
@@ -73,7 +73,7 @@ def acquire(
                 core.cancel(op)
                 answer.give_up()
                 return False
-        if isinstance(answer.error, (HeldError, LockDelayError)):
+        if isinstance(answer.error, (BusyError, LockDelayError)):
             raise core.not_free(keys) from None
         if answer.error is not None:
             raise answer.error

@@ -208,7 +208,7 @@ class CatalogChange(ChangeSteps):
         second effect. It may have happened too after ``ClosedError`` and ``PoisonedError``, which
         end the node. After any other exception nothing has happened: ``ExistsError``,
         ``NotFoundError``, ``ConflictError``, ``UnsafeError`` with the children of a dropped object,
-        ``UnsettledError`` with the hosts that an earlier change waits for, ``UnsupportedError``
+        ``NotConvergedError`` with the hosts that an earlier change waits for, ``UnsupportedError``
         with a host that does not know a kind, and exceptions of the host's ``check``.
         """
         return self._commit()

@@ -87,11 +87,11 @@ def from_status(
 # Generated from src/base/status.rs: begin
 
 
-class HeldError(Error):
+class BusyError(Error):
     """Somebody else holds the lock."""
 
     code = 1
-    status = "HELD"
+    status = "BUSY"
     retriable = True
     maybe_applied = False
     fatal = False
@@ -233,13 +233,13 @@ class NotFoundError(Error):
     fatal = False
 
 
-class UnsettledError(Error):
+class NotConvergedError(Error):
     """The last change of the object has not reached every host, or some still use the version
     before it. The message names them.
     """
 
     code = 15
-    status = "UNSETTLED"
+    status = "NOT_CONVERGED"
     retriable = True
     maybe_applied = False
     fatal = False
@@ -509,7 +509,7 @@ class PoisonedError(Error):
 
 
 BY_CODE: dict[int, type[Error]] = {
-    1: HeldError,
+    1: BusyError,
     2: LockTimeout,
     3: NotHolderError,
     4: ExpiredError,
@@ -523,7 +523,7 @@ BY_CODE: dict[int, type[Error]] = {
     12: UnsafeError,
     13: ExistsError,
     14: NotFoundError,
-    15: UnsettledError,
+    15: NotConvergedError,
     16: ReplacedError,
     100: InvalidArgumentError,
     101: MisuseError,
@@ -570,7 +570,7 @@ __all__ = [
     "FencedError",
     "ForbiddenError",
     "ForkedError",
-    "HeldError",
+    "BusyError",
     "InternalError",
     "InvalidArgumentError",
     "IoError",
@@ -590,7 +590,7 @@ __all__ = [
     "UncertainError",
     "UnknownOptionError",
     "UnsafeError",
-    "UnsettledError",
+    "NotConvergedError",
     "UnsupportedError",
     "WouldDeadlockError",
 ]

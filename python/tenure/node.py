@@ -249,7 +249,7 @@ class Node(LocksAndElections, BaseNode):
         that it has not begun by then is void.
 
         Nothing was done after ``InvalidArgumentError`` (no gate holds such an office, or ``to``
-        does not wait for it), ``UnsafeError`` (nobody waits for it), ``HeldError`` (another order
+        does not wait for it), ``UnsafeError`` (nobody waits for it), ``BusyError`` (another order
         is under way), ``MisuseError`` (the office of a group of shards) and ``ForbiddenError`` (a
         client that may not ``operate``). ``CancelledError`` has the reason for which the holder
         kept the office, and ``LockTimeout`` means that the holder has not answered.
@@ -366,7 +366,7 @@ class Node(LocksAndElections, BaseNode):
         """Makes this node the granter of offices: ``with node.granter("controller") as granter:``.
 
         The granter holds ``lock``. Waits for that lock at most ``timeout``; ``None`` waits
-        without a limit. Raises ``LockTimeout``, or ``HeldError`` for a timeout of 0.
+        without a limit. Raises ``LockTimeout``, or ``BusyError`` for a timeout of 0.
         """
         return Granter(self._open.granter(lock, ttl, timeout))
 

@@ -488,7 +488,7 @@ class Shards(Bound):
         ``docs/shards.md`` lists the orders. Returns the number of the move that has begun, for
         :meth:`wait`; 0 if there is nothing to wait for.
 
-        Raises ``UnsafeError`` with all that depends on what would be taken away, ``HeldError`` with
+        Raises ``UnsafeError`` with all that depends on what would be taken away, ``BusyError`` with
         the move that is in the way, ``ConflictError`` if a row has changed since the order's
         ``rev``, and ``InvalidArgumentError``.
         """

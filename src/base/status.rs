@@ -16,7 +16,7 @@ pub enum Status {
     Ok = 0,
 
     /// Somebody else holds the lock.
-    Held = 1,
+    Busy = 1,
     /// The time given for waiting ran out. If the call asked for a lock, the lock is not held.
     Timeout = 2,
     /// The token is not that of the current grant: never granted, released already, or given to
@@ -48,7 +48,7 @@ pub enum Status {
     NotFound = 14,
     /// The last change of the object has not reached every host, or some still use the version
     /// before it. The message names them.
-    Unsettled = 15,
+    NotConverged = 15,
     /// The object has changed since the transaction began. Begin it anew.
     Replaced = 16,
 
@@ -143,7 +143,7 @@ impl Status {
     /// Every status, in numeric order.
     pub const ALL: &'static [Status] = &[
         Status::Ok,
-        Status::Held,
+        Status::Busy,
         Status::Timeout,
         Status::NotHolder,
         Status::Expired,
@@ -157,7 +157,7 @@ impl Status {
         Status::Unsafe,
         Status::Exists,
         Status::NotFound,
-        Status::Unsettled,
+        Status::NotConverged,
         Status::Replaced,
         Status::InvalidArgument,
         Status::Misuse,
@@ -189,8 +189,8 @@ impl Status {
     pub const fn spec(self) -> StatusSpec {
         match self {
             Status::Ok => spec!("OK", "", "", 0, "success"),
-            Status::Held => {
-                spec!("HELD", "HeldError", "", RETRIABLE, "somebody else holds the lock")
+            Status::Busy => {
+                spec!("BUSY", "BusyError", "", RETRIABLE, "somebody else holds the lock")
             }
             Status::Timeout => spec!(
                 "TIMEOUT",
@@ -263,9 +263,9 @@ impl Status {
             Status::NotFound => {
                 spec!("NOT_FOUND", "NotFoundError", "", 0, "there is no object of this name")
             }
-            Status::Unsettled => spec!(
-                "UNSETTLED",
-                "UnsettledError",
+            Status::NotConverged => spec!(
+                "NOT_CONVERGED",
+                "NotConvergedError",
                 "",
                 RETRIABLE,
                 "the last change of the object has not reached every host"

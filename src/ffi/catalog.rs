@@ -329,7 +329,7 @@ pub unsafe extern "C" fn tenure_catalog_change_add(
 /// has no second effect. So it may after #TENURE_CLOSED and #TENURE_POISONED, if this node began to
 /// send it. After any other status nothing has happened: #TENURE_EXISTS;
 /// #TENURE_NOT_FOUND; #TENURE_CONFLICT if an object has another version, which is err->token;
-/// #TENURE_UNSAFE with the children of a dropped object; #TENURE_UNSETTLED with the hosts that an
+/// #TENURE_UNSAFE with the children of a dropped object; #TENURE_NOT_CONVERGED with the hosts that an
 /// earlier change waits for; #TENURE_UNSUPPORTED with a host that does not know a kind;
 /// #TENURE_INVALID_ARGUMENT; #TENURE_LIMIT; #TENURE_FORBIDDEN; the status of the host's
 /// `check_batch`; #TENURE_CLOSED; #TENURE_POISONED; #TENURE_WOULD_DEADLOCK in a callback;

@@ -254,7 +254,7 @@ pub unsafe extern "C" fn tenure_node_gates(
 /// office had its new holder; both may be NULL; err - may be NULL.
 /// Returns: #TENURE_OK, also if that node holds the office already; #TENURE_UNSAFE when nobody
 /// waits for the office; #TENURE_INVALID_ARGUMENT when no gate holds it or the successor does not
-/// wait for it; #TENURE_HELD when another order for it is under way; #TENURE_CANCELLED when the
+/// wait for it; #TENURE_BUSY when another order for it is under way; #TENURE_CANCELLED when the
 /// holder could not hand it over, the message says why; #TENURE_TIMEOUT when the holder has not
 /// answered; #TENURE_FORBIDDEN for a client that may not operate the cluster; #TENURE_MISUSE for
 /// the office of a group of shards, and over a lock service; #TENURE_UNAVAILABLE; #TENURE_CLOSED;

@@ -116,7 +116,7 @@ fn static_text(
     })
 }
 
-/// Returns the name of a status, for example "TENURE_HELD".
+/// Returns the name of a status, for example "TENURE_BUSY".
 ///
 /// Parameters: status - any number.
 /// Returns: the name; "TENURE_?" for a number that this library does not know. Never NULL.

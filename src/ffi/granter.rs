@@ -39,7 +39,7 @@ impl HandleObject for GranterObject {
 /// Parameters: node; lock - the granter's lock, 1 to 1024 bytes; ttl_ms - the lock's, 100 to
 /// 86400000; timeout_ms - how long to wait for the lock, 0 for not at all, or TENURE_FOREVER;
 /// out_granter - where the handle goes; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_HELD for a timeout of 0; #TENURE_TIMEOUT;
+/// Returns: #TENURE_OK; #TENURE_BUSY for a timeout of 0; #TENURE_TIMEOUT;
 /// #TENURE_INVALID_ARGUMENT; #TENURE_UNAVAILABLE; #TENURE_LIMIT; #TENURE_CLOSED;
 /// #TENURE_POISONED; #TENURE_WOULD_DEADLOCK in a callback; #TENURE_BAD_HANDLE; #TENURE_FORKED.
 /// Memory: end it with tenure_granter_resign(), free the handle with tenure_granter_free().

@@ -74,7 +74,7 @@ pub struct tenure_lock_service {
     /// Passed to every function.
     pub user: *mut c_void,
     /// Takes the lock for ttl_ms if it is free. #TENURE_OK: *out_token is the grant's token, 0
-    /// without fencing. #TENURE_HELD: the lock is not free; *out_token is the holder's token, or
+    /// without fencing. #TENURE_BUSY: the lock is not free; *out_token is the holder's token, or
     /// stays 0. Required.
     pub try_acquire: Option<
         unsafe extern "C-unwind" fn(
@@ -207,7 +207,7 @@ impl HostLockService {
 fn acquire_outcome(result: Result<()>, token: u64) -> Result<AcquireOutcome> {
     match result {
         Ok(()) => Ok(AcquireOutcome::Acquired { token }),
-        Err(error) if error.status() == Status::Held => Ok(AcquireOutcome::Held { token }),
+        Err(error) if error.status() == Status::Busy => Ok(AcquireOutcome::Held { token }),
         Err(error) => Err(error),
     }
 }

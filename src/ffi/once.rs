@@ -20,7 +20,7 @@ const LISTING_MAX: usize = 1 << 16;
 /// at which the job is due by its timetable, ms since 1970 in UTC: the same one for all callers,
 /// whatever their clocks show; out_token - where the fencing token goes, which is larger than those
 /// of all earlier ticks; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_HELD when this tick or a later one was claimed before, and remains
+/// Returns: #TENURE_OK; #TENURE_BUSY when this tick or a later one was claimed before, and remains
 /// so, err->token is that of the last claim; #TENURE_INVALID_ARGUMENT, also for a tick more than a
 /// day ahead of this node's clock; #TENURE_UNAVAILABLE, after which the same call, repeated on this
 /// node, gets the tick that it may have claimed; #TENURE_LIMIT; #TENURE_UNSUPPORTED over a lock

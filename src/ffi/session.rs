@@ -148,7 +148,7 @@ pub extern "C" fn tenure_session_free(session: tenure_session) {
 /// Parameters: session; key - 1 to 1024 bytes; opts - NULL for an exclusive lock, 10 s, renewed
 /// by the library; out_token - where the grant's fencing token goes, which increases with every
 /// grant of any lock; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_HELD, err->token is the holder's; #TENURE_LOCK_DELAY;
+/// Returns: #TENURE_OK; #TENURE_BUSY, err->token is the holder's; #TENURE_LOCK_DELAY;
 /// #TENURE_INVALID_ARGUMENT; #TENURE_LIMIT; #TENURE_CLOSED; #TENURE_POISONED;
 /// #TENURE_UNAVAILABLE; #TENURE_IO; #TENURE_BAD_HANDLE; #TENURE_FORKED.
 /// Memory: nothing is kept.
@@ -177,7 +177,7 @@ pub unsafe extern "C" fn tenure_session_try_acquire(
 ///
 /// Parameters: session; key - 1 to 1024 bytes; opts - may be NULL; timeout_ms - how long to
 /// wait, or TENURE_FOREVER; out_token - where the fencing token goes; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_TIMEOUT, the lock is not held; #TENURE_HELD for a timeout of 0;
+/// Returns: #TENURE_OK; #TENURE_TIMEOUT, the lock is not held; #TENURE_BUSY for a timeout of 0;
 /// #TENURE_CLOSED, #TENURE_EXPIRED when the session ends; #TENURE_WOULD_DEADLOCK in a callback;
 /// #TENURE_INVALID_ARGUMENT; #TENURE_LIMIT; #TENURE_POISONED; #TENURE_UNAVAILABLE; #TENURE_IO;
 /// #TENURE_BAD_HANDLE; #TENURE_FORKED.

@@ -195,7 +195,7 @@ pub unsafe extern "C" fn tenure_shards_gate(
 /// Parameters: shards; order - JSON; out_id - where the number of the move goes, 0 if none has
 /// begun; may be NULL; err - may be NULL.
 /// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT naming the field; #TENURE_UNSAFE with what depends
-/// on that which would be taken away; #TENURE_HELD if the move err->token is in the way;
+/// on that which would be taken away; #TENURE_BUSY if the move err->token is in the way;
 /// #TENURE_CONFLICT if a row has changed since `rev`; #TENURE_MISUSE; #TENURE_LIMIT;
 /// #TENURE_REFUSED; #TENURE_FORBIDDEN; #TENURE_UNAVAILABLE; #TENURE_CLOSED; #TENURE_POISONED;
 /// #TENURE_WOULD_DEADLOCK in a callback; #TENURE_BAD_HANDLE; #TENURE_FORKED.

@@ -66,9 +66,9 @@ pub unsafe extern "C" fn tenure_statements_open(
 ///
 /// Parameters: statements; statement - UTF-8, at most 1 MiB; err - may be NULL.
 /// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT for the statement; #TENURE_FORBIDDEN for a client
-/// without the right; #TENURE_UNAVAILABLE; #TENURE_UNSUPPORTED; #TENURE_UNSAFE, #TENURE_HELD and
+/// without the right; #TENURE_UNAVAILABLE; #TENURE_UNSUPPORTED; #TENURE_UNSAFE, #TENURE_BUSY and
 /// #TENURE_CONFLICT for orders that cannot be carried out; for definitions also #TENURE_EXISTS,
-/// #TENURE_NOT_FOUND and #TENURE_UNSETTLED, as tenure_catalog_change_commit(); #TENURE_MISUSE;
+/// #TENURE_NOT_FOUND and #TENURE_NOT_CONVERGED, as tenure_catalog_change_commit(); #TENURE_MISUSE;
 /// #TENURE_LIMIT; #TENURE_CLOSED; #TENURE_POISONED; #TENURE_WOULD_DEADLOCK in a callback;
 /// #TENURE_BAD_HANDLE; #TENURE_FORKED.
 /// Threads: any; waits for the cluster.

@@ -28,7 +28,7 @@ pub struct tenure_error {
     /// errno of the system call that failed, or 0.
     pub os_errno: i32,
     /// Fencing token or epoch that the error is about, for example the holder's with
-    /// #TENURE_HELD; or 0.
+    /// #TENURE_BUSY; or 0.
     pub token: u64,
     /// Time after which the same call can succeed, in ms, if it is known (#TENURE_TOO_EARLY);
     /// or 0.

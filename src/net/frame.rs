@@ -175,7 +175,7 @@ mod tests {
             crc32c::crc32c_append(crc32c::crc32c(&bytes[2..8]), &bytes[12..]).to_le_bytes()
         );
         assert_eq!(bytes[12..], [2, 1, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, b'x', b'y']);
-        let error = encode_error(&Error::new(Status::Held, "no").with_token(3));
+        let error = encode_error(&Error::new(Status::Busy, "no").with_token(3));
         assert_eq!(error[12..], [2, 3, 2, b'n', b'o'], "zigzag 1, token 3, the message");
     }
 

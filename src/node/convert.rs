@@ -47,7 +47,7 @@ pub(super) fn granted(outcome: Outcome) -> Result<Token> {
     match outcome {
         Outcome::Granted { token, .. } => Ok(token),
         Outcome::Held(o) if o.token.0 == 0 && o.delay_ms > 0 => Err(Status::LockDelay.into()),
-        Outcome::Held(o) => Err(Error::from(Status::Held).with_token(o.token.0)),
+        Outcome::Held(o) => Err(Error::from(Status::Busy).with_token(o.token.0)),
         Outcome::WaitEnded(WaitEnd::Timeout) => Err(Status::Timeout.into()),
         Outcome::WaitEnded(WaitEnd::Cancelled) => Err(Status::Cancelled.into()),
         Outcome::WaitEnded(WaitEnd::SessionExpired) => {

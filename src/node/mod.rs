@@ -500,7 +500,7 @@ impl Node {
     /// [`Granter::resign`].
     ///
     /// # Errors
-    /// See [`Session::acquire_token`]. [`Status::Held`] if `timeout` is zero and the lock is held.
+    /// See [`Session::acquire_token`]. [`Status::Busy`] if `timeout` is zero and the lock is held.
     pub fn granter(&self, key: &[u8], ttl: Duration, timeout: Option<Duration>) -> Result<Granter> {
         self.0.context.check()?;
         Granter::open(self.0.session.clone(), key, ttl, timeout)

@@ -68,7 +68,7 @@ impl Node {
     /// this node returns success.
     ///
     /// # Errors
-    /// - [`Status::Held`] if this tick or a later one is already claimed. The error carries the
+    /// - [`Status::Busy`] if this tick or a later one is already claimed. The error carries the
     ///   last claim's token.
     /// - [`Status::InvalidArgument`] for an invalid name, or a tick more than [`TICK_AHEAD_MAX`]
     ///   ahead of this node's clock.
@@ -116,7 +116,7 @@ impl Node {
                     );
                 }
                 let text = format!("the last claimed tick is {last_ms}, not before {tick_ms}");
-                Err(Error::new(Status::Held, text).with_token(token.0))
+                Err(Error::new(Status::Busy, text).with_token(token.0))
             }
         }
     }

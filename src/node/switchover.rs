@@ -107,7 +107,7 @@ impl Node {
     ///
     /// - [`Status::InvalidArgument`] if no gate holds such a lease, or `to` is not a candidate.
     /// - [`Status::Unsafe`] if there is no candidate.
-    /// - [`Status::Held`] if another switchover of this lease is in progress.
+    /// - [`Status::Busy`] if another switchover of this lease is in progress.
     /// - [`Status::Misuse`] for a shard group's lease. Use the `lead` command instead.
     /// - [`Status::Forbidden`] if a client lacks the `operate` permission.
     ///
@@ -180,7 +180,7 @@ impl Node {
             GateOutcome::Ordered { order } => order,
             GateOutcome::Refused(GateObjection::Ordered) => {
                 let text = format!("another order for {office} is under way");
-                return Err(Error::new(Status::Held, text));
+                return Err(Error::new(Status::Busy, text));
             }
             _ => return Err(self.not_a_gate(office.as_bytes())),
         };

@@ -488,7 +488,7 @@ static void sessions(void) {
   REFUSED(TENURE_INVALID_ARGUMENT, tenure_session_try_acquire(session, key, NULL, NULL, err));
   REFUSED(TENURE_INVALID_ARGUMENT,
           tenure_session_try_acquire(session, key, NULL, (uint64_t *)((char *)&o.token + 1), err));
-  REFUSED(TENURE_HELD, tenure_session_try_acquire(session, text("taken"), NULL, &o.token, err));
+  REFUSED(TENURE_BUSY, tenure_session_try_acquire(session, text("taken"), NULL, &o.token, err));
 
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_session_acquire(s, key, NULL, 10, &o.token, err));
@@ -517,7 +517,7 @@ static void sessions(void) {
     REFUSED(TENURE_INVALID_ARGUMENT,
             tenure_session_acquire_all(session, bad, 2, NULL, 0, o.tokens, err));
     const tenure_bytes taken[2] = {key, text("taken")};
-    REFUSED(TENURE_HELD, tenure_session_acquire_all(session, taken, 2, NULL, 0, o.tokens, err));
+    REFUSED(TENURE_BUSY, tenure_session_acquire_all(session, taken, 2, NULL, 0, o.tokens, err));
   }
 
   BAD_HANDLE(tenure_session, s, session, stale_session,
@@ -636,7 +636,7 @@ static void sessions(void) {
           tenure_election_campaign(session, key, empty, 0, 0, &o.token, err));
   REFUSED(TENURE_INVALID_ARGUMENT,
           tenure_election_campaign(session, key, empty, 1000, 0, NULL, err));
-  REFUSED(TENURE_HELD,
+  REFUSED(TENURE_BUSY,
           tenure_election_campaign(session, text("taken"), empty, 1000, 0, &o.token, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_election_proclaim(s, key, 1, empty, err));
@@ -769,15 +769,15 @@ static void gates(void) {
 static void rest(void) {
   REFUSED(TENURE_INVALID_ARGUMENT, tenure_log_set(6, NULL, NULL, err));
   REFUSED(TENURE_INVALID_ARGUMENT, tenure_log_set(-1, NULL, NULL, err));
-  CHECK(strcmp(tenure_status_name(TENURE_HELD), "TENURE_HELD") == 0);
+  CHECK(strcmp(tenure_status_name(TENURE_BUSY), "TENURE_BUSY") == 0);
   CHECK(strcmp(tenure_status_name(12345), "TENURE_?") == 0 &&
         strcmp(tenure_status_name(INT32_MIN), "TENURE_?") == 0);
   CHECK(strcmp(tenure_status_text(-1), "unknown status") == 0 &&
         strlen(tenure_status_text(TENURE_FORKED)) > 0);
-  CHECK(tenure_status_is(TENURE_HELD, TENURE_IS_RETRIABLE) &&
-        !tenure_status_is(TENURE_HELD, TENURE_IS_FATAL));
-  CHECK(!tenure_status_is(TENURE_HELD, 0) && !tenure_status_is(-5, TENURE_IS_RETRIABLE) &&
-        !tenure_status_is(TENURE_HELD, UINT32_MAX));
+  CHECK(tenure_status_is(TENURE_BUSY, TENURE_IS_RETRIABLE) &&
+        !tenure_status_is(TENURE_BUSY, TENURE_IS_FATAL));
+  CHECK(!tenure_status_is(TENURE_BUSY, 0) && !tenure_status_is(-5, TENURE_IS_RETRIABLE) &&
+        !tenure_status_is(TENURE_BUSY, UINT32_MAX));
   CHECK(strcmp(tenure_version_string(), TENURE_VERSION_STRING) == 0 &&
         tenure_version_number() == TENURE_VERSION_NUMBER);
   CHECK(tenure_abi_version() == TENURE_ABI_VERSION);

@@ -20,7 +20,7 @@ int main(void) {
   OK(tenure_gate_open(server, text("master"), none, &gate, err));
   OK(tenure_gate_cell_of(gate, &cell, err));
   OK(tenure_granter_open(controller, text("controller"), 60000, 0, &first, err));
-  CHECK_STATUS(TENURE_HELD,
+  CHECK_STATUS(TENURE_BUSY,
                tenure_granter_open(controller, text("controller"), 60000, 0, &second, err));
   OK(tenure_granter_term(first, &term, &in_office, err));
   CHECK(term != 0 && in_office);

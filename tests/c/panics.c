@@ -197,11 +197,11 @@ int main(void) {
 
   /* Functions that return no status. */
   tenure_test_inject(1, 0);
-  CHECK(strcmp(tenure_status_name(TENURE_HELD), "TENURE_?") == 0);
+  CHECK(strcmp(tenure_status_name(TENURE_BUSY), "TENURE_?") == 0);
   tenure_test_inject(1, 0);
-  CHECK(strcmp(tenure_status_text(TENURE_HELD), "unknown status") == 0);
+  CHECK(strcmp(tenure_status_text(TENURE_BUSY), "unknown status") == 0);
   tenure_test_inject(1, 0);
-  CHECK(!tenure_status_is(TENURE_HELD, TENURE_IS_RETRIABLE));
+  CHECK(!tenure_status_is(TENURE_BUSY, TENURE_IS_RETRIABLE));
   tenure_test_inject(1, 0);
   CHECK(tenure_version_number() == 0);
   tenure_test_inject(1, 0);

@@ -55,7 +55,7 @@ static int32_t take(struct service *s, struct row *r, uint64_t ttl_ms, uint64_t 
   if (r == NULL) return TENURE_LIMIT;
   if (held(r)) {
     *out_token = r->token;
-    return TENURE_HELD;
+    return TENURE_BUSY;
   }
   memcpy(r->node, s->node, sizeof r->node);
   r->token = ++last_token;
@@ -85,7 +85,7 @@ static int32_t acquire(void *user, tenure_bytes key, uint64_t ttl_ms, uint64_t w
   pthread_mutex_lock(&mutex);
   struct row *r = row_of(key);
   int32_t status;
-  while ((status = take(user, r, ttl_ms, out_token)) == TENURE_HELD &&
+  while ((status = take(user, r, ttl_ms, out_token)) == TENURE_BUSY &&
          now_ms(CLOCK_MONOTONIC) < end) {
     /* Rows expire without a signal, so the thread checks again after 20 ms at the latest. */
     const uint64_t until = now_ms(CLOCK_REALTIME) + 20;

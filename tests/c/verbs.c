@@ -22,7 +22,7 @@ static void one_thread(void) {
   OK(tenure_session_try_acquire(a, text("k"), NULL, &t1, err));
   CHECK(t1 != 0);
   tenure_error e;
-  CHECK(tenure_session_try_acquire(b, text("k"), NULL, &t2, &e) == TENURE_HELD);
+  CHECK(tenure_session_try_acquire(b, text("k"), NULL, &t2, &e) == TENURE_BUSY);
   CHECK(e.token == t1 && tenure_status_is(e.status, TENURE_IS_RETRIABLE) &&
         e.flags == TENURE_IS_RETRIABLE);
   CHECK(tenure_session_acquire(b, text("k"), NULL, 20, &t2, &e) == TENURE_TIMEOUT);
@@ -48,7 +48,7 @@ static void one_thread(void) {
   uint64_t first, later = 0;
   OK(tenure_node_once(node, text("k"), 1000, &first, err));
   CHECK(first > t1);
-  CHECK(tenure_node_once(node, text("k"), 1000, &later, &e) == TENURE_HELD && e.token == first &&
+  CHECK(tenure_node_once(node, text("k"), 1000, &later, &e) == TENURE_BUSY && e.token == first &&
         later == 0);
   OK(tenure_node_once(node, text("k"), 2000, &later, err));
   CHECK(later > first);
@@ -73,7 +73,7 @@ static void one_thread(void) {
   opts.mode = TENURE_LOCK_MODE_PERMITS;
   opts.permits = 2, opts.permits_limit = 3;
   OK(tenure_session_try_acquire(a, text("p"), &opts, &t1, err));
-  CHECK_STATUS(TENURE_HELD, tenure_session_try_acquire(b, text("p"), &opts, &t2, err));
+  CHECK_STATUS(TENURE_BUSY, tenure_session_try_acquire(b, text("p"), &opts, &t2, err));
   opts.permits = 1;
   OK(tenure_session_try_acquire(b, text("p"), &opts, &t2, err));
   tenure_lock_opts again = TENURE_LOCK_OPTS_INIT;
@@ -88,7 +88,7 @@ static void one_thread(void) {
   uint64_t tokens[2] = {0, 0};
   OK(tenure_session_acquire_all(a, both, 2, NULL, 60000, tokens, err));
   CHECK(tokens[0] != 0 && tokens[1] != 0 && tokens[0] != tokens[1]);
-  CHECK_STATUS(TENURE_HELD, tenure_session_acquire_all(b, both, 2, NULL, 0, tokens, err));
+  CHECK_STATUS(TENURE_BUSY, tenure_session_acquire_all(b, both, 2, NULL, 0, tokens, err));
   tenure_session_release_later(a, text("x"), tokens[0]);
   OK(tenure_session_release_all(a, &count, err));
   CHECK(count >= 4);

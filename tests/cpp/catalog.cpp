@@ -91,7 +91,7 @@ int main() {
     CHECK(!done.is_settled && done.waits_for == "c++");
     auto next = catalog.change().value();
     next.drop("index", "by_day").value();
-    CHECK(next.commit(0ms).error().code() == TENURE_UNSETTLED);
+    CHECK(next.commit(0ms).error().code() == TENURE_NOT_CONVERGED);
   }
   WAIT_UNTIL(lease.replaced());
   CHECK(orders.payload == "v1");

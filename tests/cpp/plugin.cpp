@@ -63,7 +63,7 @@ class Service final : public tenure::LockService {
     const auto end = Clock::now() + wait;
     for (;;) {
       Outcome outcome = take(key, ttl);
-      if (outcome.status != TENURE_HELD || Clock::now() >= end) return outcome;
+      if (outcome.status != TENURE_BUSY || Clock::now() >= end) return outcome;
       table().changed.wait_for(lock, milliseconds(20));
     }
   }

@@ -147,7 +147,7 @@ static void answers() {
     CHECK(grant->key() == "k" && (*grant).token() != 0);
     if (auto second = other.try_acquire("k")) CHECK(false);
     auto second = other.try_acquire("k");
-    CHECK(!second && !second.failed() && second.error().code() == TENURE_HELD &&
+    CHECK(!second && !second.failed() && second.error().code() == TENURE_BUSY &&
           second.error().token() == grant->token());
     CHECK(!second.value() && !other.try_acquire("k").value());
     if (auto holder = other.holder("k"))
@@ -454,7 +454,7 @@ static void granters() {
   const std::chrono::system_clock::time_point tick(1700000000s);
   const uint64_t token = must(controller.once("report", tick));
   const auto again = controller.once("report", tick);
-  CHECK(!again && again.error().code() == TENURE_HELD && again.error().token() == token);
+  CHECK(!again && again.error().code() == TENURE_BUSY && again.error().token() == token);
   CHECK(must(controller.once("report", tick + 1h)) > token);
   CHECK(must(controller.job_ticks("", 10)).find("\"tick_ms\":1700003600000") != std::string::npos);
 }

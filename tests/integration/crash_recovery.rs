@@ -51,7 +51,7 @@ fn victim(path: &Path) {
                                 session.release(&key(n), token).unwrap();
                             }
                         }
-                        Err(error) => assert_eq!(error.status(), Status::Held, "{error}"),
+                        Err(error) => assert_eq!(error.status(), Status::Busy, "{error}"),
                     }
                 }
             });

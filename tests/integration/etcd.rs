@@ -86,7 +86,7 @@ fn locks_in_etcd_are_locks() {
             last = token.0;
             assert_eq!(
                 theirs.try_acquire_token(b"k\x00\xff", &options).unwrap_err().status(),
-                Status::Held
+                Status::Busy
             );
             let holder = theirs.holder(b"k\x00\xff").unwrap().unwrap();
             assert_eq!((holder.node.as_str(), holder.token), (mine.name(), token));
@@ -133,7 +133,7 @@ fn a_grant_is_renewed_while_its_node_lives_and_runs_out_afterwards() {
     assert_eq!(one.release(b"left", left).unwrap_err().status(), Status::NotHolder);
     assert!(two.is_held(b"left", later), "a late release freed another's lock");
     assert!(one.is_held(b"kept", kept), "a grant that its node renews was lost");
-    assert_eq!(two.try_acquire_token(b"kept", &options).unwrap_err().status(), Status::Held);
+    assert_eq!(two.try_acquire_token(b"kept", &options).unwrap_err().status(), Status::Busy);
     a.close(*LIMIT).unwrap();
     let freed = two.acquire_token(b"kept", &options, Some(*LIMIT)).unwrap();
     assert!(freed > kept, "the close of its node freed it");

@@ -332,7 +332,7 @@ fn fill(node: &Node, from: u64, to: u64) -> Res<String> {
             (i, Err(e)) if e.status() == Status::Unavailable => ask(i)?,
             // It was applied the first time.
             (_, Ok(_)) => left -= 1,
-            (_, Err(e)) if e.status() == Status::Held => left -= 1,
+            (_, Err(e)) if e.status() == Status::Busy => left -= 1,
             (_, Err(e)) => return Err(wrong(e.to_string())),
         }
         if next < to && to - next + AT_ONCE > left {

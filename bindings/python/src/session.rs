@@ -150,7 +150,7 @@ impl Session {
         // Most locks are free, and then no other thread is needed.
         let refused = self.call(py, |s| match s.try_acquire_token(key.as_bytes(), options) {
             Ok(token) => Ok(Ok(token.0)),
-            Err(e) if matches!(e.status(), Status::Held | Status::LockDelay) => Ok(Err(e)),
+            Err(e) if matches!(e.status(), Status::Busy | Status::LockDelay) => Ok(Err(e)),
             Err(e) => Err(e),
         })?;
         match refused {
@@ -164,7 +164,7 @@ impl Session {
     /// a lock was not free, also when they did not wait.
     fn not_acquired(&self, py: Python<'_>, keys: &[Key], error: Error) -> PyErr {
         match error.status() {
-            Status::Held | Status::LockDelay | Status::Timeout => {
+            Status::Busy | Status::LockDelay | Status::Timeout => {
                 raise(py, &py.detach(|| self.inner.not_free(keys, true)))
             }
             _ => raise(py, &error),
@@ -201,7 +201,7 @@ impl Session {
         let options = args::lock_options(ttl, options)?;
         let token = self.call(py, |s| match s.try_acquire_token(name, &options) {
             Ok(token) => Ok(token.0),
-            Err(e) if matches!(e.status(), Status::Held | Status::LockDelay) => Ok(0),
+            Err(e) if matches!(e.status(), Status::Busy | Status::LockDelay) => Ok(0),
             Err(e) => Err(e),
         })?;
         if self.waits

@@ -41,7 +41,7 @@ async fn a_release_that_was_answered_and_lost_leaves_the_lock_held() {
     assert!(start.elapsed() < Duration::from_millis(5), "nobody was asked: {:?}", start.elapsed());
     // The other members never receive the release, so for them the lock is still held.
     let new = rig.leader_among(&others).await;
-    assert_eq!(rig.acquire(new, session, "k").await.unwrap_err().status(), Status::Held);
+    assert_eq!(rig.acquire(new, session, "k").await.unwrap_err().status(), Status::Busy);
     rig.kill(old).await;
     rig.boot(old).await.unwrap();
     rig.net.heal();

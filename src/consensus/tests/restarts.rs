@@ -46,7 +46,7 @@ async fn what_the_dead_held_runs_out_however_often_a_lone_member_restarts() {
                     );
                     break;
                 }
-                Err(error) => assert_eq!(error.status(), Status::Held, "{error}"),
+                Err(error) => assert_eq!(error.status(), Status::Busy, "{error}"),
             }
             let bound = Duration::from_millis(u64::from(TTL_MS) + LATE_MS * u64::from(life));
             assert!(

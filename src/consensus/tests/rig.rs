@@ -559,7 +559,7 @@ impl ClusterRig {
         let seq = self.seq.fetch_add(1, std::sync::atomic::Ordering::SeqCst) + 1;
         match self.submit(i, session, seq, acquire(key, None, seq)).await.unwrap()? {
             Outcome::Granted { token, .. } => Ok(token),
-            other => Err(Error::new(Status::Held, format!("{other:?}"))),
+            other => Err(Error::new(Status::Busy, format!("{other:?}"))),
         }
     }
 

@@ -61,7 +61,7 @@ impl ConnectionHandler for ProbedHandler {
             let _running = running;
             match request.method {
                 NEVER => std::future::pending().await,
-                FAIL => Err(Error::new(Status::Held, "taken").with_token(9)),
+                FAIL => Err(Error::new(Status::Busy, "taken").with_token(9)),
                 PANIC => panic!("on purpose"),
                 LATE => {
                     sleep(Duration::from_millis(20)).await;

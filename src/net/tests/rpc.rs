@@ -30,7 +30,7 @@ fn answers_come_back_under_their_own_id() {
         }
         assert_eq!(b.net.status().established, 1, "one connection carried them all");
         let error = peer.call(ConnectionClass::Client, ask(FAIL), b"").await.unwrap_err();
-        assert_eq!((error.status(), error.token(), error.message()), (Status::Held, 9, "taken"));
+        assert_eq!((error.status(), error.token(), error.message()), (Status::Busy, 9, "taken"));
         let error = peer.call(ConnectionClass::Client, ask(PANIC), b"").await.unwrap_err();
         assert_eq!(error.status(), Status::Internal);
         assert_eq!(

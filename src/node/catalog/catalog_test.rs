@@ -308,7 +308,7 @@ fn commit_names_whom_it_waits_for() {
         node.catalog_changes(1).unwrap()[0].waits_for == ["b"]
     });
     let refused = commit(a.change(), [alter("x", b"2")], Duration::ZERO).unwrap_err();
-    assert_eq!(refused.status(), Status::Unsettled);
+    assert_eq!(refused.status(), Status::NotConverged);
     assert!(refused.message().ends_with("it waits for b"), "{refused}");
     wait_until("the host has applied it", || lease.is_replaced());
     assert_eq!(late.get("collection", "x").unwrap_err().status(), Status::Replaced);

@@ -137,7 +137,7 @@ impl CatalogChange {
     ///   or [`Status::Forbidden`].
     /// - [`Status::Conflict`]: an object is not at the expected version.
     /// - [`Status::Unsafe`]: an object to drop has children.
-    /// - [`Status::Unsettled`]: an earlier change has not converged. Names the lagging nodes.
+    /// - [`Status::NotConverged`]: an earlier change has not converged. Names the lagging nodes.
     /// - [`Status::Unsupported`]: a host does not support a kind. Names that node.
     /// - An error from [`super::SchemaHost::check_batch`].
     /// - [`Status::WouldDeadlock`]: called inside a callback.

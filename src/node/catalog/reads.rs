@@ -261,12 +261,12 @@ pub(super) fn refused(engine: &Engine, why: CatalogObjection, call: RefusedCall<
         CatalogObjection::Unsettled { family } => {
             let hosts = waits_for(family);
             let text = format!("{name}: its last change has not settled, it waits for {hosts}");
-            say(Status::Unsettled, text)
+            say(Status::NotConverged, text)
         }
         CatalogObjection::NameTaken { family } => {
             let hosts = waits_for(family);
             let text = format!("{name}: {hosts} may still use a former object of this name");
-            say(Status::Unsettled, text)
+            say(Status::NotConverged, text)
         }
         CatalogObjection::Changed { version } => {
             let text = format!("{name} has version {version}: read it again");

@@ -339,7 +339,7 @@ impl LockService for SessionLockService {
         let options = LockOptions { ttl, renew: Renew::Manual, ..LockOptions::default() };
         match self.0.try_acquire_token(key, &options) {
             Ok(token) => Ok(AcquireOutcome::Acquired { token: token.0 }),
-            Err(e) if matches!(e.status(), Status::Held | Status::LockDelay) => {
+            Err(e) if matches!(e.status(), Status::Busy | Status::LockDelay) => {
                 Ok(AcquireOutcome::Held { token: e.token() })
             }
             Err(e) => Err(e),

@@ -89,7 +89,7 @@ impl Session {
     /// Acquires the lock if it is available, and returns its fencing token.
     ///
     /// # Errors
-    /// [`Status::Held`] (with the holder's token), [`Status::LockDelay`], [`Status::Limit`], and
+    /// [`Status::Busy`] (with the holder's token), [`Status::LockDelay`], [`Status::Limit`], and
     /// the common errors.
     #[inline]
     pub fn try_acquire_token(&self, key: &[u8], options: &LockOptions) -> Result<Token> {
@@ -280,7 +280,7 @@ impl Session {
     ///
     /// # Errors
     /// [`Status::Timeout`]; [`Status::WouldDeadlock`] inside a callback; the errors of
-    /// [`Session::try_acquire_token`], except that it waits instead of returning `Held` or
+    /// [`Session::try_acquire_token`], except that it waits instead of returning `Busy` or
     /// `LockDelay`.
     pub fn acquire_token(
         &self,
@@ -297,7 +297,7 @@ impl Session {
     /// the tokens in the order of `keys`.
     ///
     /// # Errors
-    /// See [`Session::acquire_token`]. [`Status::Held`] if `timeout` is zero and a lock is held.
+    /// See [`Session::acquire_token`]. [`Status::Busy`] if `timeout` is zero and a lock is held.
     pub fn acquire_all_tokens(
         &self,
         keys: &[&[u8]],

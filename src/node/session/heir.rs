@@ -45,7 +45,7 @@ impl Session {
     pub(super) fn acquire_inherited(&self, key: Key, options: &LockOptions) -> Result<Token> {
         if in_callback() && self.context.engine.needs_quorum() {
             return Err(Error::new(
-                Status::Held,
+                Status::Busy,
                 "the lock came with the session that was taken over: see inherited()",
             ));
         }

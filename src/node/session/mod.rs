@@ -412,11 +412,11 @@ impl Session {
     /// Acquires the lock if it is available, and returns `None` otherwise.
     ///
     /// # Errors
-    /// Those of [`Session::try_acquire_token`], except `Held` and `LockDelay`.
+    /// Those of [`Session::try_acquire_token`], except `Busy` and `LockDelay`.
     pub fn try_acquire(&self, key: &[u8], options: &LockOptions) -> Result<Option<Grant>> {
         match self.try_acquire_token(key, options) {
             Ok(token) => Ok(Some(Grant::new(self.clone(), Key::new(key)?, token))),
-            Err(e) if matches!(e.status(), Status::Held | Status::LockDelay) => Ok(None),
+            Err(e) if matches!(e.status(), Status::Busy | Status::LockDelay) => Ok(None),
             Err(e) => Err(e),
         }
     }

@@ -158,7 +158,7 @@ impl Shards {
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] for an invalid command; [`Status::Unsafe`] if the command would
-    /// endanger a group, with the reasons; [`Status::Held`], naming a conflicting migration;
+    /// endanger a group, with the reasons; [`Status::Busy`], naming a conflicting migration;
     /// [`Status::Conflict`] if a row has changed since the command's `revision`.
     pub fn execute(&self, command: ShardCommand) -> Result<u64> {
         check_may_block()?;

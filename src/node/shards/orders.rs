@@ -69,7 +69,7 @@ pub(super) fn refused(
             let text = format!(
                 "move {id} has the same shards or the same group: wait for it, or abort it"
             );
-            say(Status::Held, text).with_token(id)
+            say(Status::Busy, text).with_token(id)
         }
         RouteObjection::SeveralGroups => {
             invalid("shards: they belong to several groups, so they need an order for each")

@@ -251,7 +251,7 @@ fn a_host_that_is_stuck_renews_nothing() {
     let other = v.node.open_session("other", Duration::from_secs(60)).unwrap();
     assert_eq!(
         other.try_acquire_token(b"office", &LockOptions::default()).unwrap_err().status(),
-        Status::Held
+        Status::Busy
     );
     v.pass(10_500);
     let token = other.try_acquire_token(b"office", &LockOptions::default()).unwrap();

@@ -29,7 +29,7 @@ fn one_holder_at_a_time_and_tokens_grow() {
     let other = node.open_session("peer", *LIMIT).unwrap();
     let mine = node.session().try_acquire_token(b"k", &auto(60_000)).unwrap();
     let refused = other.try_acquire_token(b"k", &auto(1_000)).unwrap_err();
-    assert_eq!((refused.status(), refused.token()), (Status::Held, mine.0));
+    assert_eq!((refused.status(), refused.token()), (Status::Busy, mine.0));
     assert_eq!(node.session().holder(b"k").unwrap().unwrap().token, mine);
     node.session().release(b"k", mine).unwrap();
     let theirs = other.try_acquire_token(b"k", &auto(60_000)).unwrap();
@@ -173,7 +173,7 @@ fn several_locks_are_taken_together_or_not_at_all() {
     let held = node.session().try_acquire_token(b"b", &auto(60_000)).unwrap();
     let keys: [&[u8]; 3] = [b"a", b"b", b"c"];
     let refused = other.acquire_all_tokens(&keys, &auto(1_000), Some(Duration::ZERO)).unwrap_err();
-    assert_eq!(refused.status(), Status::Held);
+    assert_eq!(refused.status(), Status::Busy);
     assert_eq!(node.session().holder(b"a").unwrap(), None);
     node.session().release(b"b", held).unwrap();
     let tokens = other.acquire_all_tokens(&keys, &auto(60_000), Some(*LIMIT)).unwrap();
@@ -191,7 +191,7 @@ fn shared_and_semaphore_locks() {
         peers.iter().map(|p| p.try_acquire_token(b"rw", &shared).unwrap()).collect();
     assert_eq!(
         node.session().try_acquire_token(b"rw", &auto(1_000)).unwrap_err().status(),
-        Status::Held
+        Status::Busy
     );
     for (p, t) in peers.iter().zip(tokens) {
         p.release(b"rw", t).unwrap();
@@ -205,12 +205,12 @@ fn shared_and_semaphore_locks() {
     peers[0].try_acquire_token(b"sem", &two_of_three).unwrap();
     assert_eq!(
         peers[1].try_acquire_token(b"sem", &two_of_three).unwrap_err().status(),
-        Status::Held
+        Status::Busy
     );
     peers[1].try_acquire_token(b"sem", &one_of_three).unwrap();
     assert_eq!(
         peers[2].try_acquire_token(b"sem", &one_of_three).unwrap_err().status(),
-        Status::Held
+        Status::Busy
     );
 }
 
@@ -310,7 +310,7 @@ fn blocking_inside_a_callback_is_refused() {
     node.session().submit_acquire(b"other", &auto(1_000), None, done).unwrap();
     assert_eq!(
         rx.recv_timeout(*LIMIT).unwrap(),
-        (Status::WouldDeadlock, Status::WouldDeadlock, Status::Held)
+        (Status::WouldDeadlock, Status::WouldDeadlock, Status::Busy)
     );
     node.session().release(b"k", held).unwrap();
 }

@@ -94,7 +94,7 @@ fn given_back_without_a_majority(give_back: impl Fn(Grant)) {
     wait_until("it is free for others", || theirs.try_acquire_token(b"once", &options).is_ok());
     // And once each: what was taken twice is held still, and free when it is given back once more.
     let refused = answer(|| theirs.try_acquire_token(b"twice", &options)).unwrap_err();
-    assert!(refused.status() == Status::Held && again.is_held(), "{refused}");
+    assert!(refused.status() == Status::Busy && again.is_held(), "{refused}");
     // Without an answer it is made again.
     assert!(again.release().map_or_else(|e| e.status() == Status::Unavailable, |()| true));
     wait_until("the other is free too", || theirs.try_acquire_token(b"twice", &options).is_ok());

@@ -264,7 +264,7 @@ fn an_election_has_one_leader_and_its_terms_grow() {
         (a.election(b"e", ms(60_000)).unwrap(), b.election(b"e", ms(60_000)).unwrap());
     let observed = theirs.observe().unwrap();
     let leading = mine.campaign(b"one", None).unwrap();
-    assert_eq!(theirs.campaign(b"two", Some(Duration::ZERO)).err().unwrap().status(), Status::Held);
+    assert_eq!(theirs.campaign(b"two", Some(Duration::ZERO)).err().unwrap().status(), Status::Busy);
     leading.proclaim(b"more").unwrap();
     let leader = theirs.leader().unwrap().unwrap();
     assert_eq!((leader.token, &leader.value[..]), (leading.token(), &b"more"[..]));

@@ -256,7 +256,7 @@ def test_a_killed_holder_delays_a_change_by_its_ttl_at_most(member, store, tmp_p
             with catalog.change(wait=0.2) as change:
                 change.alter("collection", "orders", b"v2")
             assert "holder" in change.result.waits_for
-            with pytest.raises(tenure.UnsettledError, match="holder"), catalog.change(0) as late:
+            with pytest.raises(tenure.NotConvergedError, match="holder"), catalog.change(0) as late:
                 late.alter("collection", "orders", b"v3")
         finally:
             host.kill()

@@ -47,7 +47,7 @@ def test_promises_outlive_the_member_whose_granter_made_them(tmp_path):
             def ask():
                 try:
                     return [getattr(two, call)(*args)]
-                except (tenure.UnavailableError, tenure.HeldError):
+                except (tenure.UnavailableError, tenure.BusyError):
                     return None
 
             return wait_until(ask, call)[0]
@@ -57,7 +57,7 @@ def test_promises_outlive_the_member_whose_granter_made_them(tmp_path):
         epoch, ttl, nonce, holder, _ = one.send("shard", 600.0, gate.next_nonce())
         assert (epoch, holder) == (1, "a")
         assert gate.heartbeat(epoch, ttl, nonce).accepted
-        with pytest.raises(tenure.HeldError):
+        with pytest.raises(tenure.BusyError):
             two.govern("controller", 600.0)
         # The granter is stopped, not dead. When it goes on it does not know of its successor.
         cluster.stop(0)

@@ -58,7 +58,7 @@ def test_a_successor_waits_for_the_former_holder():
 def test_an_acknowledged_step_down_needs_no_wait():
     with tenure.Node() as controller, tenure.Node() as server, server.gate("master") as gate:
         granter = controller.granter("controller", timeout=0)
-        with pytest.raises(tenure.HeldError):
+        with pytest.raises(tenure.BusyError):
             controller.granter("controller", timeout=0)
         with pytest.raises(tenure.LockTimeout):
             controller.granter("controller", timeout=0.02)

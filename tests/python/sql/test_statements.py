@@ -111,7 +111,7 @@ def test_a_host_that_cannot_apply_a_change_is_named_with_its_error(member):
         def refusal():
             try:
                 statements.execute("ALTER COLLECTION orders AS '!'")
-            except tenure.UnsettledError as error:
+            except tenure.NotConvergedError as error:
                 return "no definition" in str(error) and str(error)
 
         assert "it cannot apply a change" in wait_until(refusal, "the host has said why")

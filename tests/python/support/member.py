@@ -80,7 +80,7 @@ class Calls:
         self.gate.resign_to(node, LIMIT)
 
     def govern(self, key: str, ttl: float) -> int:
-        """Makes the node a granter. Raises HeldError if there is another one."""
+        """Makes the node a granter. Raises BusyError if there is another one."""
         self.granter = self.node.granter(key, ttl=ttl, timeout=0)
         return self.granter.term
 

@@ -19,7 +19,7 @@ import tenure
 from native import compile_program, dev_prefix
 from tenure.errors import from_status
 
-HELD, NOT_HOLDER = 1, 3
+BUSY, NOT_HOLDER = 1, 3
 
 
 class Bytes(ctypes.Structure):
@@ -119,7 +119,7 @@ class NativeService:
         status = self.plugin.tenure_session_try_acquire(
             self.session, Bytes(key, len(key)), byref(self._options(ttl)), byref(token), byref(err)
         )
-        if status == HELD:
+        if status == BUSY:
             return None
         err.check(status)
         return token.value
@@ -134,7 +134,7 @@ class NativeService:
             byref(token),
             byref(err),
         )
-        if status in (HELD, tenure.LockTimeout.code):
+        if status in (BUSY, tenure.LockTimeout.code):
             return None
         err.check(status)
         return token.value
