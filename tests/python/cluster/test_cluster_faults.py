@@ -22,6 +22,7 @@ from cluster import (
     LONG_TTL,
     PATIENT,
     Cluster,
+    Member,
     acquired,
     assert_unavailable,
     connected,
@@ -126,40 +127,66 @@ def test_requests_fail_while_a_quorum_is_paused(tmp_path: Path) -> None:
         assert read_holder(cluster[1], "k")["token"] == token
 
 
+@contextlib.contextmanager
+def cloned_member(cluster: Cluster, victim: int, root: Path, stale: bool) -> Iterator[Member]:
+    """Starts a second process, at another address, on a copy of a running member's disk."""
+    name, copy = f"n{victim}", root / "copy"
+    with paused(cluster[victim]):
+        shutil.copytree(root / name, copy / name)
+        shutil.copy(root / f".{name}.tenure", copy)
+    if stale:
+        # The leader detects a stale copy by the entries that the original has acknowledged since.
+        for key in ("after-copy-1", "after-copy-2"):
+            acquired(cluster[victim], key)
+            cluster.converged()
+    address = free_address()
+    peers = {**cluster.settings["peers"], name: address}
+    clone = cluster.start_member(name, address, data_dir=str(copy / name), peers=peers)
+    try:
+        yield clone
+    finally:
+        clone.kill()
+
+
 # Invariant I-19 of docs/testing.md.
 def test_a_live_twin_is_refused(tmp_path: Path) -> None:
     with Cluster(tmp_path, **PATIENT) as cluster:
         leader = cluster.leader()
         victim, other = cluster.others(leader)
         token = acquired(cluster[other], "k", ttl=600)
-        name = f"n{victim}"
         # The first process has locked its directory, so a second one cannot use it.
-        second = cluster.start_member(name, cluster[victim].address)
+        second = cluster.start_member(f"n{victim}", cluster[victim].address)
         assert isinstance(second.opened.exception(LIMIT), tenure.Error)
         second._gone()
-        with paused(cluster[victim]):
-            copy = tmp_path / "copy"
-            copy.mkdir()
-            shutil.copytree(tmp_path / name, copy / name)
-            shutil.copy(tmp_path / f".{name}.tenure", copy)
-        address = free_address()
-        twin = cluster.start_member(
-            name,
-            address,
-            data_dir=str(copy / name),
-            peers={**cluster.settings["peers"], name: address},
-        )
-        try:
-            why = wait_for_rejection(twin)
+        with cloned_member(cluster, victim, tmp_path, stale=True) as clone:
+            why = wait_for_rejection(clone)
             assert (
                 "older than what the cluster remembers" in why
                 or "its data directory is a copy" in why
             )
-        finally:
-            twin.kill()
-        # The first process goes on, unless the cluster heard both at once and has refused it
-        # too. The rest of the cluster goes on in any case.
         assert cluster[leader].holder("k")["token"] == token
+        assert acquired(cluster[other], "next") > token
+
+
+# Invariant I-19 of docs/testing.md.
+def test_member_and_its_up_to_date_clone_do_not_both_survive(tmp_path: Path) -> None:
+    """An up-to-date clone is indistinguishable from a restart, so it may replace the original."""
+    with Cluster(tmp_path, **PATIENT) as cluster:
+        victim, other = cluster.others(cluster.leader())
+        token = acquired(cluster[other], "k", ttl=600)
+        with cloned_member(cluster, victim, tmp_path, stale=False) as clone:
+
+            def one_is_rejected() -> bool:
+                # The original learns that it was replaced from the response to its next request.
+                with contextlib.suppress(tenure.Error):
+                    cluster[victim].holder("k")
+                return bool(
+                    cluster[victim].status()["poisoned"]
+                    or clone.opened.exception(LIMIT)
+                    or clone.status()["poisoned"]
+                )
+
+            wait_until(one_is_rejected, "the rejection of the original or of its clone")
         assert acquired(cluster[other], "next") > token
 
 
