@@ -300,14 +300,8 @@ fn operation(b: &[u8]) -> Request {
     };
     let renew = if b[3].is_multiple_of(7) { RenewalMode::Manual } else { RenewalMode::Session };
     let (ttl_ms, lock_delay_ms) = (100 + u32::from(b[3]) * 5, u32::from(b[4] % 4) * 100);
-    let spec = Spec {
-        mode,
-        ttl_ms,
-        renew,
-        lock_delay_ms,
-        reentrant: b[3] % 4 == 3,
-        metadata: vec![b[4]; usize::from(b[4] % 3)],
-    };
+    let spec =
+        Spec { mode, ttl_ms, renew, lock_delay_ms, metadata: vec![b[4]; usize::from(b[4] % 3)] };
     let wait_ms = [None, Some(u64::from(b[4]) * 4), Some(u64::MAX)][usize::from(b[4] % 3)];
     let (req, token) = (u64::from(b[4] % 8), Token(u64::from(b[4])));
     let op = match b[0] % 13 {

@@ -225,7 +225,7 @@ impl MemberCore {
         // Queue before acknowledging, so that the caller's next operation is ordered after the
         // release.
         self.queue.submit(request, timeout, Forwarding::Plain, Box::new(move |_| drop(release)));
-        done(Ok(Outcome::Released { left: 0 }));
+        done(Ok(Outcome::Released));
     }
 
     /// Registers a release that qualifies for early acknowledgement. Returns `None` otherwise.
@@ -239,8 +239,7 @@ impl MemberCore {
         let release = self.early_releases.begin(*token)?;
         let live = self.shared.live();
         let ledger = &live.state.ledger;
-        // A retry of an applied release is deduplicated and frees nothing, even if the session
-        // acquired the lock twice and so still holds it.
+        // A request that repeats a sequence number is not applied, so it frees nothing.
         let frees = ledger.frees(key, request.session, *token)
             && !ledger.was_asked(request.session, request.seq);
         frees.then_some(release)

@@ -4,7 +4,7 @@ use std::ops::Deref;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use super::{Completion, KeyWatch, LedgerReader, LocalRead, MemoryEngine, NumberedCompletion};
+use super::{Completion, KeyWatch, LedgerReader, LocalRead, MemoryEngine};
 use crate::base::interrupt::receive;
 use crate::base::{Error, FeatureLevel, Key, Moment, Result, SessionId, Status, Token};
 use crate::ledger::schedules::OrchestratorState;
@@ -65,12 +65,6 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
     /// Starts an operation. `done` is called exactly once: when the response arrives or, if the
     /// operation waits for a lock, when the wait completes.
     fn submit(&self, request: &Request, done: Completion);
-
-    /// Starts an operation that does not wait for a lock. `done` receives the request as sent. If
-    /// that request has a sequence number, resending it is idempotent.
-    fn submit_numbered(&self, request: Request, done: NumberedCompletion) {
-        self.submit(&request.clone(), Box::new(move |outcome| done(request, outcome)));
-    }
 
     /// Blocking form of [`Backend::submit`].
     fn execute(&self, request: &Request) -> Result<Outcome> {
@@ -227,16 +221,10 @@ impl Engine {
         matches!(self.kind(), EngineKind::Member | EngineKind::Client)
     }
 
-    /// Returns whether the caller must assign sequence numbers to make its retries idempotent. A
-    /// client engine assigns them itself.
-    pub fn needs_numbers(&self) -> bool {
-        matches!(self.kind(), EngineKind::Standalone | EngineKind::Member)
-    }
-
     /// Returns whether an operation that returned an error may still take effect, and whether an
     /// acknowledged release may be lost.
     pub fn answers_may_be_lost(&self) -> bool {
-        self.needs_numbers() || self.is_client()
+        matches!(self.kind(), EngineKind::Standalone | EngineKind::Member | EngineKind::Client)
     }
 
     /// Returns whether each grant has its own deadline, measured from the grant's last renewal

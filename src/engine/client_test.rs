@@ -119,10 +119,7 @@ fn a_client_takes_and_gives_back_and_sees() {
     wait_until("the wait to be seen", || {
         !client.engine.lock(&key("k")).unwrap().unwrap().waiters.is_empty()
     });
-    assert_eq!(
-        client.run(Op::Release { key: key("k"), token }).unwrap(),
-        Outcome::Released { left: 0 }
-    );
+    assert_eq!(client.run(Op::Release { key: key("k"), token }).unwrap(), Outcome::Released);
     let Outcome::Granted { token: next, .. } = waits.recv_timeout(*LIMIT).unwrap().unwrap() else {
         panic!("no grant")
     };
@@ -185,10 +182,7 @@ fn a_wait_and_a_loss_survive_the_death_of_the_member_that_was_asked() {
     // The lock is granted and another is force-released while the member is down, so there is no
     // connection to deliver either event.
     holder.take_away("kept");
-    assert!(matches!(
-        holder.run(Op::Release { key: key("k"), token }).unwrap(),
-        Outcome::Released { .. }
-    ));
+    assert!(matches!(holder.run(Op::Release { key: key("k"), token }).unwrap(), Outcome::Released));
     let Outcome::Granted { token: next, .. } = waits.recv_timeout(*LIMIT).unwrap().unwrap() else {
         panic!("no grant")
     };
@@ -226,7 +220,7 @@ fn leaders_come_and_go_and_nothing_is_done_twice() {
                 let token = client.try_acquire(&name, n).unwrap();
                 tokens.push(token);
                 let released = client.run(Op::Release { key: key(&name), token }).unwrap();
-                assert_eq!(released, Outcome::Released { left: 0 });
+                assert_eq!(released, Outcome::Released);
                 cycles.fetch_add(1, SeqCst);
             }
             tokens

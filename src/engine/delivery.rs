@@ -74,10 +74,9 @@ impl OutcomeDelivery {
         let mut outbox = lock(&self.outbox);
         for event in events {
             let (op, outcome) = match event {
-                Event::Granted { session, req, token, remaining_ms } => (
-                    SessionRequestId { session, req },
-                    Outcome::Granted { token, remaining_ms, depth: 1 },
-                ),
+                Event::Granted { session, req, token, remaining_ms } => {
+                    (SessionRequestId { session, req }, Outcome::Granted { token, remaining_ms })
+                }
                 Event::WaitEnded { session, req, why } => {
                     (SessionRequestId { session, req }, Outcome::WaitEnded(why))
                 }

@@ -94,7 +94,7 @@ fn a_waiter_blocks_until_the_release() {
     wait_until("the queue", || {
         engine.lock(&key("k")).unwrap().is_some_and(|l| l.waiters.len() == 1)
     });
-    assert_eq!(engine.release(a, &key("k"), held).unwrap(), Outcome::Released { left: 0 });
+    assert_eq!(engine.release(a, &key("k"), held).unwrap(), Outcome::Released);
     assert!(waiter.join().unwrap() > held);
     assert_eq!(engine.lock(&key("k")).unwrap().unwrap().holders[0].session, b);
 }
@@ -248,7 +248,7 @@ fn a_callback_may_use_the_engine() {
     let op = Op::Acquire { key: key("k"), spec: Spec::default(), wait_ms: Some(u64::MAX), req: 7 };
     let done = Box::new(move |answer: crate::base::Result<Outcome>| {
         let got = token(answer.unwrap());
-        assert_eq!(inner.release(b, &key("k"), got).unwrap(), Outcome::Released { left: 0 });
+        assert_eq!(inner.release(b, &key("k"), got).unwrap(), Outcome::Released);
     });
     engine.submit(&ask(b, op), done);
     engine.release(a, &key("k"), held).unwrap();
@@ -329,7 +329,7 @@ fn threads_exclude_each_other_and_all_get_served() {
                     for (i, k) in keys.iter().enumerate() {
                         let released =
                             engine.release(session, k, Token(token.0 + i as u64)).unwrap();
-                        assert_eq!(released, Outcome::Released { left: 0 });
+                        assert_eq!(released, Outcome::Released);
                     }
                 }
                 assert!(matches!(

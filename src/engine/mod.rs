@@ -44,7 +44,7 @@ mod watch;
 use std::time::Duration;
 
 use crate::base::{Error, Moment, Result, SessionId, Status, Token};
-use crate::ledger::{Event, Outcome, Request};
+use crate::ledger::{Event, Outcome};
 
 pub(crate) use backend::LocalLedger;
 pub use backend::{Backend, Engine, EngineKind, GRANTS_PER_QUERY, GrantsCompletion, StorageStatus};
@@ -68,9 +68,6 @@ pub use watch::KeyWatch;
 /// Receives the result of an operation, exactly once. Runs on the thread that completed the
 /// operation, with no engine lock held.
 pub type Completion = Box<dyn FnOnce(Result<Outcome>) + Send>;
-
-/// Like [`Completion`], but also receives the request as sent.
-pub type NumberedCompletion = Box<dyn FnOnce(Request, Result<Outcome>) + Send>;
 
 /// Identifies a request that may still be waiting for a lock, as in [`crate::ledger::Op::Cancel`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -191,25 +191,6 @@ fn a_wiped_directory_is_not_made_anew() {
 }
 
 #[test]
-fn a_release_that_is_made_again_gives_back_once() {
-    let place = RaftTestCluster::new(1);
-    let engine = place.open(0).unwrap();
-    let session = open_session(&engine);
-    let (key, spec) =
-        (Key::new(b"k").unwrap(), Spec { reentrant: true, ttl_ms: 600_000, ..Spec::default() });
-    let op = |req| Op::Acquire { key: key.clone(), spec: spec.clone(), wait_ms: None, req };
-    let taken = [1, 2].map(|req| engine.execute(&request(session, 0, op(req))).unwrap());
-    let Outcome::Granted { token, depth: 2, .. } = taken[1] else { panic!("{taken:?}") };
-    for _ in 0..2 {
-        let (tell, told) = mpsc::channel();
-        let again = request(session, 7, Op::Release { key: key.clone(), token });
-        engine.consensus().submit_early(again, Box::new(move |answer| tell.send(answer).unwrap()));
-        assert_eq!(told.recv().unwrap().unwrap(), Outcome::Released { left: 1 });
-    }
-    assert_eq!(engine.lock(&key).unwrap().unwrap().holders[0].token, token);
-}
-
-#[test]
 fn a_member_needs_commits_at_once_while_a_watch_or_a_request_waits_for_them() {
     let place = RaftTestCluster::new(1);
     let engine = place.open(0).unwrap();

@@ -25,7 +25,7 @@ use super::delivery::OutcomeDelivery;
 use super::raft::{late_end, waits};
 use super::{
     Backend, ClusterEngine, Completion, EngineKind, EventSink, GrantsCompletion, KeyWatch,
-    LedgerReader, LocalRead, NumberedCompletion, SessionRequestId,
+    LedgerReader, LocalRead, SessionRequestId,
 };
 use crate::base::interrupt::receive_within;
 use crate::base::sync::lock;
@@ -102,10 +102,7 @@ impl ClientEngineState {
                 Op::OpenSession { nonce, .. } | Op::TakeOver { nonce, .. },
             ) => self.sessions.entry(*id).or_default().secret = *nonce,
             (Outcome::Granted { token, .. }, _) => self.granted(request, *token),
-            (
-                Outcome::Released { left: 0 } | Outcome::NotHolder { .. },
-                Op::Release { token, .. },
-            ) => {
+            (Outcome::Released | Outcome::NotHolder { .. }, Op::Release { token, .. }) => {
                 if let Some(OwnedSession { held, .. }) = self.sessions.get_mut(&request.session) {
                     held.remove(token);
                 }
@@ -536,10 +533,16 @@ impl Backend for ClientEngine {
     }
 
     fn submit(&self, request: &Request, done: Completion) {
-        let Some((op, wait_ms)) = waits(request) else {
-            return self.submit_numbered(request.clone(), Box::new(|_, answer| done(answer)));
-        };
         let front = self.front.clone();
+        let Some((op, wait_ms)) = waits(request) else {
+            let note = move |request: Request, answer: Result<Outcome>| {
+                if let Ok(outcome) = &answer {
+                    front.kept().note(&request, outcome);
+                }
+                done(answer);
+            };
+            return self.link.submit(request.clone(), Box::new(note));
+        };
         front.delivery.park(op, done);
         let connections = front.kept().connections;
         let limit = Duration::from_millis(wait_ms).saturating_add(self.timeout);
@@ -553,17 +556,6 @@ impl Backend for ClientEngine {
                 }
             }),
         );
-    }
-
-    fn submit_numbered(&self, request: Request, done: NumberedCompletion) {
-        let front = self.front.clone();
-        let note = move |request: Request, answer: Result<Outcome>| {
-            if let Ok(outcome) = &answer {
-                front.kept().note(&request, outcome);
-            }
-            done(request, answer);
-        };
-        self.link.submit(request, Box::new(note));
     }
 
     fn close(&self) {

@@ -51,7 +51,7 @@ pub(super) unsafe fn lock_terms<'a>(given: *const tenure_lock_opts) -> Result<Lo
         ttl_ms: o.ttl_ms,
         renew: if o.flags & TENURE_LOCK_MANUAL == 0 { Renew::Auto } else { Renew::Manual },
         lock_delay_ms: o.lock_delay_ms,
-        reentrant: o.flags & TENURE_LOCK_REENTRANT != 0,
+        owner: u64::from(o.flags & TENURE_LOCK_REENTRANT),
         metadata,
     })
 }

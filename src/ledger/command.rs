@@ -79,9 +79,6 @@ pub struct Spec {
     /// The lock-delay, in ms: how long the key stays unavailable after this grant expires or is
     /// forcibly released. It does not apply after a normal release.
     pub lock_delay_ms: u32,
-    /// Lets the holding session acquire the same exclusive lock again. Each acquisition needs a
-    /// matching release.
-    pub reentrant: bool,
     /// Opaque holder-defined data, visible to anyone who queries the lock.
     pub metadata: Vec<u8>,
 }
@@ -93,7 +90,6 @@ impl Default for Spec {
             ttl_ms: 10_000,
             renew: RenewalMode::Session,
             lock_delay_ms: 0,
-            reentrant: false,
             metadata: Vec::new(),
         }
     }
@@ -227,8 +223,7 @@ pub enum Op {
         predecessor_exited: bool,
     },
     /// Transfers an exclusive lock to the waiting session named `to`, bypassing earlier waiters.
-    /// The reentrancy depth is ignored. Has no effect unless `token` is this session's current
-    /// grant of `key`.
+    /// Has no effect unless `token` is this session's current grant of `key`.
     HandOver {
         /// The lock.
         key: Key,

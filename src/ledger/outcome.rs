@@ -89,8 +89,6 @@ pub enum Outcome {
         token: Token,
         /// The grant's remaining TTL, in ms.
         remaining_ms: u64,
-        /// The reentrancy depth; 1 for the first acquisition.
-        depth: u32,
     },
     /// The lock is unavailable, and the request did not allow waiting.
     Held(Obstacle),
@@ -103,10 +101,7 @@ pub enum Outcome {
     /// The request was dequeued without being granted.
     WaitEnded(WaitEnd),
     /// The lock was released.
-    Released {
-        /// The remaining reentrancy depth; 0 if the session no longer holds the lock.
-        left: u32,
-    },
+    Released,
     /// Locks were released by `ReleaseAll` or `ForceRelease`.
     ReleasedMany {
         /// Number of grants released.

@@ -37,8 +37,6 @@ pub enum RequestFault {
     PermitLimit,
     /// The key list is empty, has duplicates, or includes a lock that is granted by rank.
     Keys,
-    /// Reentrancy was requested for a non-exclusive lock or for several keys.
-    Reentrant,
     /// The session or holder name is empty or exceeds the maximum length of a node ID.
     Name,
     /// The revocation reason is too long.
@@ -103,7 +101,6 @@ impl From<Refusal> for Error {
                         "permits: the semaphore is in use with another limit"
                     }
                     RequestFault::Keys => "keys: none, or one of them twice",
-                    RequestFault::Reentrant => "reentrant: only for one exclusive lock",
                     RequestFault::Name => "name: not in 1..=64 bytes",
                     RequestFault::Why => "why: longer than 256 bytes",
                     RequestFault::ForceAfter => "force_after: out of range",

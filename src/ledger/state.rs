@@ -333,9 +333,8 @@ impl Ledger {
         Token(self.common.last_token())
     }
 
-    /// Returns whether a release is certain to remove this grant: `session` owns the grant, and the
-    /// grant is not reentrant, so it cannot be reacquired in the meantime. Expiry is not checked,
-    /// because an expired grant does not block the lock either.
+    /// Returns whether a release is certain to remove this grant, which is the case if `session`
+    /// owns it. Expiry is not checked, because an expired grant does not block the lock either.
     pub fn frees(&self, key: &Key, session: SessionId, token: Token) -> bool {
         let (stripe, probe) = self.locate(key);
         stripe.frees(&self.cx(), &probe, session, token)

@@ -21,8 +21,6 @@ pub struct HolderView {
     pub remaining_ms: u64,
     /// Time since the lock was granted, in ms.
     pub held_ms: u64,
-    /// The reentrancy depth.
-    pub depth: u32,
     /// The holder-defined metadata.
     pub metadata: Vec<u8>,
 }

@@ -15,8 +15,8 @@ use crate::ledger::{self, Outcome, Spec, WaitEnd};
 #[inline]
 pub(super) fn tracked(terms: &LockTerms<'_>) -> Result<bool> {
     terms.check()?;
-    // A reentrant lock has one deadline, whatever the renewal mode of each acquisition.
-    Ok(terms.renew == Renew::Auto || terms.reentrant)
+    // The reentrancy count is kept with the tracked grant.
+    Ok(terms.renew == Renew::Auto || terms.owner != 0)
 }
 
 pub(super) fn several(keys: &[&[u8]]) -> Result<Vec<Key>> {
@@ -36,7 +36,6 @@ pub(super) fn spec(terms: &LockTerms<'_>) -> Spec {
             Renew::Manual => ledger::RenewalMode::Manual,
         },
         lock_delay_ms: terms.lock_delay_ms as u32,
-        reentrant: terms.reentrant,
         // Fast path: `to_vec` costs function calls even for an empty slice.
         metadata: if terms.metadata.is_empty() { Vec::new() } else { terms.metadata.to_vec() },
     }

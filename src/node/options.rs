@@ -40,9 +40,13 @@ pub struct LockOptions {
     /// How long the lock remains unavailable after this grant is lost. Does not apply to a normal
     /// release. Default: zero.
     pub lock_delay: Duration,
-    /// Lets the session reacquire a lock that it holds, under the same token. Each acquisition
-    /// needs its own release. Default: false.
-    pub reentrant: bool,
+    /// Makes an exclusive lock reentrant. The value identifies a thread, task or transaction within
+    /// the session; 0, the default, means that the lock is not reentrant.
+    ///
+    /// While this owner holds the lock, its further acquisitions succeed immediately and return the
+    /// same token. They share the grant, so the first acquisition's options stay in effect. Each
+    /// acquisition needs its own release. Other owners wait like any other contender.
+    pub owner: u64,
     /// Up to [`METADATA_MAX`] bytes that are visible to holder queries and watches.
     pub metadata: Vec<u8>,
 }
@@ -65,8 +69,8 @@ pub struct LockTerms<'a> {
     pub renew: Renew,
     /// [`LockOptions::lock_delay`] in ms.
     pub lock_delay_ms: u64,
-    /// See [`LockOptions::reentrant`].
-    pub reentrant: bool,
+    /// See [`LockOptions::owner`].
+    pub owner: u64,
     /// See [`LockOptions::metadata`].
     pub metadata: &'a [u8],
 }
@@ -79,7 +83,7 @@ impl Default for LockTerms<'_> {
             ttl_ms: 10_000,
             renew: Renew::Auto,
             lock_delay_ms: 0,
-            reentrant: false,
+            owner: 0,
             metadata: &[],
         }
     }
@@ -92,7 +96,7 @@ impl From<LockTerms<'_>> for LockOptions {
             ttl: Duration::from_millis(terms.ttl_ms),
             renew: terms.renew,
             lock_delay: Duration::from_millis(terms.lock_delay_ms),
-            reentrant: terms.reentrant,
+            owner: terms.owner,
             metadata: terms.metadata.to_vec(),
         }
     }
@@ -124,7 +128,7 @@ impl LockOptions {
             ttl_ms: whole_ms(self.ttl),
             renew: self.renew,
             lock_delay_ms: whole_ms(self.lock_delay),
-            reentrant: self.reentrant,
+            owner: self.owner,
             metadata: &self.metadata,
         }
     }
@@ -148,12 +152,19 @@ impl LockTerms<'_> {
             return Err(too_much_metadata(self.metadata.len()));
         }
         match self.mode {
+            LockMode::Exclusive => Ok(()),
+            _ if self.owner != 0 => Err(not_reentrant()),
             LockMode::Permits { count, limit } if count == 0 || count > limit => {
                 Err(wrong_permits(count, limit))
             }
             _ => Ok(()),
         }
     }
+}
+
+#[cold]
+pub(super) fn not_reentrant() -> Error {
+    Error::invalid("owner", "only a single exclusive lock can be reentrant")
 }
 
 #[cold]

@@ -11,10 +11,8 @@
 //! | `op`, `result` | the operation and its result, see below |
 //! | `call`, `ret` | invocation and response time in ns, on one clock; no `ret` if no response |
 //! | `token` | the grant's token or, for a read, the first holder's token |
-//! | `left` | hold count remaining after a release |
 //! | `mode` | acquire mode: `exclusive` (the default), `shared` or `permits` |
 //! | `count`, `limit` | semaphore units requested, and the semaphore's capacity |
-//! | `reentrant` | whether the holder may acquire the lock again |
 //! | `ttl` | TTL of a grant or renewal in ns; it may expire 2% early to allow for clock error |
 //!
 //! | `op` | `result` |
@@ -49,16 +47,12 @@ pub struct Line {
     pub ret: Option<u64>,
     /// Token of the grant.
     pub token: Option<u64>,
-    /// Hold count remaining after a release.
-    pub left: Option<u32>,
     /// Acquire mode.
     pub mode: Option<String>,
     /// Semaphore units requested.
     pub count: Option<u32>,
     /// Semaphore capacity.
     pub limit: Option<u32>,
-    /// Whether the holder may acquire the lock again.
-    pub reentrant: bool,
     /// TTL of the grant or renewal in nanoseconds.
     pub ttl: u64,
 }
@@ -66,7 +60,7 @@ pub struct Line {
 impl Line {
     fn mode(&self) -> Result<Mode, String> {
         Ok(match self.mode.as_deref() {
-            None | Some("exclusive") => Mode::Exclusive { reentrant: self.reentrant },
+            None | Some("exclusive") => Mode::Exclusive,
             Some("shared") => Mode::Shared,
             Some("permits") => Mode::Permits {
                 count: self.count.unwrap_or(1),
@@ -91,10 +85,8 @@ impl Line {
             }
             ("acquire", "refused") => Op::Refused,
             ("acquire", "unknown") => Op::Lost,
-            ("release", "released") => {
-                Op::Release { token: token?, left: Some(self.left.unwrap_or(0)) }
-            }
-            ("release", "stale") => Op::Release { token: token?, left: None },
+            ("release", "released") => Op::Release { token: token?, held: true },
+            ("release", "stale") => Op::Release { token: token?, held: false },
             ("release", "unknown") => Op::LostRelease { token: token? },
             ("renew", "held") => Op::Renew { token: token?, held: true },
             ("renew", "stale") => Op::Renew { token: token?, held: false },
@@ -125,8 +117,6 @@ pub fn by_key(lines: &[Line]) -> Result<BTreeMap<String, Vec<Call>>, String> {
     let mut lives: BTreeMap<u64, u64> = BTreeMap::new();
     for line in lines {
         let until = match (line.op.as_str(), line.result.as_str()) {
-            // A reentrant acquire does not extend the lease.
-            ("acquire", "granted") if line.reentrant => 0,
             ("acquire", "granted") | ("renew", "held") => line.call + line.ttl / 100 * 98,
             ("held", "held") => line.call,
             _ => continue,

@@ -66,13 +66,10 @@ impl Judge {
 
     /// Checks a grant when its holder receives it. `told` is the highest token that any holder had
     /// received when the request was sent. Set `again` if the holder may already have this grant.
-    pub fn granted(&mut self, token: u64, told: u64, again: bool) {
+    pub fn granted(&mut self, token: u64, told: u64) {
         let known = !self.tokens.insert(token);
-        assert!(!known || again, "I-05: token {token} was granted twice");
-        assert!(
-            token > told || again,
-            "I-05: token {token} was asked for when {told} had been told"
-        );
+        assert!(!known, "I-05: token {token} was granted twice");
+        assert!(token > told, "I-05: token {token} was asked for when {told} had been told");
         self.told = self.told.max(token);
     }
 

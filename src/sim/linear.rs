@@ -20,10 +20,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mode {
     /// One holder at a time.
-    Exclusive {
-        /// Whether the holder may acquire the lock again. Each acquire then needs its own release.
-        reentrant: bool,
-    },
+    Exclusive,
     /// Any number of shared holders.
     Shared,
     /// Units of a semaphore.
@@ -55,8 +52,8 @@ pub enum Op {
     Release {
         /// Token of the grant.
         token: u64,
-        /// Remaining hold count, or `None` if the token did not hold the lock.
-        left: Option<u32>,
+        /// Whether the token held the lock.
+        held: bool,
     },
     /// A release with an unknown outcome.
     LostRelease {
@@ -107,7 +104,6 @@ struct Holding {
     token: u64,
     owner: u64,
     mode: Mode,
-    depth: u32,
 }
 
 /// Sequential model of the lock.
@@ -121,7 +117,7 @@ struct Lock {
 impl Lock {
     fn admits(&self, mode: Mode) -> bool {
         match mode {
-            Mode::Exclusive { .. } => self.holders.is_empty(),
+            Mode::Exclusive => self.holders.is_empty(),
             Mode::Shared => self.holders.iter().all(|h| h.mode == Mode::Shared),
             Mode::Permits { count, limit } => {
                 let taken = |h: &Holding| {
@@ -135,26 +131,6 @@ impl Lock {
     fn at(&self, token: u64) -> Option<usize> {
         self.holders.iter().position(|h| h.token == token)
     }
-
-    /// Decrements a grant's hold count and returns the new count, or `None` if it was not held.
-    fn release(&mut self, token: u64) -> Option<u32> {
-        let at = self.at(token)?;
-        self.holders[at].depth -= 1;
-        let left = self.holders[at].depth;
-        if left == 0 {
-            self.holders.remove(at);
-        }
-        Some(left)
-    }
-}
-
-/// Returns whether a linearization may omit this operation.
-fn optional(call: &Call) -> bool {
-    matches!(call.op, Op::LostRelease { .. })
-}
-
-fn again(call: &Call) -> bool {
-    matches!(call.op, Op::Grant { mode: Mode::Exclusive { reentrant: true }, .. })
 }
 
 struct Search {
@@ -163,7 +139,7 @@ struct Search {
     names: Vec<u128>,
     /// Invocation time of the first acquire with an unknown outcome.
     lost: u64,
-    /// Tokens of non-reentrant grants. Their owners cannot have held them earlier without knowing.
+    /// Tokens of the acknowledged grants.
     told: BTreeSet<u64>,
     /// For each token, the earliest time at which its grant may disappear implicitly, through
     /// expiry or a release with an unknown outcome.
@@ -201,24 +177,18 @@ impl Search {
             calls.iter().filter(|c| c.op == Op::Lost).map(|c| c.call).min().unwrap_or(u64::MAX);
         let mut steps: Vec<Call> = calls.iter().copied().filter(|c| c.op != Op::Lost).collect();
         steps.sort_by_key(|c| (c.call, c.ret));
-        let (mut told, mut twice) = (BTreeSet::new(), BTreeSet::new());
+        let mut told = BTreeSet::new();
         let mut ends: BTreeMap<u64, u64> = BTreeMap::new();
         for call in &steps {
             if let Op::Grant { token, lives_until, .. } = call.op {
-                if again(call) {
-                    twice.insert(token)
-                } else {
-                    told.insert(token)
-                };
-                // Use the latest lifetime established by any grant of this token.
-                let until = ends.entry(token).or_default();
-                *until = (*until).max(lives_until);
+                told.insert(token);
+                ends.insert(token, lives_until);
             }
         }
-        // For a non-reentrant lock, a release with an unknown outcome is equivalent to an earlier
-        // possible expiry, so it needs no step of its own.
+        // A release with an unknown outcome is equivalent to an earlier possible expiry, so
+        // it needs no step of its own.
         steps.retain(|call| match call.op {
-            Op::LostRelease { token } if !twice.contains(&token) => {
+            Op::LostRelease { token } => {
                 ends.entry(token).and_modify(|until| *until = call.call.min(*until));
                 false
             }
@@ -247,7 +217,7 @@ impl Search {
     /// Returns the token that must be held for this step to be valid, if any.
     fn finds_held(&self, at: usize) -> Option<u64> {
         match self.steps[at].op {
-            Op::Release { token, left: Some(_) } | Op::Renew { token, held: true } => Some(token),
+            Op::Release { token, held: true } | Op::Renew { token, held: true } => Some(token),
             Op::Read { token: Some(token) } if self.told.contains(&token) => Some(token),
             _ => None,
         }
@@ -275,7 +245,7 @@ impl Search {
     /// Expires holders until the lock can be granted in `mode`. Returns whether that is possible.
     fn admit(&self, lock: &mut Lock, latest: u64, mode: Mode) -> bool {
         match mode {
-            Mode::Exclusive { .. } => self.gone(lock, latest, |_| true),
+            Mode::Exclusive => self.gone(lock, latest, |_| true),
             Mode::Shared => self.gone(lock, latest, |h| h.mode != Mode::Shared),
             Mode::Permits { .. } => {
                 // Remove the largest holder first. This leaves as many holders as possible to
@@ -304,36 +274,28 @@ impl Search {
         let mut next = lock.clone();
         let call = self.steps[at];
         let possible = match call.op {
-            Op::Grant { mode, token, .. } if again(&call) && lock.at(token).is_some() => {
-                let holding = &mut next.holders[lock.at(token)?];
-                holding.depth += 1;
-                holding.owner == call.owner && holding.mode == mode
-            }
             Op::Grant { mode, token, .. } => {
-                // After an acquire with an unknown outcome, a reentrant owner may already hold the
-                // lock under an older token.
-                let had = again(&call) && self.lost < call.ret;
-                let possible = self.admit(&mut next, latest, mode) && (token > lock.last || had);
+                let possible = self.admit(&mut next, latest, mode) && token > lock.last;
                 next.last = next.last.max(token);
                 // Keep holders sorted by token, so that equivalent states hash equally.
                 let place = next.holders.partition_point(|h| h.token < token);
-                next.holders.insert(place, Holding { token, owner: call.owner, mode, depth: 1 });
+                next.holders.insert(place, Holding { token, owner: call.owner, mode });
                 possible
             }
             Op::Refused => !lock.holders.is_empty() || self.lost < call.ret,
             // A session cannot release another session's grant.
-            Op::Release { token, left }
+            Op::Release { token, held }
                 if lock.at(token).is_some_and(|h| lock.holders[h].owner != call.owner) =>
             {
-                left.is_none()
+                !held
             }
-            Op::Release { token, left: None } => self.gone(&mut next, latest, |h| h.token == token),
-            // After the final release, no remaining step may require the grant.
-            Op::Release { token, left } => {
-                next.release(token) == left && (left != Some(0) || self.owed(token) == 1)
+            Op::Release { token, held: false } => {
+                self.gone(&mut next, latest, |h| h.token == token)
             }
-            Op::LostRelease { token } => {
-                next.release(token).is_some_and(|left| left > 0 || self.owed(token) == 0)
+            // After the release, no remaining step may require the grant.
+            Op::Release { token, held: true } => {
+                next.holders.remove(lock.at(token)?);
+                self.owed(token) == 1
             }
             Op::Renew { token, held: true } => lock.at(token).is_some(),
             Op::Renew { token, held: false } => self.gone(&mut next, latest, |h| h.token == token),
@@ -344,10 +306,9 @@ impl Search {
             Op::Read { token: Some(token) } => {
                 // The holder may come from an acquire with an unknown outcome.
                 let unknown = !self.told.contains(&token) && self.lost < call.ret;
-                unknown
-                    && self.gone(&mut next, latest, |h| matches!(h.mode, Mode::Exclusive { .. }))
+                unknown && self.gone(&mut next, latest, |h| matches!(h.mode, Mode::Exclusive))
             }
-            Op::Lost => false,
+            Op::Lost | Op::LostRelease { .. } => false,
         };
         possible.then_some(next)
     }
@@ -386,7 +347,7 @@ impl Search {
             /// Steps with a lower index have already been tried from this state.
             tried: usize,
         }
-        let needed = self.steps.iter().filter(|call| !optional(call)).count();
+        let needed = self.steps.len();
         let mut done = vec![false; self.steps.len()];
         let (mut count, mut sum, mut first) = (0, 0u128, 0);
         let mut frames = vec![Frame { lock: Lock::default(), chosen: None, tried: 0 }];
@@ -416,7 +377,7 @@ impl Search {
                 let after = sum.wrapping_add(self.names[at]);
                 if self.seen.insert(after.wrapping_mul(3) ^ digest(&next)) {
                     (done[at], sum) = (true, after);
-                    count += usize::from(!optional(&self.steps[at]));
+                    count += 1;
                     self.owe(at, false);
                     frames.push(Frame { lock: next, chosen: Some(at), tried: 0 });
                 }
@@ -430,7 +391,7 @@ impl Search {
                 return Verdict::Refused(std::mem::take(&mut self.deepest.1));
             };
             done[at] = false;
-            count -= usize::from(!optional(&self.steps[at]));
+            count -= 1;
             sum = sum.wrapping_sub(self.names[at]);
             self.owe(at, true);
             first = first.min(at);

@@ -3,8 +3,7 @@
 
 use super::*;
 
-const EXCLUSIVE: Mode = Mode::Exclusive { reentrant: false };
-const AGAIN: Mode = Mode::Exclusive { reentrant: true };
+const EXCLUSIVE: Mode = Mode::Exclusive;
 
 fn call(owner: u64, call: u64, ret: u64, op: Op) -> Call {
     Call { owner, call, ret, op }
@@ -14,8 +13,8 @@ fn grant(owner: u64, from: u64, to: u64, mode: Mode, token: u64, lives_until: u6
     call(owner, from, to, Op::Grant { mode, token, lives_until })
 }
 
-fn release(owner: u64, from: u64, to: u64, token: u64, left: Option<u32>) -> Call {
-    call(owner, from, to, Op::Release { token, left })
+fn release(owner: u64, from: u64, to: u64, token: u64, held: bool) -> Call {
+    call(owner, from, to, Op::Release { token, held })
 }
 
 fn good(calls: &[Call]) {
@@ -30,29 +29,29 @@ fn bad(calls: &[Call]) {
 fn one_holder_after_the_other() {
     good(&[
         grant(1, 0, 1, EXCLUSIVE, 5, 100),
-        release(1, 2, 3, 5, Some(0)),
+        release(1, 2, 3, 5, true),
         grant(2, 4, 5, EXCLUSIVE, 6, 100),
     ]);
     // The release overlaps the next grant, so it can be ordered first.
     good(&[
         grant(1, 0, 1, EXCLUSIVE, 5, 100),
-        release(1, 2, 9, 5, Some(0)),
+        release(1, 2, 9, 5, true),
         grant(2, 3, 5, EXCLUSIVE, 6, 100),
     ]);
     bad(&[
         grant(1, 0, 1, EXCLUSIVE, 5, 100),
         grant(2, 3, 5, EXCLUSIVE, 6, 100),
-        release(1, 6, 9, 5, Some(0)),
+        release(1, 6, 9, 5, true),
     ]);
     // A smaller token after a larger one (I-05).
     bad(&[
         grant(1, 0, 1, EXCLUSIVE, 5, 100),
-        release(1, 2, 3, 5, Some(0)),
+        release(1, 2, 3, 5, true),
         grant(2, 4, 5, EXCLUSIVE, 4, 100),
     ]);
     bad(&[
         grant(1, 0, 1, EXCLUSIVE, 5, 100),
-        release(1, 2, 3, 5, Some(0)),
+        release(1, 2, 3, 5, true),
         grant(2, 4, 5, EXCLUSIVE, 5, 100),
     ]);
 }
@@ -70,10 +69,10 @@ fn a_lease_ends_when_it_may_and_not_before() {
     good(&[
         grant(1, 0, 1, EXCLUSIVE, 5, 10),
         grant(2, 11, 12, EXCLUSIVE, 6, 100),
-        release(1, 13, 14, 5, None),
+        release(1, 13, 14, 5, false),
     ]);
-    bad(&[grant(1, 0, 1, EXCLUSIVE, 5, 100), release(1, 13, 14, 5, None)]);
-    bad(&[release(1, 0, 1, 5, Some(0)), grant(1, 2, 3, EXCLUSIVE, 5, 100)]);
+    bad(&[grant(1, 0, 1, EXCLUSIVE, 5, 100), release(1, 13, 14, 5, false)]);
+    bad(&[release(1, 0, 1, 5, true), grant(1, 2, 3, EXCLUSIVE, 5, 100)]);
 }
 
 #[test]
@@ -107,11 +106,7 @@ fn reads_see_what_was_answered_before() {
     let read = |from, to, token| call(9, from, to, Op::Read { token });
     good(&[grant(1, 0, 10, EXCLUSIVE, 5, 100), read(1, 2, None), read(3, 4, Some(5))]);
     bad(&[grant(1, 0, 10, EXCLUSIVE, 5, 100), read(1, 2, Some(5)), read(3, 4, None)]);
-    bad(&[
-        grant(1, 0, 10, EXCLUSIVE, 5, 100),
-        release(1, 11, 12, 5, Some(0)),
-        read(13, 14, Some(5)),
-    ]);
+    bad(&[grant(1, 0, 10, EXCLUSIVE, 5, 100), release(1, 11, 12, 5, true), read(13, 14, Some(5))]);
 }
 
 #[test]
@@ -128,40 +123,19 @@ fn shared_holders_and_permits() {
     good(&[
         permits(1, 0, 2, 5),
         permits(2, 2, 1, 6),
-        release(1, 4, 5, 5, Some(0)),
+        release(1, 4, 5, 5, true),
         permits(3, 6, 2, 7),
     ]);
 }
 
 #[test]
-fn a_lock_taken_twice_is_given_back_twice() {
-    let twice = [grant(1, 0, 1, AGAIN, 5, 100), grant(1, 2, 3, AGAIN, 5, 100)];
-    good(
-        &[
-            &twice[..],
-            &[
-                release(1, 4, 5, 5, Some(1)),
-                release(1, 6, 7, 5, Some(0)),
-                grant(2, 8, 9, AGAIN, 6, 100),
-            ],
-        ]
-        .concat(),
-    );
-    bad(&[&twice[..], &[release(1, 4, 5, 5, Some(0))]].concat());
-    bad(&[&twice[..], &[release(1, 4, 5, 5, Some(1)), grant(2, 8, 9, AGAIN, 6, 100)]].concat());
-    bad(&[grant(1, 0, 1, AGAIN, 5, 100), grant(2, 2, 3, AGAIN, 5, 100)]);
-    // The owner holds the lock without knowing it. Another session reads the token, and the owner
-    // learns it from a reentrant acquire.
-    let seen = [call(9, 4, 5, Op::Read { token: Some(5) }), grant(1, 6, 7, AGAIN, 5, 100)];
-    good(&[&[call(1, 2, u64::MAX, Op::Lost)], &seen[..]].concat());
-    bad(&seen);
-    // A session cannot release another session's grant.
+fn session_cannot_release_the_grant_of_another() {
     good(&[
-        grant(1, 0, 1, AGAIN, 5, 100),
-        release(2, 2, 3, 5, None),
+        grant(1, 0, 1, EXCLUSIVE, 5, 100),
+        release(2, 2, 3, 5, false),
         call(9, 4, 5, Op::Read { token: Some(5) }),
     ]);
-    bad(&[grant(1, 0, 1, AGAIN, 5, 100), release(2, 2, 3, 5, Some(0))]);
+    bad(&[grant(1, 0, 1, EXCLUSIVE, 5, 100), release(2, 2, 3, 5, true)]);
 }
 
 #[test]
@@ -197,7 +171,7 @@ fn made_up_histories_are_accepted_and_falsified_ones_refused() {
                     holder = Some((owner, token));
                 }
                 Some((by, held)) if by == owner => {
-                    calls.push(release(owner, from, to, held, Some(0)));
+                    calls.push(release(owner, from, to, held, true));
                     holder = None;
                 }
                 Some((_, held)) if below(2) == 0 => {
@@ -227,8 +201,8 @@ struct Naive<'a> {
 
 impl Naive<'_> {
     /// Returns whether the remaining operations can be linearized from this state. Each holder is a
-    /// tuple of token, owner, mode and hold count.
-    fn explains(&self, done: &mut Vec<bool>, holders: &[(u64, u64, Mode, u32)], last: u64) -> bool {
+    /// tuple of token, owner and mode.
+    fn explains(&self, done: &mut Vec<bool>, holders: &[(u64, u64, Mode)], last: u64) -> bool {
         let open = |at: &usize| !matches!(self.calls[*at].op, Op::Lost);
         let optional = |at: &usize| matches!(self.calls[*at].op, Op::LostRelease { .. });
         let left: Vec<usize> = (0..self.calls.len()).filter(open).filter(|at| !done[*at]).collect();
@@ -255,42 +229,31 @@ impl Naive<'_> {
             let held = |token| holders.iter().position(|h| h.0 == token);
             let (mut after, mut newest) = (holders.to_vec(), last);
             let possible = match call.op {
-                Op::Grant { mode, token, .. } => match held(token) {
-                    Some(i) => {
-                        after[i].3 += 1;
-                        mode == AGAIN && after[i].1 == call.owner
-                    }
-                    None => {
-                        newest = token;
-                        after.push((token, call.owner, mode, 1));
-                        let taken = |h: &(u64, u64, Mode, u32)| {
-                            if let Mode::Permits { count, .. } = h.2 { count } else { 99 }
-                        };
-                        token > last
-                            && match mode {
-                                Mode::Exclusive { .. } => holders.is_empty(),
-                                Mode::Shared => holders.iter().all(|h| h.2 == Mode::Shared),
-                                Mode::Permits { limit, .. } => {
-                                    after.iter().map(taken).sum::<u32>() <= limit
-                                }
+                Op::Grant { mode, token, .. } => {
+                    newest = token;
+                    after.push((token, call.owner, mode));
+                    let taken = |h: &(u64, u64, Mode)| {
+                        if let Mode::Permits { count, .. } = h.2 { count } else { 99 }
+                    };
+                    token > last
+                        && match mode {
+                            Mode::Exclusive => holders.is_empty(),
+                            Mode::Shared => holders.iter().all(|h| h.2 == Mode::Shared),
+                            Mode::Permits { limit, .. } => {
+                                after.iter().map(taken).sum::<u32>() <= limit
                             }
-                    }
-                },
+                        }
+                }
                 Op::Refused => !holders.is_empty() || self.lost < call.ret,
-                Op::Release { token, left } => match held(token) {
+                Op::Release { token, held: was } => match held(token) {
                     Some(i) if holders[i].1 == call.owner => {
-                        after[i].3 -= 1;
-                        let now = after[i].3;
-                        after.retain(|h| h.3 > 0);
-                        left == Some(now)
+                        after.remove(i);
+                        was
                     }
-                    _ => left.is_none(),
+                    _ => !was,
                 },
                 Op::LostRelease { token } => {
-                    if let Some(i) = held(token) {
-                        after[i].3 -= 1;
-                    }
-                    after.retain(|h| h.3 > 0);
+                    after.retain(|h| h.0 != token);
                     held(token).is_some()
                 }
                 Op::Renew { token, held: was } => held(token).is_some() == was,
@@ -305,7 +268,7 @@ impl Naive<'_> {
                         || token.is_some_and(|t| {
                             !known(t)
                                 && self.lost < call.ret
-                                && first.is_none_or(|h| !matches!(h.2, Mode::Exclusive { .. }))
+                                && first.is_none_or(|h| !matches!(h.2, Mode::Exclusive))
                         })
                 }
                 Op::Lost => false,
@@ -336,8 +299,7 @@ fn the_search_agrees_with_one_that_tries_everything() {
     let (mut yes, mut no) = (0, 0);
     for round in 0..6_000 {
         let mode = |of: u64| match round % 4 {
-            0 => EXCLUSIVE,
-            1 => AGAIN,
+            0 | 1 => EXCLUSIVE,
             2 if of == 0 => EXCLUSIVE,
             2 => Mode::Shared,
             _ => Mode::Permits { count: 1 + of as u32, limit: 3 },
@@ -358,17 +320,14 @@ fn the_search_agrees_with_one_that_tries_everything() {
                 (0..4, _) | (_, None) => {
                     let token = 1 + below(4);
                     let lives_until = [from + 5, from + 15, 100][below(3) as usize];
-                    // A token is granted only once, except for reentrant locks.
-                    let again = tokens.iter().find(|(t, _)| *t == token);
-                    if again.is_some_and(|(_, by)| mode(0) != AGAIN || *by != owner) {
+                    // A token is granted only once.
+                    if tokens.iter().any(|(granted, _)| *granted == token) {
                         continue;
                     }
                     Op::Grant { mode: mode(below(2)), token, lives_until }
                 }
                 (4..6, Some((token, by))) => {
-                    let left = [None, Some(0), Some(0), Some(1)]
-                        [below(if mode(0) == AGAIN { 4 } else { 3 }) as usize];
-                    calls.push(call(by, from, to, Op::Release { token, left }));
+                    calls.push(call(by, from, to, Op::Release { token, held: below(3) != 0 }));
                     continue;
                 }
                 (6, Some((token, by))) => {
@@ -379,10 +338,7 @@ fn the_search_agrees_with_one_that_tries_everything() {
                 (9, Some((token, _))) => {
                     Op::Read { token: [None, Some(token), Some(9)][below(3) as usize] }
                 }
-                // Skipped for reentrant locks, where the checkers differ. If an owner may hold the
-                // lock unknowingly and acquires it again, only the reference assumes that the
-                // earlier grant has terminated.
-                (10, _) if mode(0) != AGAIN => Op::Lost,
+                (10, _) => Op::Lost,
                 _ => Op::Refused,
             };
             calls.push(call(owner, from, if op == Op::Lost { u64::MAX } else { to }, op));

@@ -18,7 +18,7 @@ use crate::node::{LockMode, LockOptions};
 
 /// Contended locks: two exclusive locks, a read-write lock, a semaphore of three units, and a
 /// reentrant lock.
-pub const KEYS: [&str; 5] = ["a", "b", "shared", "permits", "again"];
+pub const KEYS: [&str; 5] = ["a", "b", "shared", "permits", "reentrant"];
 /// Locks that are held for the whole run, to check durability.
 pub const KEPT: [&str; 3] = ["kept-0", "kept-1", "kept-2"];
 const TTL: Duration = Duration::from_millis(2_000);
@@ -40,7 +40,7 @@ fn choose(world: &World, rng: &mut SeededRng) -> (&'static str, LockOptions, Lin
         _ if shared => LockMode::Shared,
         _ => LockMode::Exclusive,
     };
-    let (permits, reentrant) = (name == "permits", name == "again");
+    let permits = name == "permits";
     let line = Line {
         key: name.to_owned(),
         op: "acquire".to_owned(),
@@ -56,12 +56,11 @@ fn choose(world: &World, rng: &mut SeededRng) -> (&'static str, LockOptions, Lin
         ),
         count: permits.then_some(count),
         limit: permits.then_some(3),
-        reentrant,
         // With unbounded clock error, the lease may expire at any time.
         ttl: if world.calm { ttl.as_nanos() as u64 } else { 0 },
         ..Line::default()
     };
-    (name, LockOptions { mode, ttl, reentrant, ..LockOptions::default() }, line)
+    (name, LockOptions { mode, ttl, ..LockOptions::default() }, line)
 }
 
 /// Host workload: repeatedly acquires a lock in the node's session, holds it, and releases it.
@@ -69,18 +68,16 @@ pub async fn holder(world: Arc<World>, up: Arc<Up>, number: u32, mut rng: Seeded
     let session = up.node.session();
     while !world.is_over() {
         sleep(ms(rng.below(120))).await;
-        let (name, options, line) = choose(&world, &mut rng);
-        if name == "again" && number != 0 {
-            // Two tasks in one session could not tell which of them still holds a reentrant lock.
-            continue;
+        let (name, mut options, line) = choose(&world, &mut rng);
+        if name == "reentrant" {
+            options.owner = u64::from(number) + 1;
         }
         let wait = if rng.below(3) == 0 { Duration::ZERO } else { ms(200 + rng.below(1_500)) };
         let (by, told) =
             (format!("{}/{}", up.name, session.id().0), world.judge.lock().unwrap().told());
         let at = world.asked(Line { by: by.clone(), ..line });
         let (tell, answer) = oneshot::channel();
-        // A reentrant lock that is still held keeps the TTL of its first acquisition.
-        let ttl = if options.reentrant { SHORT_TTL } else { options.ttl };
+        let ttl = options.ttl;
         let (caller, holder, counts) = (up.clone(), session.clone(), world.counts.clone());
         let done = Box::new(move |result: Result<Token>| {
             if let Ok(token) = result {
@@ -108,6 +105,11 @@ pub async fn holder(world: Arc<World>, up: Arc<Up>, number: u32, mut rng: Seeded
                     (line.result, line.token) = ("granted".to_owned(), Some(token.0))
                 });
                 world.counts.done("granted");
+                if options.owner != 0 && session.believes(token) {
+                    let nested = session.try_acquire_token(name.as_bytes(), &options);
+                    assert_eq!(nested.ok(), Some(token), "the owner cannot reenter {name}");
+                    session.release_later(name.as_bytes(), token);
+                }
                 hold(&world, &up, &session, name, token, &by, told, &mut rng).await;
             }
             Err(error) => {
@@ -135,15 +137,9 @@ async fn hold(
     told: u64,
     rng: &mut SeededRng,
 ) {
-    let again = {
-        let mut believed = world.believed.lock().unwrap();
-        believed
-            .insert(token.0, Believed { up: up.clone(), session: session.clone(), key: name })
-            .is_some()
-    };
-    if !again {
-        world.judge.lock().unwrap().granted(token.0, told, name == "again");
-    }
+    let believed = Believed { up: up.clone(), session: session.clone(), key: name };
+    world.believed.lock().unwrap().insert(token.0, believed);
+    world.judge.lock().unwrap().granted(token.0, told);
     // Sometimes hold the lock for longer than its TTL, so that some holders see it expire.
     let looks = if rng.below(20) == 0 { 300 } else { 1 + rng.below(4) };
     for _ in 0..looks {
@@ -162,9 +158,7 @@ async fn hold(
         }
     }
     world.believed.lock().unwrap().remove(&token.0);
-    // Retry until the release is known to have succeeded. If a lost response leaves a reentrant
-    // lock's hold count unknown, keep releasing until the token is stale.
-    let mut lost = false;
+    // Retry until the release is known to have succeeded.
     while session.id().0 != 0 {
         let line = Line {
             key: name.to_owned(),
@@ -185,15 +179,11 @@ async fn hold(
             // Successful releases are recorded with an unknown outcome. A release may be
             // acknowledged before it is durable and resent if it is lost, so it may take effect
             // after its response.
-            Ok(Ok(())) if lost && name == "again" => {}
             Ok(Ok(())) => return world.counts.done("released"),
             Ok(Err(error)) if error.status() == Status::NotHolder => {
                 return world.answered(at, |line| line.result = "stale".to_owned());
             }
-            _ => {
-                lost = true;
-                sleep(ms(20)).await;
-            }
+            _ => sleep(ms(20)).await,
         }
     }
 }
@@ -405,7 +395,6 @@ impl Client {
             mode: options.mode,
             ttl_ms: options.ttl.as_millis() as u32,
             renew: ledger::RenewalMode::Manual,
-            reentrant: options.reentrant,
             ..Spec::default()
         };
         let (seq, told, ttl) = (self.number(), world.judge.lock().unwrap().told(), line.ttl);
@@ -423,7 +412,7 @@ impl Client {
         world
             .answered(at, |line| (line.result, line.token) = ("granted".to_owned(), Some(token.0)));
         world.counts.done("granted");
-        world.judge.lock().unwrap().granted(token.0, told, options.reentrant);
+        world.judge.lock().unwrap().granted(token.0, told);
         // Resend the request as if the response had been lost. It must return the same token.
         if self.rng.below(4) == 0
             && let Some(again) = self.ask(1, seq, op).await
@@ -467,7 +456,7 @@ impl Client {
         }
         let (seq, at) = (self.number(), world.asked(Line { op: "release".to_owned(), ..about }));
         match self.ask(3, seq, Op::Release { key, token }).await {
-            Some(Outcome::Released { .. }) => world.counts.done("released"),
+            Some(Outcome::Released) => world.counts.done("released"),
             Some(Outcome::NotHolder { .. }) => {
                 world.answered(at, |line| line.result = "stale".to_owned())
             }

@@ -117,7 +117,7 @@ impl Table for Ours {
                 panic!("not granted")
             };
             let released = self.engine.release(self.session, &key, token);
-            assert!(matches!(released, Ok(Outcome::Released { left: 0 })));
+            assert!(matches!(released, Ok(Outcome::Released)));
         })
     }
 }

@@ -128,7 +128,7 @@ pub fn lock_options(ttl: &Bound<'_, PyAny>, more: &Bound<'_, PyDict>) -> PyResul
                 };
             }
             "lock_delay" => options.lock_delay = duration("lock_delay", &value)?,
-            "reentrant" => options.reentrant = value.is_truthy()?,
+            "reentrant" => options.owner = u64::from(value.is_truthy()?),
             "metadata" => options.metadata = bytes("metadata", &value)?.to_vec(),
             other => {
                 return Err(PyTypeError::new_err(format!("unexpected keyword argument {other:?}")));

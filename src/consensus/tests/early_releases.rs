@@ -8,7 +8,7 @@ use super::super::MessageLane;
 use super::super::queue::Forwarding;
 use super::rig::{ClusterRig, key};
 use crate::base::{Key, Result, SessionId, Status, Token};
-use crate::ledger::{Op, Outcome, Request, Spec};
+use crate::ledger::{Op, Outcome, Request};
 
 /// Submits a release that may be acknowledged early, and returns its result.
 async fn release_early(
@@ -37,7 +37,7 @@ async fn a_release_that_was_answered_and_lost_leaves_the_lock_held() {
     rig.net.part(&[&rig.hosts[old].name], &names);
     let start = Instant::now();
     let answer = release_early(&rig, old, session, key("k"), token).await.unwrap();
-    assert_eq!(answer, Outcome::Released { left: 0 });
+    assert_eq!(answer, Outcome::Released);
     assert!(start.elapsed() < Duration::from_millis(5), "nobody was asked: {:?}", start.elapsed());
     // The other members never receive the release, so for them the lock is still held.
     let new = rig.leader_among(&others).await;
@@ -50,7 +50,7 @@ async fn a_release_that_was_answered_and_lost_leaves_the_lock_held() {
     // The retried release commits. A release of a lock that is not held is not acknowledged early.
     assert_eq!(
         release_early(&rig, old, session, key("k"), token).await.unwrap(),
-        Outcome::Released { left: 0 }
+        Outcome::Released
     );
     rig.converge().await;
     assert_eq!(rig.holder(new, "k").await.unwrap(), None);
@@ -67,7 +67,7 @@ async fn a_release_is_answered_at_once_and_every_later_read_sees_it() {
         let token = rig.acquire(leader, session, "k").await.unwrap();
         let start = Instant::now();
         let answer = release_early(&rig, leader, session, key("k"), token).await.unwrap();
-        assert_eq!(answer, Outcome::Released { left: 0 });
+        assert_eq!(answer, Outcome::Released);
         assert_eq!(start.elapsed(), Duration::ZERO, "before any message was sent");
         let reader = (leader + round) % 3;
         assert_eq!(rig.holder(reader, "k").await.unwrap(), None, "read on {reader}");
@@ -85,27 +85,9 @@ async fn a_second_release_is_told_that_the_lock_is_no_longer_held() {
         let first = release_early(&rig, leader, session, key("k"), token);
         let second = release_early(&rig, asked, session, key("k"), token);
         let answers = tokio::join!(first, second);
-        assert_eq!(answers.0.unwrap(), Outcome::Released { left: 0 });
+        assert_eq!(answers.0.unwrap(), Outcome::Released);
         assert_eq!(answers.1.unwrap(), Outcome::NotHolder { current: Token(0) }, "asked {asked}");
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_reentrant_lock_that_is_taken_again_meanwhile_stays_held() {
-    let rig = ClusterRig::start(3, 10).await;
-    let leader = rig.leader().await;
-    let session = rig.open_session(leader, 60_000).await;
-    let spec = Spec { reentrant: true, ..Spec::default() };
-    let take = |req| Op::Acquire { key: key("k"), spec: spec.clone(), wait_ms: None, req };
-    let Outcome::Granted { token, .. } = rig.execute(leader, session, take(1)).await.unwrap()
-    else {
-        panic!("not granted")
-    };
-    let again = rig.submit(leader, session, 0, take(2));
-    let answer = release_early(&rig, leader, session, key("k"), token).await.unwrap();
-    assert_eq!(answer, Outcome::Released { left: 1 });
-    assert!(matches!(again.await.unwrap().unwrap(), Outcome::Granted { depth: 2, .. }));
-    assert_eq!(rig.holder(leader, "k").await.unwrap(), Some(token));
 }
 
 #[tokio::test(start_paused = true)]
@@ -123,7 +105,7 @@ async fn a_read_waits_for_a_release_that_has_no_place_in_the_log_yet() {
         let followers = (0..3).filter(|i| *i != leader);
         followers.for_each(|i| rig.net.fill(&rig.hosts[i].name, MessageLane::Bulk));
         let answer = release_early(&rig, leader, session, key("k"), token).await.unwrap();
-        assert_eq!(answer, Outcome::Released { left: 0 });
+        assert_eq!(answer, Outcome::Released);
         let heal = async {
             tokio::time::sleep(Duration::from_millis(100)).await;
             rig.net.heal();

@@ -107,7 +107,7 @@ impl RestartRun {
             (Op::Renew { token, ttl_ms, .. }, Outcome::Renewed { .. }) => {
                 self.grants.get_mut(token).unwrap().2 = lease(*ttl_ms)
             }
-            (Op::Release { token, .. }, Outcome::Released { .. }) => {
+            (Op::Release { token, .. }, Outcome::Released) => {
                 self.grants.remove(token);
             }
             _ => {}

@@ -358,7 +358,7 @@ impl ServiceLocks {
             }
             (CallPurpose::Release { done: Some(done) }, LockServiceResult::Done(released)) => {
                 match released {
-                    Ok(true) => out.answer(done, Outcome::Released { left: 0 }),
+                    Ok(true) => out.answer(done, Outcome::Released),
                     Ok(false) => out.answer(done, Outcome::NotHolder { current: Token(0) }),
                     Err(error) => out.fail(done, error),
                 }
@@ -546,7 +546,7 @@ impl ServiceLocks {
         let remaining_ms = held.left_ns(now) / NS_PER_MS;
         entry.held = Some(held);
         self.live.insert(token.0);
-        out.answer(ask.done, Outcome::Granted { token, remaining_ms, depth: 1 });
+        out.answer(ask.done, Outcome::Granted { token, remaining_ms });
     }
 
     #[allow(clippy::too_many_arguments)] // The arguments are those of a call and its result.

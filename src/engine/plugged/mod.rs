@@ -256,7 +256,6 @@ impl PluggedEngine {
                 .remaining
                 .map_or(0, |left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)),
             held_ms: 0,
-            depth: 1,
             metadata: Vec::new(),
         };
         let here = |h: &service_locks::ServiceGrant| {

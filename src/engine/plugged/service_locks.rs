@@ -242,7 +242,7 @@ fn together(n: usize, done: Completion, closing: bool) -> Vec<Completion> {
                 let mut all = lock(&shared);
                 all.left -= 1;
                 match answer {
-                    Ok(Outcome::Released { .. }) => all.count += 1,
+                    Ok(Outcome::Released) => all.count += 1,
                     Ok(_) => {}
                     Err(error) => all.failed = Some(error),
                 }
@@ -404,7 +404,6 @@ impl ServiceLocks {
             LockMode::Shared => Some("shared locks"),
             LockMode::Permits { .. } => Some("semaphores"),
             LockMode::Exclusive if spec.lock_delay_ms > 0 => Some("lock_delay"),
-            LockMode::Exclusive if spec.reentrant => Some("reentrant"),
             LockMode::Exclusive if !spec.metadata.is_empty() => Some("metadata"),
             LockMode::Exclusive => None,
         };

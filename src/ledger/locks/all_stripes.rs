@@ -219,7 +219,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         let (common, RequestOrigin { session, req, flags }) = (self.common(), asks);
         let wait = wait.filter(|ms| *ms != 0);
         let refused = |r| Outcome::Refused(r);
-        if let Err(refusal) = common.check_spec(spec, keys.len()) {
+        if let Err(refusal) = common.check_spec(spec) {
             return refused(refusal);
         }
         if keys.is_empty() || keys.iter().collect::<BTreeSet<_>>().len() != keys.len() {
@@ -278,7 +278,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
                 // The IDs are tokens if the request is granted now, and tickets if it must wait.
                 let first = common.take_tokens(keys.len() as u64);
                 let asker = Requester { session, slot, req, flags };
-                let mut answer = granted(first, 0, 1);
+                let mut answer = granted(first, 0);
                 for ((home, probe), id) in homes.iter().zip(first..) {
                     self.move_place(homes[0].0, *home);
                     let stripe = self.stripes.stripe(*home);
@@ -390,13 +390,13 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         }
         common.groups().remove(&first);
         let token = common.take_tokens(places.len() as u64);
-        let mut answer = granted(token, 0, 1);
+        let mut answer = granted(token, 0);
         let mut remembered = false;
         for ((home, _, record), token_i) in places.iter().zip(token..) {
             let stripe = self.stripes.stripe(*home);
             remembered |= stripe.records[*record].is(REMEMBERED);
             let remaining = stripe.promote(&mut self.cx, *record, token_i);
-            answer = shortest(answer, granted(token_i, remaining, 1), token);
+            answer = shortest(answer, granted(token_i, remaining), token);
         }
         if remembered {
             slot.record_outcome(group.req, answer);
@@ -597,7 +597,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
 fn shortest(a: Outcome, b: Outcome, first: u64) -> Outcome {
     match (a, b) {
         (Outcome::Granted { remaining_ms: x, .. }, Outcome::Granted { remaining_ms: y, .. }) => {
-            granted(first, if x == 0 { y } else { x.min(y) }, 1)
+            granted(first, if x == 0 { y } else { x.min(y) })
         }
         (a, _) => a,
     }

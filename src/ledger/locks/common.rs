@@ -207,9 +207,9 @@ impl Common {
         (self.sessions.index().open, self.last_token())
     }
 
-    /// Validates the grant parameters of a request for `keys` keys, independently of the state.
+    /// Validates the grant parameters of a request, independently of the state.
     #[inline]
-    pub(crate) fn check_spec(&self, spec: &Spec, keys: usize) -> Result<(), Refusal> {
+    pub(crate) fn check_spec(&self, spec: &Spec) -> Result<(), Refusal> {
         let p = &self.params;
         if !(p.min_ttl_ms..=p.max_ttl_ms).contains(&spec.ttl_ms) {
             return Err(Refusal::Invalid(RequestFault::Ttl));
@@ -221,9 +221,6 @@ impl Common {
             && (count == 0 || count > limit || limit > AMOUNT_MAX)
         {
             return Err(Refusal::Invalid(RequestFault::Permits));
-        }
-        if spec.reentrant && (keys != 1 || spec.mode != LockMode::Exclusive) {
-            return Err(Refusal::Invalid(RequestFault::Reentrant));
         }
         if spec.metadata.len() > p.max_metadata as usize {
             return Err(Refusal::Limit {
@@ -320,6 +317,6 @@ pub(crate) fn refuse(refusal: Refusal) -> Outcome {
     Outcome::Refused(refusal)
 }
 
-pub(crate) fn granted(token: u64, remaining_ms: u64, depth: u32) -> Outcome {
-    Outcome::Granted { token: Token(token), remaining_ms, depth }
+pub(crate) fn granted(token: u64, remaining_ms: u64) -> Outcome {
+    Outcome::Granted { token: Token(token), remaining_ms }
 }

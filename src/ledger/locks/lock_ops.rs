@@ -11,11 +11,11 @@ use super::super::component::Eligibility;
 use super::super::event::Event;
 use super::super::outcome::{Obstacle, Outcome, TerminationReason, WaitEnd};
 use super::super::refusal::{LimitKind, Refusal, RequestFault};
-use super::common::{OpContext, granted, refuse};
+use super::common::{OpContext, refuse};
 use super::session::{SessionLiveness, SessionSlot, Sessions, end_reasons};
 use super::slab::{
-    AMOUNT_MAX, GATE, GROUP, GrantTerms, HashedKey, KeyEntry, LockRecord, MANUAL, NONE, PERMITS,
-    PackedKey, REENTRANT, Revocation, SHARED, WAITING,
+    GATE, GROUP, GrantTerms, HashedKey, KeyEntry, LockRecord, MANUAL, NONE, PERMITS, PackedKey,
+    Revocation, SHARED, WAITING,
 };
 use super::stripe::{RequestOrigin, Requester, Stripe};
 use super::timer::ExpiryTarget;
@@ -37,7 +37,7 @@ impl Stripe {
         let Some(slot) = common.sessions.living(asks.session, now) else {
             return refuse(Refusal::NoSession);
         };
-        if let Err(refusal) = common.check_spec(spec, 1) {
+        if let Err(refusal) = common.check_spec(spec) {
             return refuse(refusal);
         }
         if slot.was_cancelled(asks.req) {
@@ -108,21 +108,6 @@ impl Stripe {
             return refuse(Refusal::Invalid(RequestFault::PermitLimit));
         }
         self.expire_holders(cx, entry, kind == PERMITS);
-        let first = self.entries[entry].holds;
-        if terms.flags & REENTRANT != 0 && first != NONE {
-            let mine = self.session_of(cx, first) == asker.session;
-            let r = &mut self.records[first];
-            if mine && r.is(REENTRANT) && r.amount() < AMOUNT_MAX {
-                r.set_amount(r.amount() + 1);
-                r.req = asker.req;
-                // If the outcome of the earlier acquisition is unknown to the holder, it measures
-                // its lease from this request, with this TTL. The ledger must not expire it sooner.
-                let (id, depth, now) = (r.id, r.amount(), cx.now());
-                r.ttl = r.ttl.max(terms.ttl);
-                r.set_since(now);
-                return granted(id, self.remaining(cx, first, now), depth);
-            }
-        }
         let (waiting, delayed) =
             self.extra(entry).map_or((0, false), |x| (x.waiting, x.delay_until != 0));
         // If a ranked lock is free, all its waiters are ineligible, so they can be bypassed.
@@ -295,7 +280,7 @@ impl Stripe {
                 }
                 self.entries.clear_and_give(entry, |key| key.name = PackedKey::Vacant);
                 self.discard(cx, first);
-                return Outcome::Released { left: 0 };
+                return Outcome::Released;
             }
         }
         self.release_busy(cx, entry, session, token)
@@ -320,13 +305,8 @@ impl Stripe {
         let Some(record) = self.current(cx, entry, session, slot, token) else {
             return self.not_holder(Some(entry));
         };
-        let r = &mut self.records[record];
-        if r.kind() == 0 && r.amount() > 1 {
-            r.set_amount(r.amount() - 1);
-            return Outcome::Released { left: r.amount() };
-        }
         self.surrender(cx, record);
-        Outcome::Released { left: 0 }
+        Outcome::Released
     }
 
     pub(crate) fn renew(
@@ -498,7 +478,7 @@ impl Stripe {
         self.remove_hold(cx, record);
         self.serve(cx, waiter, successor);
         self.grant_waiters(cx, entry);
-        Outcome::Released { left: 0 }
+        Outcome::Released
     }
 
     /// Transfers a grant to another session, with a new token that fences off the old holder. The
@@ -529,7 +509,7 @@ impl Stripe {
             delay: r.delay(),
             amount: if kind == PERMITS { r.amount() } else { 1 },
             limit: if kind == PERMITS { limit } else { 0 },
-            flags: r.flags() & (SHARED | PERMITS | MANUAL | REENTRANT),
+            flags: r.flags() & (SHARED | PERMITS | MANUAL),
             meta: &meta,
         };
         let key = self.entries[entry].name.key();
@@ -560,11 +540,7 @@ impl Stripe {
     ) -> CancelMatch {
         let Some(entry) = self.find(probe) else { return CancelMatch::Nothing };
         self.expire_holders(cx, entry, true);
-        let slot = cx.common.sessions.find(session);
-        let found = self
-            .find_request(entry, session, req)
-            .or_else(|| self.find_nested_acquisition(entry, slot?, req));
-        let result = match found {
+        let result = match self.find_request(entry, session, req) {
             None => CancelMatch::Nothing,
             Some(record) if self.records[record].is(GROUP) => {
                 CancelMatch::Group(self.records[record].id)
@@ -575,34 +551,13 @@ impl Stripe {
                 CancelMatch::Wait
             }
             Some(record) => {
-                let r = &mut self.records[record];
-                if r.kind() == 0 && r.amount() > 1 {
-                    r.set_amount(r.amount() - 1);
-                    // Clear the request ID from both the record and the outcome cache, so that a
-                    // retried cancellation cannot release the session's other acquisitions.
-                    if r.req == req {
-                        r.req = 0;
-                    }
-                    if let Some(slot) = slot {
-                        slot.body().window.cancel_grant(req, Token(r.id));
-                    }
-                } else {
-                    self.remove_hold(cx, record);
-                    self.grant_waiters(cx, entry);
-                }
+                self.remove_hold(cx, record);
+                self.grant_waiters(cx, entry);
                 CancelMatch::Grant
             }
         };
         self.tidy(cx, entry);
         result
-    }
-
-    /// Returns the reentrant grant on `entry` if request `req` acquired it. The record stores only
-    /// the latest such request, so earlier ones are found in the session's cached responses.
-    fn find_nested_acquisition(&self, entry: u32, slot: &SessionSlot, req: u64) -> Option<u32> {
-        let record = Some(self.entries[entry].holds).filter(|&first| first != NONE)?;
-        let r = &self.records[record];
-        (r.is(REENTRANT) && slot.body().window.has_grant(req, Token(r.id))).then_some(record)
     }
 
     /// Returns the grant or waiter on this key that belongs to request `req` of `session`.

@@ -15,7 +15,7 @@ use super::super::view::{
 };
 use super::common::{OpContext, granted};
 use super::session::Sessions;
-use super::slab::{GROUP, HashedKey, LockRecord, MANUAL, NONE, PERMITS, REENTRANT, WAITING};
+use super::slab::{GROUP, HashedKey, LockRecord, MANUAL, NONE, WAITING};
 use super::stripe::Stripe;
 
 impl Stripe {
@@ -28,7 +28,7 @@ impl Stripe {
         session: SessionId,
         token: Token,
     ) -> bool {
-        self.find_grant(cx, probe, session, token).is_some_and(|r| !r.is(REENTRANT))
+        self.find_grant(cx, probe, session, token).is_some()
     }
 
     fn find_grant(
@@ -91,10 +91,9 @@ impl Stripe {
             return None;
         }
         if !r.is(WAITING) {
-            let depth = if r.kind() == PERMITS { 1 } else { r.amount() };
             let now = cx.now();
             let remaining_ms = self.remaining(cx, record, now);
-            return (remaining_ms != 0).then(|| granted(r.id, remaining_ms, depth));
+            return (remaining_ms != 0).then(|| granted(r.id, remaining_ms));
         }
         let (mut position, mut before) = (0, self.extra(entry)?.first);
         while before != record && before != NONE {
@@ -125,8 +124,6 @@ impl Stripe {
             if let Some(slot) = self.slot_of(cx, at) {
                 let (ends, why) = Self::deadline(r, slot);
                 if now < ends {
-                    let permits =
-                        matches!(r.mode(limit), super::super::command::LockMode::Permits { .. });
                     info.holders.push(HolderView {
                         session: slot.id(),
                         name: slot.body().name.clone(),
@@ -134,7 +131,6 @@ impl Stripe {
                         mode: r.mode(limit),
                         remaining_ms: self.remaining(cx, at, now),
                         held_ms: now.saturating_sub(r.at()),
-                        depth: if permits { 1 } else { r.amount() },
                         metadata: r.meta().to_vec(),
                     });
                 } else if r.delay() != 0 && why != TerminationReason::Closed {

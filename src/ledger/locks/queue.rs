@@ -195,7 +195,7 @@ impl Stripe {
         }
         self.tell(cx, entry);
         let ends = Self::deadline(&self.records[record], asker.slot).0;
-        granted(token, ends.saturating_sub(now + HIDDEN_MS), 1)
+        granted(token, ends.saturating_sub(now + HIDDEN_MS))
     }
 
     pub(crate) fn enqueue(
@@ -418,7 +418,7 @@ impl Stripe {
         let token = cx.common.take_tokens(1);
         let remaining_ms = self.promote(cx, waiter, token);
         if self.records[waiter].is(REMEMBERED) {
-            slot.record_outcome(req, granted(token, remaining_ms, 1));
+            slot.record_outcome(req, granted(token, remaining_ms));
         }
         cx.events.push(Event::Granted { session, req, token: Token(token), remaining_ms });
     }

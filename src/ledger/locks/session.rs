@@ -18,7 +18,7 @@ use std::sync::{Mutex, MutexGuard, OnceLock};
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::sync::lock;
-use crate::base::{SessionId, Token, work};
+use crate::base::{SessionId, work};
 
 use super::super::clock::HIDDEN_MS;
 use super::super::outcome::{Outcome, TerminationReason, WaitEnd};
@@ -122,12 +122,6 @@ struct RememberedAnswer {
     outcome: Outcome,
 }
 
-impl RememberedAnswer {
-    fn is_grant(&self, req: u64, token: Token) -> bool {
-        self.req == req && matches!(self.outcome, Outcome::Granted { token: t, .. } if t == token)
-    }
-}
-
 /// The result of looking up a sequence number in the outcome cache.
 pub(crate) enum AnswerLookup {
     New,
@@ -159,18 +153,6 @@ impl AnswerWindow {
         self.answers.insert(at, RememberedAnswer { seq, req, outcome });
         if self.answers.len() > window {
             self.floor = self.floor.max(self.answers.remove(0).seq);
-        }
-    }
-
-    /// Returns whether request `req` was granted `token` and has not been cancelled since.
-    pub(crate) fn has_grant(&self, req: u64, token: Token) -> bool {
-        self.answers.iter().any(|answer| answer.is_grant(req, token))
-    }
-
-    /// Records that request `req`, which was granted `token`, has been cancelled.
-    pub(crate) fn cancel_grant(&mut self, req: u64, token: Token) {
-        for answer in self.answers.iter_mut().filter(|answer| answer.is_grant(req, token)) {
-            answer.outcome = Outcome::WaitEnded(WaitEnd::Cancelled);
         }
     }
 

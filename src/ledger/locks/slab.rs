@@ -187,8 +187,7 @@ pub(crate) struct LockRecord {
     pub(crate) armed: u64,
     rare: Option<Box<LockRecordDetails>>,
     pub(crate) ttl: u32,
-    /// The upper 8 bits hold the flags. The lower 24 bits hold the number of semaphore units, or
-    /// the reentrancy depth of an exclusive lock.
+    /// The upper 8 bits hold the flags. The lower 24 bits hold the number of semaphore units.
     amount_flags: u32,
     pub(crate) entry: u32,
     pub(crate) list: u32,
@@ -239,7 +238,6 @@ pub(crate) const SHARED: u8 = 1;
 pub(crate) const PERMITS: u8 = 2;
 const KIND: u8 = SHARED | PERMITS;
 pub(crate) const MANUAL: u8 = 4;
-pub(crate) const REENTRANT: u8 = 8;
 pub(crate) const WAITING: u8 = 16;
 pub(crate) const GROUP: u8 = 32;
 /// The session caches the outcome of this record's request.
@@ -247,7 +245,7 @@ pub(crate) const REMEMBERED: u8 = 64;
 /// The record is a gate's lease; see [`RenewalMode::Gate`].
 pub(crate) const GATE: u8 = 128;
 
-/// Maximum semaphore capacity and maximum reentrancy depth.
+/// Maximum semaphore capacity.
 pub(crate) const AMOUNT_MAX: u32 = (1 << 24) - 1;
 
 impl LockRecord {
@@ -323,10 +321,6 @@ impl LockRecord {
     #[inline]
     pub(crate) fn amount(&self) -> u32 {
         self.amount_flags & AMOUNT_MAX
-    }
-
-    pub(crate) fn set_amount(&mut self, amount: u32) {
-        self.amount_flags = self.amount_flags & !AMOUNT_MAX | amount & AMOUNT_MAX;
     }
 
     pub(crate) fn mode(&self, limit: u32) -> LockMode {
@@ -439,13 +433,12 @@ impl<'a> GrantTerms<'a> {
             RenewalMode::Manual => MANUAL,
             RenewalMode::Gate => GATE,
         };
-        let reentrant = if spec.reentrant { REENTRANT } else { 0 };
         GrantTerms {
             ttl: spec.ttl_ms,
             delay: spec.lock_delay_ms,
             amount,
             limit,
-            flags: kind | renewal | reentrant | more,
+            flags: kind | renewal | more,
             meta: &spec.metadata,
         }
     }
@@ -661,7 +654,7 @@ mod tests {
         r.begin(200);
         assert_eq!((r.at(), r.since), (200, 200));
         r.clear(WAITING | GROUP);
-        r.set_amount(5);
+        r.amount_flags = r.amount_flags & !AMOUNT_MAX | 5;
         assert_eq!((r.flags(), r.amount()), (!(WAITING | GROUP), 5));
     }
 }

@@ -21,7 +21,7 @@ use crate::base::{Error, Key, KeyRef, Moment, Result, SessionId, Status, Token};
 use crate::ledger::{Op, Outcome, RenewalMode, Request};
 use crate::node::convert::{TokenSlot, granted, several, spec, tracked, unexpected};
 use crate::node::delivery::check_may_block;
-use crate::node::options::{LockOptions, LockTerms, Renew};
+use crate::node::options::{LockOptions, LockTerms, Renew, not_reentrant};
 
 /// Identifies an asynchronous lock request for [`Session::cancel`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -104,6 +104,11 @@ impl Session {
     pub fn try_acquire_on(&self, key: &[u8], terms: &LockTerms<'_>) -> Result<Token> {
         let session = self.ready()?;
         let key = KeyRef::of_host(key)?;
+        if terms.owner != 0
+            && let Some(token) = self.acquire_nested(key.to_key(), terms)?
+        {
+            return Ok(token);
+        }
         let Some(engine) = self.context.engine.as_memory() else {
             return self.try_acquire_slow(session, key.to_key(), &(*terms).into());
         };
@@ -133,6 +138,13 @@ impl Session {
         Ok(token)
     }
 
+    /// Returns the current token if the request's owner already holds the lock.
+    #[cold]
+    fn acquire_nested(&self, key: Key, terms: &LockTerms<'_>) -> Result<Option<Token>> {
+        terms.check()?;
+        Ok(self.state.grants.acquire_nested(key, terms.owner, self.context.now()))
+    }
+
     /// Handles a non-waiting request that was not granted.
     #[cold]
     fn not_granted(
@@ -158,7 +170,7 @@ impl Session {
         let tracked = self.tracks(options)?;
         let (sent, req) = (self.context.now(), self.state.next_req.fetch_add(1, SeqCst));
         let op = Op::Acquire { key: key.clone(), spec: spec(&options.terms()), wait_ms: None, req };
-        let answer = self.context.engine.execute(&self.acquire_request(session, options, op));
+        let answer = self.context.engine.execute_op(session, op);
         if answer.as_ref().is_err_and(in_doubt) {
             self.state.cancel_in_doubt(vec![key.clone()], req);
         }
@@ -255,6 +267,9 @@ impl Session {
             self.state.grants.remove(token);
             return false;
         }
+        if terms.owner != 0 {
+            self.state.grants.set_owner(token, terms.owner);
+        }
         if self.state.period_ns() < period {
             self.state.wake_keeper();
         }
@@ -267,12 +282,7 @@ impl Session {
         let from = self.counts_from(key, token, options.renew, sent);
         self.context.engine.counts_each_grant()
             || mutant!("stale-grant-handed-out")
-            || self.state.grants.is_fresh(
-                token,
-                options.ttl.as_nanos() as u64,
-                from,
-                self.context.now(),
-            )
+            || self.state.grants.is_fresh(options.ttl.as_nanos() as u64, from, self.context.now())
     }
 
     /// Acquires the lock and returns its fencing token, waiting in the queue for up to `timeout`
@@ -384,6 +394,13 @@ impl Session {
         let session = self.check()?;
         self.tracks(options)?;
         let number = self.state.next_req.fetch_add(1, SeqCst);
+        if options.owner != 0 {
+            let [key] = &keys[..] else { return Err(not_reentrant()) };
+            if let Some(token) = self.acquire_nested(key.clone(), &options.terms())? {
+                done(Ok(token));
+                return Ok(AcquireId(number));
+            }
+        }
         let wait_ms = match timeout {
             None => Some(u64::MAX),
             Some(Duration::ZERO) => None,
@@ -410,19 +427,8 @@ impl Session {
         Ok(AcquireId(number))
     }
 
-    /// Builds the request, with a sequence number if it is reentrant. A grant records only its
-    /// latest request, so the ledger needs the cached response to cancel an earlier one.
-    pub(super) fn acquire_request(
-        &self,
-        session: SessionId,
-        options: &LockOptions,
-        op: Op,
-    ) -> Request {
-        Request { session, seq: if options.reentrant { self.next_seq() } else { 0 }, op }
-    }
-
     pub(super) fn send(&self, keys: Vec<Key>, wait_ms: Option<u64>, asked: AcquireRequest) {
-        let request = self.acquire_request(asked.session, &asked.options, asked.op(keys, wait_ms));
+        let request = Request { session: asked.session, seq: 0, op: asked.op(keys, wait_ms) };
         let this = self.clone();
         self.context.engine.submit(
             &request,
@@ -466,15 +472,7 @@ impl Session {
         (asked.renewals, asked.sent) = (asked.renewals + 1, self.context.now());
         let (session, sent) = (asked.session, asked.sent);
         let (keys, _) = self.asked_keys(asked.number);
-        let renewal = |(key, token)| {
-            // Reentrant acquisition does not change a grant's TTL.
-            let ttl_ms = self
-                .state
-                .grants
-                .any_ttl_ns(Token(token))
-                .map_or(ttl_ms, |ns| (ns / NS_PER_MS) as u32);
-            Op::Renew { key, token: Token(token), ttl_ms }
-        };
+        let renewal = |(key, token)| Op::Renew { key, token: Token(token), ttl_ms };
         let mut ops: Vec<Op> = keys.into_iter().zip(first.0..).map(renewal).collect();
         if self.state.grants.session_is_old(sent) {
             ops.push(Op::RenewSession);
@@ -485,16 +483,11 @@ impl Session {
             asked: Some((asked, first)),
         }));
         for op in ops {
-            let (this, renewing, renewal) = (self.clone(), renewing.clone(), op.clone());
+            let (this, renewing) = (self.clone(), renewing.clone());
+            let renews_session = matches!(op, Op::RenewSession);
             let done = Box::new(move |answer: Result<Outcome>| {
-                let grants = &this.state.grants;
-                match renewal {
-                    _ if !matches!(answer, Ok(Outcome::Renewed { .. })) => {}
-                    Op::Renew { token, ttl_ms, .. } => {
-                        grants.confirmed(token, sent);
-                        grants.grant_renewed(token, u64::from(ttl_ms) * NS_PER_MS, sent);
-                    }
-                    _ => this.state.finish_renewal(session, sent, answer.clone()),
+                if renews_session && matches!(answer, Ok(Outcome::Renewed { .. })) {
+                    this.state.finish_renewal(session, sent, answer.clone());
                 }
                 this.new_renewed(&renewing, answer);
             });
@@ -561,8 +554,7 @@ impl Session {
             let took_ns = asked.began.elapsed_ns(self.context.now());
             self.context.acquire_times.add(took_ns / 1_000);
         }
-        // Undo a possible grant by cancelling the request ID. Unlike a release, that is idempotent,
-        // so a concurrent cancellation cannot decrement a reentrant lock twice.
+        // Undo a possible grant by cancelling the request ID. The token may be unknown.
         if may_hold && result.is_err() {
             self.state.cancel_in_doubt(keys, asked.req);
         }

@@ -17,7 +17,7 @@ fn node() -> Node {
 
 /// Acquires `keys` in the ledger, runs `meanwhile`, then delivers the response to the session.
 fn late(session: &Session, keys: &[&[u8]], meanwhile: impl FnOnce(AcquireId)) -> Result<Token> {
-    let options = LockOptions { reentrant: keys.len() == 1, ..LockOptions::default() };
+    let options = LockOptions::default();
     let (id, number) = (session.id(), session.state.next_req.fetch_add(1, SeqCst));
     let (tell, told) = mpsc::sync_channel(1);
     let done = Box::new(move |result| tell.send(result).unwrap());
@@ -90,18 +90,15 @@ fn a_grant_that_arrives_while_its_node_is_closed_is_given_back() {
 
 // I-01.
 #[test]
-fn a_cancelled_request_gives_back_no_more_than_it_was_granted() {
+fn cancelling_a_nested_acquisition_does_not_release_the_outer_one() {
     let node = node();
     let mine = node.session();
-    let options = LockOptions { reentrant: true, ..LockOptions::default() };
+    let options = LockOptions { owner: 1, ..LockOptions::default() };
     let token = mine.try_acquire_token(b"a", &options).unwrap();
-    for _ in 0..2 {
-        assert_eq!(
-            late(&mine, &[b"a"], |op| assert!(mine.cancel(op))).unwrap_err().status(),
-            Status::Cancelled
-        );
-        assert!(mine.is_held(b"a", token) && mine.holder(b"a").unwrap().is_some());
-    }
+    let nested = mine.submit_acquire(b"a", &options, None, Box::new(|_| {})).unwrap();
+    assert!(!mine.cancel(nested), "the request has already completed");
+    mine.release(b"a", token).unwrap();
+    assert!(mine.is_held(b"a", token) && mine.holder(b"a").unwrap().is_some());
     mine.release(b"a", token).unwrap();
     assert!(mine.holder(b"a").unwrap().is_none());
 }

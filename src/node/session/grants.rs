@@ -15,12 +15,14 @@
 //!
 //! As a result, a grant expires in this view no later than in the ledger (I-03). Each loss is
 //! reported to the host exactly once, whichever side detects it first.
+//!
+//! Reentrancy is also tracked here. Nested acquisitions and releases only change a local count, so
+//! the ledger sees one acquisition and one release, and retrying either is idempotent.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 
-use hashbrown::hash_map::Entry;
 use hashbrown::{HashMap, HashSet};
 
 use crate::base::clock::holder_ttl;
@@ -28,16 +30,36 @@ use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Key, Moment, Token, work};
 
-#[derive(Clone, Debug)]
 struct TrackedGrant {
     key: Key,
     ttl_ns: u64,
-    /// Reentrancy count.
-    times: u32,
+    reentrancy: Option<Box<Reentrancy>>,
     warned: bool,
     from: LeaseStart,
     /// Set once the grant has expired in this view. No renewal can revive it.
     over: bool,
+}
+
+/// Maps a key and an owner to the reentrant grant that the owner holds. Locked after the stripes.
+type OwnerIndex = Mutex<HashMap<(Key, u64), Token>>;
+
+/// State of a reentrant grant. Dropping it removes the grant from the index, however it ends.
+struct Reentrancy {
+    /// Number of unreleased acquisitions after the first.
+    nested: u64,
+    index: Arc<OwnerIndex>,
+    entry: ((Key, u64), Token),
+}
+
+impl Drop for Reentrancy {
+    fn drop(&mut self) {
+        let (key_and_owner, token) = &self.entry;
+        let mut index = lock(&self.index);
+        // The owner may have acquired the lock again after this grant expired.
+        if index.get(key_and_owner) == Some(token) {
+            index.remove(key_and_owner);
+        }
+    }
 }
 
 /// Start of a grant's lease.
@@ -145,6 +167,9 @@ pub(in crate::node) struct Grants {
     shortest_ns: AtomicU64,
     /// The session TTL, which bounds every grant. `u64::MAX` if grants do not depend on a session.
     session_ns: u64,
+    owners: Arc<OwnerIndex>,
+    /// Set by the first reentrant grant. Until then, releases skip the reentrancy check.
+    has_owners: AtomicBool,
 }
 
 impl Grants {
@@ -156,6 +181,8 @@ impl Grants {
             any: AtomicBool::new(false),
             shortest_ns: AtomicU64::new(0),
             session_ns,
+            owners: Arc::default(),
+            has_owners: AtomicBool::new(false),
         }
     }
 
@@ -178,8 +205,7 @@ impl Grants {
     }
 
     /// Starts tracking a grant. `warn` means that the node renews it and warns the host if it is at
-    /// risk. A reentrant acquisition does not extend the lease in this view. Returns false and
-    /// changes nothing if the grant is already lost.
+    /// risk. Returns false and changes nothing if the grant is already lost.
     pub(super) fn add(
         &self,
         key: Key,
@@ -198,10 +224,9 @@ impl Grants {
             }
             (quiet, _) => *quiet = None,
         }
-        part.grants
-            .entry(token)
-            .or_insert(TrackedGrant { key, ttl_ns, times: 0, warned: !warn, from, over: false })
-            .times += 1;
+        let grant =
+            TrackedGrant { key, ttl_ns, reentrancy: None, warned: !warn, from, over: false };
+        part.grants.entry(token).or_insert(grant);
         if !self.any.load(SeqCst) {
             self.any.store(true, SeqCst);
         }
@@ -229,23 +254,57 @@ impl Grants {
         self.part(token).grants.remove(&token).is_some()
     }
 
-    /// Decrements a grant's reentrancy count. The grant is removed at zero, unless `left`, the
-    /// count reported by the ledger, shows that it is still held.
-    pub(super) fn give_back(&self, token: Token, left: u32) {
-        if self.any.load(SeqCst)
-            && let Entry::Occupied(mut grant) = self.part(token).grants.entry(token)
-        {
-            let times = grant.get().times.saturating_sub(1).max(left.min(1));
-            grant.get_mut().times = times;
-            if times == 0 {
-                grant.remove();
+    /// Makes a tracked grant reentrant for `owner`.
+    #[cold]
+    pub(super) fn set_owner(&self, token: Token, owner: u64) {
+        self.has_owners.store(true, SeqCst);
+        if let Some(grant) = self.part(token).grants.get_mut(&token) {
+            let entry = ((grant.key.clone(), owner), token);
+            lock(&self.owners).insert(entry.0.clone(), token);
+            let index = self.owners.clone();
+            grant.reentrancy = Some(Box::new(Reentrancy { nested: 0, index, entry }));
+        }
+    }
+
+    /// Records a nested acquisition and returns its token, if `owner` holds `key` at `now`.
+    pub(super) fn acquire_nested(&self, key: Key, owner: u64, now: Moment) -> Option<Token> {
+        let token = *lock(&self.owners).get(&(key, owner))?;
+        let mut part = self.part(token);
+        let renewed = *lock(&self.renewed);
+        let grant = part.grants.get_mut(&token).filter(|g| self.remaining(g, renewed, now) > 0)?;
+        grant.reentrancy.as_mut()?.nested += 1;
+        Some(token)
+    }
+
+    /// Undoes a nested acquisition. Returns false if there is none, in which case the caller must
+    /// release the lock in the ledger.
+    #[inline]
+    pub(super) fn release_nested(&self, key: &[u8], token: Token) -> bool {
+        self.has_owners.load(SeqCst) && self.decrement_nested(key, token)
+    }
+
+    fn decrement_nested(&self, key: &[u8], token: Token) -> bool {
+        let mut part = self.part(token);
+        let grant = part.grants.get_mut(&token).filter(|grant| grant.key.as_bytes() == key);
+        let Some(reentrancy) = grant.map(|grant| &mut grant.reentrancy) else { return false };
+        match reentrancy {
+            Some(state) if state.nested > 0 => {
+                state.nested -= 1;
+                true
+            }
+            _ => {
+                // The final release may be asynchronous. The owner must not reenter meanwhile.
+                *reentrancy = None;
+                false
             }
         }
     }
 
-    /// Returns whether the grant is held more than once.
-    pub(super) fn is_taken_again(&self, token: Token) -> bool {
-        self.part(token).grants.get(&token).is_some_and(|g| g.times > 1)
+    /// Discards a grant's nested acquisitions, so that the next release is the final one.
+    pub(super) fn clear_owner(&self, token: Token) {
+        if let Some(grant) = self.part(token).grants.get_mut(&token) {
+            grant.reentrancy = None;
+        }
     }
 
     /// Records a loss reported by the ledger. Returns whether the host still has to be notified.
@@ -306,33 +365,19 @@ impl Grants {
 
     /// Returns whether a new grant whose lease starts at `from` has enough time left to be returned
     /// to the caller (I-37).
-    pub(super) fn is_fresh(
-        &self,
-        token: Token,
-        ttl_ns: u64,
-        from: LeaseStart,
-        now: Moment,
-    ) -> bool {
-        let part = self.part(token);
+    pub(super) fn is_fresh(&self, ttl_ns: u64, from: LeaseStart, now: Moment) -> bool {
         let renewed = *lock(&self.renewed);
-        let (left, ttl_ns) = match part.grants.get(&token) {
-            // Reentrant acquisition does not change a grant's TTL.
-            Some(g) => (self.remaining(g, renewed, now), g.ttl_ns),
-            None => {
-                // The grant may have expired before the session's last renewal, while its
-                // notification was delayed on a lagging replica. That renewal did not extend it.
-                let from = match from {
-                    LeaseStart::Session { asked }
-                        if ttl_ns < self.session_ns
-                            && !mutant!("late-grant-counts-from-renewal") =>
-                    {
-                        LeaseStart::Own(asked)
-                    }
-                    from => from,
-                };
-                (self.left(ttl_ns, from, renewed, |since| since.elapsed_ns(now)), ttl_ns)
+        // The grant may have expired before the session's last renewal, while its notification was
+        // delayed on a lagging replica. That renewal did not extend it.
+        let from = match from {
+            LeaseStart::Session { asked }
+                if ttl_ns < self.session_ns && !mutant!("late-grant-counts-from-renewal") =>
+            {
+                LeaseStart::Own(asked)
             }
+            from => from,
         };
+        let left = self.left(ttl_ns, from, renewed, |since| since.elapsed_ns(now));
         left >= ttl_ns.min(self.session_ns) / 100 * FRESH_PERCENT
     }
 
@@ -551,8 +596,8 @@ mod tests {
     fn session_renewal_does_not_refresh_a_grant_whose_notification_was_delayed() {
         let g = Grants::new(60 * S);
         g.renewed(at(5 * S), at(5 * S));
-        assert!(!g.is_fresh(Token(1), 2 * S, OLD, at(5 * S)), "it may have expired at 2 s");
-        assert!(g.is_fresh(Token(1), 60 * S, OLD, at(5 * S)), "it lasts as long as the session");
+        assert!(!g.is_fresh(2 * S, OLD, at(5 * S)), "it may have expired at 2 s");
+        assert!(g.is_fresh(60 * S, OLD, at(5 * S)), "it lasts as long as the session");
     }
 
     #[test]
@@ -572,12 +617,21 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_that_is_taken_again_lives_no_longer_for_it() {
-        let g = Grants::new(u64::MAX);
-        g.renewed(at(0), at(0));
-        g.add(key(), Token(1), 2 * S, OLD, true);
-        g.add(key(), Token(1), 2 * S, LeaseStart::Session { asked: at(S) }, true);
-        assert_eq!(g.remaining_ns(Token(1), at(S)), Some(2 * S * 99 / 101 - S));
+    fn owner_index_is_empty_however_a_reentrant_grant_ends() {
+        let endings: [fn(&Grants); 4] = [
+            |g| assert!(g.remove(Token(1))),
+            |g| assert!(g.lost(Token(1))),
+            |g| assert_eq!(g.take_alerts(at(3 * S)).len(), 1),
+            |g| assert_eq!(g.take_all().len(), 1),
+        ];
+        for end in endings {
+            let g = Grants::new(u64::MAX);
+            g.add(key(), Token(1), 2 * S, OLD, true);
+            g.set_owner(Token(1), 7);
+            assert_eq!(g.acquire_nested(key(), 7, at(S)), Some(Token(1)));
+            end(&g);
+            assert!(lock(&g.owners).is_empty());
+        }
     }
 
     // I-03.

@@ -20,7 +20,7 @@ use std::time::Duration;
 use super::Session;
 use super::acquire::AcquireRequest;
 use crate::base::{Error, Key, Result, Status, Token};
-use crate::ledger::{Op, Outcome};
+use crate::ledger::{Op, Outcome, Request};
 use crate::node::convert::granted;
 use crate::node::delivery::in_callback;
 use crate::node::options::LockOptions;
@@ -64,8 +64,7 @@ impl Session {
         mut asked: AcquireRequest,
     ) {
         asked.req = self.state.next_req.fetch_add(1, SeqCst);
-        let request =
-            self.acquire_request(asked.session, &asked.options, asked.op(keys.clone(), None));
+        let request = Request { session: asked.session, seq: 0, op: asked.op(keys.clone(), None) };
         let this = self.clone();
         let seen = move |outcome: Result<Outcome>| {
             let own = outcome.as_ref().ok().and_then(|o| this.inherited_token(o));

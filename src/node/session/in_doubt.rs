@@ -3,23 +3,21 @@
 //! A request is in doubt if its response was lost to a leader failure, quorum loss or disconnect.
 //! The caller sees an error and assumes that it holds nothing, but session renewals would keep any
 //! lock that the ledger still records. After each successful renewal, the session therefore cancels
-//! in-doubt acquisitions and resends in-doubt releases, until the ledger responds. A release with a
-//! sequence number is applied at most once.
+//! in-doubt acquisitions and resends in-doubt releases, until the ledger responds. A release
+//! names its token, so repeating it is idempotent.
 //!
 //! A leader may also acknowledge a release before committing it, then fail and lose it. The session
-//! therefore verifies later that the grant has ended, and otherwise releases it again. This is
-//! idempotent, because the release of a reentrant lock is never acknowledged early.
+//! therefore verifies later that the grant has ended, and otherwise releases it again.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
 
 use super::state::{InDoubtRequest, SessionState};
 use crate::base::clock::NS_PER_MS;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
-use crate::base::{Error, Key, Moment, Result, Status, Token};
+use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
 use crate::engine::{Completion, GRANTS_PER_QUERY};
-use crate::ledger::{GrantId, GrantStatus, Op, Outcome, Refusal, Request};
+use crate::ledger::{GrantId, GrantStatus, Op, Outcome, Refusal};
 
 /// Time within which every replica applies a release, unless the leader fails.
 const CONFIRM_AFTER_NS: u64 = 400 * NS_PER_MS;
@@ -53,86 +51,45 @@ impl SessionState {
         for doubt in doubts {
             match doubt {
                 InDoubtRequest::Acquire(keys, req) => self.cancel_in_doubt(keys, req),
-                InDoubtRequest::Release(request) if request.session == self.id() => {
-                    self.release_with_retry(request, Box::new(|_| {}))
-                }
-                // The lock was released when its session ended.
-                InDoubtRequest::Release(_) => {}
-                InDoubtRequest::ForgottenRelease(key, token) => self.release_anew(key, token),
-                InDoubtRequest::LostGrant(key, token) => self.release_lost(key, token),
+                InDoubtRequest::Release(key, token) => self.release_lost(key, token),
             }
         }
     }
 
-    /// Releases a grant, retrying until the ledger responds. `told` receives the result of the
-    /// first attempt.
-    pub(super) fn release_with_retry(self: &Arc<SessionState>, request: Request, told: Completion) {
-        let state = self.clone();
-        let done = Box::new(move |request: Request, answer: Result<Outcome>| {
+    /// Releases a grant, retrying until the ledger responds. `first_result` receives the result of
+    /// the first attempt.
+    pub(super) fn release_with_retry(
+        self: &Arc<SessionState>,
+        session: SessionId,
+        key: Key,
+        token: Token,
+        first_result: Completion,
+    ) {
+        let (state, op) = (self.clone(), Op::Release { key: key.clone(), token });
+        let done = Box::new(move |answer: Result<Outcome>| {
             match &answer {
-                Err(e)
-                    if in_doubt(e)
-                        && state.id() == request.session
-                        && !mutant!("release-forgotten") =>
-                {
-                    state.retry_later(InDoubtRequest::Release(request));
+                // If the session has ended, its locks were released with it.
+                Err(e) if in_doubt(e) && state.id() == session && !mutant!("release-forgotten") => {
+                    state.retry_later(InDoubtRequest::Release(key, token));
                 }
                 Ok(Outcome::Refused(Refusal::Forgotten)) => {
-                    if let Op::Release { key, token } = request.op {
-                        state.retry_later(InDoubtRequest::ForgottenRelease(key, token));
-                    }
-                    return told(Err(Refusal::Forgotten.into()));
+                    state.retry_later(InDoubtRequest::Release(key, token));
+                    return first_result(Err(Refusal::Forgotten.into()));
                 }
-                Ok(Outcome::Released { left: 0 }) => {
-                    if let Op::Release { key, token } = request.op {
-                        state.confirm_later(GrantId { session: request.session, key, token });
-                    }
-                }
+                Ok(Outcome::Released) => state.confirm_later(GrantId { session, key, token }),
                 Ok(_) | Err(_) => {}
             }
-            told(answer);
-        });
-        self.context.engine.submit_numbered(request, done);
-    }
-
-    /// Resends a release under a new sequence number, after the ledger discarded the original's
-    /// cached response. If the original was applied, the token is stale and the retry is a no-op.
-    /// That does not hold for a reentrant lock, so the retry is skipped while it is held locally.
-    fn release_anew(self: &Arc<SessionState>, key: Key, token: Token) {
-        if self.grants.any_ttl_ns(token).is_some() {
-            let session = self.name();
-            tracing::warn!(
-                session,
-                ?key,
-                "whether a release was lost is not known; the lock may be held until the session ends"
-            );
-            return;
-        }
-        let needs_number = self.context.engine.needs_numbers();
-        let seq = if needs_number { self.next_seq.fetch_add(1, SeqCst) } else { 0 };
-        let request = Request { session: self.id(), seq, op: Op::Release { key, token } };
-        self.release_with_retry(request, Box::new(|_| {}));
-    }
-
-    /// Releases a grant that is lost in the holder's view, repeating until its reentrancy count is
-    /// zero. A surplus release is harmless.
-    pub(super) fn release_lost(self: &Arc<SessionState>, key: Key, token: Token) {
-        let (state, session) = (self.clone(), self.id());
-        if session.0 == 0 {
-            return;
-        }
-        let op = Op::Release { key: key.clone(), token };
-        let done = Box::new(move |answer: Result<Outcome>| match answer {
-            Err(e) if in_doubt(&e) && state.id() == session && !mutant!("release-forgotten") => {
-                state.retry_later(InDoubtRequest::LostGrant(key, token));
-            }
-            Ok(Outcome::Released { left: 0 }) => {
-                state.confirm_later(GrantId { session, key, token })
-            }
-            Ok(Outcome::Released { .. }) => state.release_lost(key, token),
-            Ok(_) | Err(_) => {}
+            first_result(answer);
         });
         self.context.engine.submit_op(session, op, done);
+    }
+
+    /// Releases a grant that the host no longer holds, but that the ledger may still record.
+    pub(super) fn release_lost(self: &Arc<SessionState>, key: Key, token: Token) {
+        let session = self.id();
+        if session.0 != 0 {
+            self.release_with_retry(session, key, token, Box::new(|_| {}));
+        }
     }
 
     fn confirm_later(&self, grant: GrantId) {

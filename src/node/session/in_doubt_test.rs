@@ -8,7 +8,7 @@ use crate::base::{Config, NodeId, SeededRng, VirtualClock};
 use crate::engine::{
     Backend, Engine, EngineKind, GrantsCompletion, KeyWatch, LedgerReader, LocalRead, MemoryEngine,
 };
-use crate::ledger::{KeyPattern, LockView, Params, Query, QueryResult};
+use crate::ledger::{KeyPattern, LockView, Params, Query, QueryResult, Request};
 use crate::node::{Env, LockOptions, Node};
 
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ impl Backend for LossyBackend {
         let is_release = matches!(request.op, Op::Release { .. });
         lock(&self.1).releases_seen += u32::from(is_release);
         if is_release && take_one(&mut lock(&self.1).lost_releases) {
-            return done(Ok(Outcome::Released { left: 0 }));
+            return done(Ok(Outcome::Released));
         }
         self.0.submit(request, done);
     }

@@ -31,7 +31,7 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::clock::holder_ttl;
 use crate::base::interrupt::receive;
 use crate::base::{Error, Key, KeyRef, Result, SessionId, Status, Token};
-use crate::ledger::{self, Op, Outcome, Request};
+use crate::ledger::{self, Op, Outcome};
 
 /// An identity under which locks are held. Thread-safe; clones share the session.
 #[derive(Clone)]
@@ -123,7 +123,7 @@ impl Session {
         let session = self.check()?;
         let key = Key::new(key)?;
         self.context.delivery.start()?;
-        if self.state.release_through_gate(token) {
+        if self.release_locally(key.as_bytes(), token) {
             self.context.delivery.complete(Box::new(move || done(Ok(()))));
             return Ok(());
         }
@@ -132,11 +132,11 @@ impl Session {
             let result = this.answered_release(token, outcome);
             this.context.delivery.complete(Box::new(move || done(result)));
         });
-        self.state.release_with_retry(self.release_once(session, key, token), ended);
+        self.state.release_with_retry(session, key, token, ended);
         Ok(())
     }
 
-    /// Releases a lock.
+    /// Releases a lock, or one acquisition of a reentrant lock.
     ///
     /// # Errors
     /// - [`Status::NotHolder`] if `token` is not this session's current grant. Nothing is changed,
@@ -146,8 +146,8 @@ impl Session {
     #[inline]
     pub fn release(&self, key: &[u8], token: Token) -> Result<()> {
         let session = self.ready()?;
-        let key = KeyRef::new(key)?;
-        if self.state.release_through_gate(token) {
+        let (bytes, key) = (key, KeyRef::new(key)?);
+        if self.release_locally(bytes, token) {
             return Ok(());
         }
         let Some(engine) = self.context.engine.as_memory() else {
@@ -155,7 +155,7 @@ impl Session {
         };
         let mut other = None;
         let read = |outcome| match outcome {
-            Outcome::Released { left: 0 } => {}
+            Outcome::Released => {}
             outcome => other = Some(outcome),
         };
         engine.release_with(session, key, token, read)?;
@@ -175,42 +175,30 @@ impl Session {
             return self.answered_release(token, answer);
         }
         let (tell, told) = mpsc::sync_channel(1);
-        let request = self.release_once(session, key, token);
-        self.state.release_with_retry(request, Box::new(move |answer| _ = tell.send(answer)));
+        let done = Box::new(move |answer| _ = tell.send(answer));
+        self.state.release_with_retry(session, key, token, done);
         self.answered_release(token, receive(&told).and_then(|answer| answer))
     }
 
-    /// Builds a release that is safe to resend. A lock held several times needs a sequence number,
-    /// so that a retry does not decrement its count twice. Other releases omit the number, because
-    /// they are acknowledged sooner without one.
-    fn release_once(&self, session: SessionId, key: Key, token: Token) -> Request {
-        let seq = if self.state.grants.is_taken_again(token) { self.next_seq() } else { 0 };
-        Request { session, seq, op: Op::Release { key, token } }
-    }
-
-    fn next_seq(&self) -> u64 {
-        if self.context.engine.needs_numbers() {
-            self.state.next_seq.fetch_add(1, SeqCst)
-        } else {
-            0
-        }
+    /// Handles the releases that send no request: those of a nested acquisition, and of a gate's
+    /// lease, which the gate releases once it has drained.
+    #[inline]
+    fn release_locally(&self, key: &[u8], token: Token) -> bool {
+        self.state.grants.release_nested(key, token) || self.state.release_through_gate(token)
     }
 
     fn answered_release(&self, token: Token, answer: Result<Outcome>) -> Result<()> {
         if answer.as_ref().is_err_and(in_doubt) {
             // The release may have taken effect, so another session may already hold the lock.
-            self.state.grants.give_back(token, 0);
+            self.state.grants.remove(token);
         }
         self.released(token, answer?)
     }
 
     fn released(&self, token: Token, outcome: Outcome) -> Result<()> {
         match outcome {
-            Outcome::Released { left } => {
-                match left {
-                    0 => drop(self.state.grants.remove(token)),
-                    left => self.state.grants.give_back(token, left),
-                }
+            Outcome::Released => {
+                self.state.grants.remove(token);
                 Ok(())
             }
             Outcome::NotHolder { current } => {
@@ -245,13 +233,12 @@ impl Session {
     /// release is lost to a leader failure or quorum loss, it is retried until it gets a response
     /// or the session ends.
     pub fn release_later(&self, key: &[u8], token: Token) {
-        if self.state.release_through_gate(token) {
+        if self.release_locally(key, token) {
             return;
         }
-        self.state.grants.give_back(token, 0);
+        self.state.grants.remove(token);
         if let (Ok(session), Ok(key)) = (self.check(), Key::new(key)) {
-            let request = Request { session, seq: self.next_seq(), op: Op::Release { key, token } };
-            self.state.release_with_retry(request, Box::new(|_| {}));
+            self.state.release_with_retry(session, key, token, Box::new(|_| {}));
         }
     }
 
@@ -323,10 +310,7 @@ impl Session {
             if kept.contains(&token) {
                 continue;
             }
-            // A reentrant lock needs one release per acquisition.
-            while self.state.grants.is_taken_again(token) && failed.is_none() {
-                failed = self.release(key.as_bytes(), token).err();
-            }
+            self.state.grants.clear_owner(token);
             match self.release(key.as_bytes(), token) {
                 Ok(()) => count += 1,
                 // The grant was lost concurrently.

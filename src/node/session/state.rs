@@ -61,12 +61,8 @@ pub(super) struct PendingAcquire {
 pub(super) enum InDoubtRequest {
     /// An acquisition (keys and request ID) that must be cancelled.
     Acquire(Vec<Key>, u64),
-    /// A caller's release that must be resent.
-    Release(Request),
-    /// A grant that expired in the holder's view and must be released.
-    LostGrant(Key, Token),
-    /// A release whose cached response the ledger has discarded.
-    ForgottenRelease(Key, Token),
+    /// A release that must be resent.
+    Release(Key, Token),
 }
 
 /// Notifies the rest of the node of session changes.
@@ -120,8 +116,6 @@ pub(in crate::node) struct SessionState {
     /// or open request. Shifted to schedule retries, so it can be negative. See also [`NEVER_NS`].
     tried_ns: AtomicI64,
     pub(super) next_req: AtomicU64,
-    /// Next sequence number for requests that the ledger must deduplicate.
-    pub(super) next_seq: AtomicU64,
     pending: Mutex<HashMap<u64, PendingAcquire>>,
     doubts: Mutex<Vec<InDoubtRequest>>,
     pub(super) unconfirmed: Mutex<UnconfirmedReleases>,
@@ -201,7 +195,6 @@ impl SessionState {
             renewal_error: Mutex::default(),
             tried_ns: AtomicI64::new(NEVER_NS),
             next_req: AtomicU64::new(u64::from(first_req).max(1)),
-            next_seq: AtomicU64::new(1),
             pending: Mutex::default(),
             doubts: Mutex::default(),
             unconfirmed: Mutex::default(),

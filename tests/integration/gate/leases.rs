@@ -252,7 +252,7 @@ fn an_open_gate_keeps_its_office_when_the_session_gives_its_locks_back() {
     v.pass(20);
     let peer = v.node.open_session("peer", Duration::from_secs(60)).unwrap();
     let free = |key: &[u8]| peer.try_acquire_token(key, &LockOptions::default()).is_ok();
-    let twice = LockOptions { reentrant: true, ..LockOptions::default() };
+    let twice = LockOptions { owner: 1, ..LockOptions::default() };
     session.try_acquire_token(b"a", &twice).unwrap();
     session.try_acquire_token(b"a", &twice).unwrap();
     session.try_acquire_token(b"b", &LockOptions::default()).unwrap();

@@ -27,7 +27,7 @@ fn waiter_with_an_expired_session_is_notified_and_never_granted() {
         "at 1 s and a tick, not at the release"
     );
     b.pass(4_000);
-    assert_eq!(b.release(a, "k", held), Outcome::Released { left: 0 });
+    assert_eq!(b.release(a, "k", held), Outcome::Released);
     assert!(matches!(b.events()[..], [Event::Granted { session, req: 6, .. }] if session == c));
 }
 
@@ -45,7 +45,7 @@ fn grant_is_decided_at_apply_time() {
     b.wait(dead, "k", 5);
     b.wait(c, "k", 6);
     b.stamp.ticks_ms += 1_001;
-    assert_eq!(b.release(a, "k", held), Outcome::Released { left: 0 });
+    assert_eq!(b.release(a, "k", held), Outcome::Released);
     assert_eq!(b.holders("k"), [c]);
 }
 
@@ -132,20 +132,14 @@ fn retry_returns_the_same_result_without_a_second_effect() {
     let token = granted(first);
     let renewed = b.numbered(a, 2, Op::Renew { key: key("k"), token, ttl_ms: 5_000 });
     assert_eq!(b.numbered(a, 2, Op::Renew { key: key("k"), token, ttl_ms: 5_000 }), renewed);
-    assert_eq!(
-        b.numbered(a, 3, Op::Release { key: key("k"), token }),
-        Outcome::Released { left: 0 }
-    );
+    assert_eq!(b.numbered(a, 3, Op::Release { key: key("k"), token }), Outcome::Released);
     assert_eq!(
         b.numbered(a, 1, acquire("k", &Spec::default(), None, 1)),
         first,
         "a late duplicate"
     );
     assert_eq!(b.holders("k"), [], "must not grant again");
-    assert_eq!(
-        b.numbered(a, 3, Op::Release { key: key("k"), token }),
-        Outcome::Released { left: 0 }
-    );
+    assert_eq!(b.numbered(a, 3, Op::Release { key: key("k"), token }), Outcome::Released);
 }
 
 #[test]
@@ -339,7 +333,7 @@ fn stale_release_has_no_effect() {
     assert_eq!(b.release(a, "k", old), Outcome::NotHolder { current });
     assert_eq!(b.release(a, "k", current), Outcome::NotHolder { current }, "another's token");
     assert_eq!(b.holders("k"), [c]);
-    assert_eq!(b.release(c, "k", current), Outcome::Released { left: 0 });
+    assert_eq!(b.release(c, "k", current), Outcome::Released);
     assert_eq!(b.release(c, "k", current), Outcome::NotHolder { current: Token(0) }, "twice");
     let again = b.hold(c, "k", &Spec::default());
     assert_eq!(
@@ -358,7 +352,7 @@ fn renewal_does_not_revive_a_released_grant() {
     let token = b.hold(a, "k", &manual(1_000));
     let renew = |token| Op::Renew { key: key("k"), token, ttl_ms: 60_000 };
     assert!(matches!(b.ask(a, renew(token)), Outcome::Renewed { .. }));
-    assert_eq!(b.release(a, "k", token), Outcome::Released { left: 0 });
+    assert_eq!(b.release(a, "k", token), Outcome::Released);
     assert_eq!(b.ask(a, renew(token)), Outcome::NotHolder { current: Token(0) });
     assert_eq!(b.holders("k"), []);
     let other = b.hold(c, "k", &manual(1_000));
@@ -448,17 +442,7 @@ fn ownership_requires_both_session_and_token() {
         matches!(b.try_acquire(a, "k", &Spec::default()), Outcome::Held(o) if o.token == token)
     );
     assert_eq!(b.release(c, "k", token), Outcome::NotHolder { current: token });
-    assert_eq!(b.release(a, "k", token), Outcome::Released { left: 0 });
-    let reentrant = Spec { reentrant: true, ..Spec::default() };
-    let token = b.hold(a, "k", &reentrant);
-    assert_eq!(
-        b.try_acquire(a, "k", &reentrant),
-        Outcome::Granted { token, remaining_ms: 10_000, depth: 2 }
-    );
-    assert!(matches!(b.try_acquire(c, "k", &reentrant), Outcome::Held(_)));
-    assert_eq!(b.release(a, "k", token), Outcome::Released { left: 1 });
-    assert_eq!(b.holders("k"), [a]);
-    assert_eq!(b.release(a, "k", token), Outcome::Released { left: 0 });
+    assert_eq!(b.release(a, "k", token), Outcome::Released);
 }
 
 // I-01.
@@ -466,38 +450,12 @@ fn ownership_requires_both_session_and_token() {
 fn duplicate_cancel_releases_once() {
     let mut b = Bench::new(Params::default());
     let a = b.open(1, 10_000);
-    let reentrant = Spec { reentrant: true, ..Spec::default() };
-    let token = b.hold(a, "k", &reentrant);
-    assert!(matches!(
-        b.ask(a, acquire("k", &reentrant, None, 8)),
-        Outcome::Granted { depth: 2, .. }
-    ));
+    granted(b.ask(a, acquire("k", &Spec::default(), None, 8)));
     let cancel = || Op::Cancel { keys: vec![key("k")], req: 8 };
     assert_eq!(b.ask(a, cancel()), Outcome::Cancelled { was_granted: true });
+    granted(b.ask(a, acquire("k", &Spec::default(), None, 9)));
     assert_eq!(b.ask(a, cancel()), Outcome::Cancelled { was_granted: false });
-    assert_eq!(b.holders("k"), [a], "it was taken before as well");
-    assert_eq!(b.release(a, "k", token), Outcome::Released { left: 0 });
-}
-
-#[test]
-fn cancel_releases_an_earlier_acquisition_of_a_reentrant_lock() {
-    for is_later_released in [false, true] {
-        let mut b = Bench::new(Params::default());
-        let a = b.open(1, 10_000);
-        let reentrant = Spec { reentrant: true, ..Spec::default() };
-        let token = granted(b.numbered(a, 1, acquire("k", &reentrant, None, 7)));
-        b.numbered(a, 2, acquire("k", &reentrant, None, 8));
-        if is_later_released {
-            b.release(a, "k", token);
-        }
-        let cancel = || Op::Cancel { keys: vec![key("k")], req: 7 };
-        assert_eq!(b.ask(a, cancel()), Outcome::Cancelled { was_granted: true });
-        assert_eq!(b.ask(a, cancel()), Outcome::Cancelled { was_granted: false });
-        if !is_later_released {
-            assert_eq!(b.release(a, "k", token), Outcome::Released { left: 0 });
-        }
-        assert_eq!(b.holders("k"), []);
-    }
+    assert_eq!(b.holders("k"), [a], "the later grant is unaffected");
 }
 
 #[test]
@@ -548,7 +506,7 @@ fn lock_cost_is_independent_of_the_number_of_locks_held() {
         let start = thread_cpu_time();
         for n in from..from + 200 {
             let token = b.ledger.lock(&key(&format!("lock-{n}"))).unwrap().holders[0].token;
-            assert_eq!(b.release(a, &format!("lock-{n}"), token), Outcome::Released { left: 0 });
+            assert_eq!(b.release(a, &format!("lock-{n}"), token), Outcome::Released);
         }
         thread_cpu_time() - start
     };
@@ -668,11 +626,11 @@ fn several_keys_are_taken_together_or_not_at_all() {
     b.release(a, "y", y);
     assert_eq!((b.holders("x"), b.holders("y")), (vec![c], vec![c]));
     let Event::Granted { token, .. } = b.events()[0] else { panic!() };
-    assert_eq!(b.release(c, "x", token), Outcome::Released { left: 0 });
+    assert_eq!(b.release(c, "x", token), Outcome::Released);
     assert_eq!(b.holders("x"), []);
     assert_eq!(
         b.release(c, "y", Token(token.0 + 1)),
-        Outcome::Released { left: 0 },
+        Outcome::Released,
         "keys[i] has the token first + i"
     );
     assert_eq!((b.holders("x"), b.holders("y")), (vec![d], vec![d]));
@@ -754,7 +712,6 @@ fn what_makes_no_sense_is_refused_by_its_name() {
         (with(|s| s.mode = LockMode::Permits { count: 0, limit: 1 }), RequestFault::Permits),
         (with(|s| s.mode = LockMode::Permits { count: 3, limit: 2 }), RequestFault::Permits),
         (with(|s| s.mode = LockMode::Permits { count: 1, limit: u32::MAX }), RequestFault::Permits),
-        (with(|s| (s.mode, s.reentrant) = (LockMode::Shared, true)), RequestFault::Reentrant),
     ] {
         assert_eq!(b.try_acquire(a, "k", &spec), invalid(fault), "{spec:?}");
     }

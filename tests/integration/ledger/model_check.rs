@@ -58,15 +58,13 @@ fn spec() -> impl Strategy<Value = Spec> {
         prop_oneof![Just(50u32), Just(100), Just(300), Just(700), Just(5_000)],
         any::<bool>(),
         0u32..4,
-        0u8..4,
         0usize..10,
     )
-        .prop_map(|(mode, ttl_ms, manual, delay, reentrant, meta)| Spec {
+        .prop_map(|(mode, ttl_ms, manual, delay, meta)| Spec {
             mode,
             ttl_ms,
             renew: if manual { RenewalMode::Manual } else { RenewalMode::Session },
             lock_delay_ms: if delay == 0 { 250 } else { 0 },
-            reentrant: reentrant == 0,
             metadata: vec![7; meta],
         })
 }
@@ -544,7 +542,7 @@ proptest! {
                 prop_assert!(lock.holders.iter().all(|h| alive.iter().any(|s| s.id == h.session)), "I-08: {:?}", lock);
             }
             for outcome in &want.0 {
-                if let Outcome::Granted { token, depth: 1, .. } = outcome {
+                if let Outcome::Granted { token, .. } = outcome {
                     let again = script.grants.iter().any(|g| g.2 == *token);
                     prop_assert!(again || token.0 > last_token, "I-05");
                 }

@@ -74,7 +74,7 @@ fn given_back_without_a_majority(give_back: impl Fn(Grant)) {
     let members = TwoMembers { session_ttl_ms: ttl.as_millis() as u64, ..TwoMembers::new() };
     let (mut nodes, leader, other) = members.start();
     let session = nodes[other].as_ref().unwrap().session();
-    let options = LockOptions { reentrant: true, ttl, ..LockOptions::default() };
+    let options = LockOptions { owner: 1, ttl, ..LockOptions::default() };
     // The session is renewed as often as its shortest lock needs.
     let short = LockOptions { ttl: scaled(Duration::from_secs(3)), ..LockOptions::default() };
     let _often = answer(|| session.acquire(b"often", &short, Some(*LIMIT))).unwrap();
@@ -82,8 +82,9 @@ fn given_back_without_a_majority(give_back: impl Fn(Grant)) {
         .map(|key| answer(|| session.acquire(key.as_bytes(), &options, Some(*LIMIT))).unwrap());
     drop(nodes[leader].take());
     give_back(once);
-    give_back(twice);
-    // Asked after the releases: once this has been given up, so have they.
+    // A nested release needs no quorum.
+    twice.release().unwrap();
+    // This request follows the release, so once it has timed out, the release has too.
     assert_eq!(
         session.try_acquire_token(b"other", &options).unwrap_err().status(),
         Status::Unavailable
@@ -117,7 +118,7 @@ fn all_locks_given_back_without_a_majority_are_free_when_there_is_one() {
     let members = TwoMembers::new();
     let (mut nodes, leader, other) = members.start();
     let session = nodes[other].as_ref().unwrap().session();
-    let options = LockOptions { reentrant: true, ..LockOptions::default() };
+    let options = LockOptions { owner: 1, ..LockOptions::default() };
     for key in ["once", "twice", "twice"] {
         answer(|| session.acquire_token(key.as_bytes(), &options, Some(*LIMIT))).unwrap();
     }

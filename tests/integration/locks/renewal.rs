@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use std::sync::mpsc;
 
-use tenure::base::{Clock, Config, Rng, SeededRng, Token, VirtualClock};
+use tenure::base::{Clock, Config, Rng, SeededRng, Status, Token, VirtualClock};
 use tenure::node::{Env, Event, LockOptions, Node, Renew, Session};
 
 use crate::virtual_node::Virtual;
@@ -120,8 +120,7 @@ fn what_the_ledger_says_is_left_is_less_for_each_moment_that_its_answer_took() {
 fn a_lock_taken_again_lives_no_longer_for_it() {
     let v = Virtual::new();
     let session = v.node.session();
-    let options =
-        LockOptions { ttl: Duration::from_secs(2), reentrant: true, ..LockOptions::default() };
+    let options = LockOptions { ttl: Duration::from_secs(2), owner: 1, ..LockOptions::default() };
     let token = session.try_acquire_token(b"k", &options).unwrap();
     v.freeze(1_500);
     assert_eq!(session.try_acquire_token(b"k", &options).unwrap(), token);
@@ -248,7 +247,7 @@ fn a_renewal_by_hand_changes_no_ttl_that_the_node_serves() {
     }
 }
 
-// I-03, I-37.
+// I-03.
 #[test]
 fn a_lock_taken_again_keeps_its_ttl() {
     // Of the first and of the second request, and when that comes, ms: at the end of the view that
@@ -258,14 +257,13 @@ fn a_lock_taken_again_keeps_its_ttl() {
     {
         let v = Virtual::new();
         let session = v.node.session();
-        let again = |ttl_ms| LockOptions { reentrant: true, ..lasting(ttl_ms) };
+        let again = |ttl_ms| LockOptions { owner: 1, ..lasting(ttl_ms) };
         let token = session.try_acquire_token(b"k", &again(first_ms)).unwrap();
         v.freeze(after_ms);
         assert_eq!(
             session.acquire_token(b"k", &again(again_ms), Some(Duration::from_secs(1))).unwrap(),
             token
         );
-        assert!(session.remaining(b"k", token) >= Duration::from_millis(first_ms.min(10_000) / 2));
         for _ in 0..120 {
             v.freeze(100);
             let theirs =
@@ -284,12 +282,10 @@ fn a_lock_taken_again_keeps_its_ttl() {
 fn a_lock_renewed_by_hand_and_taken_again_has_one_deadline() {
     let v = Virtual::new();
     let session = v.node.session();
-    let by_hand = LockOptions { reentrant: true, renew: Renew::Manual, ..lasting(2_000) };
+    let by_hand = LockOptions { owner: 1, renew: Renew::Manual, ..lasting(2_000) };
     let token = session.try_acquire_token(b"k", &by_hand).unwrap();
     assert_eq!(
-        session
-            .try_acquire_token(b"k", &LockOptions { reentrant: true, ..lasting(9_000) })
-            .unwrap(),
+        session.try_acquire_token(b"k", &LockOptions { owner: 1, ..lasting(9_000) }).unwrap(),
         token
     );
     for _ in 0..40 {
@@ -303,7 +299,7 @@ fn a_lock_renewed_by_hand_and_taken_again_has_one_deadline() {
 #[test]
 fn a_lock_taken_twice_and_dropped_once_is_looked_after_still() {
     let v = Virtual::new();
-    let options = LockOptions { reentrant: true, ..lasting(2_000) };
+    let options = LockOptions { owner: 1, ..lasting(2_000) };
     let [once, again] =
         [(); 2].map(|()| v.node.session().try_acquire(b"k", &options).unwrap().unwrap());
     drop(again);
@@ -315,4 +311,50 @@ fn a_lock_taken_twice_and_dropped_once_is_looked_after_still() {
         v.told().iter().any(|e| matches!(e, Event::Lost { token, .. } if *token == once.token())),
         "the loss is told"
     );
+}
+
+// I-01.
+#[test]
+fn only_the_owner_reenters_a_lock() {
+    let v = Virtual::new();
+    let session = v.node.session();
+    let acquire = |owner| session.try_acquire_token(b"k", &LockOptions { owner, ..lasting(2_000) });
+    let token = acquire(1).unwrap();
+    assert_eq!(acquire(1).unwrap(), token);
+    for _ in 0..2 {
+        for other in [0, 2] {
+            assert_eq!(acquire(other).unwrap_err().status(), Status::Busy);
+        }
+        session.release(b"k", token).unwrap();
+    }
+    assert_eq!(session.release(b"k", token).unwrap_err().status(), Status::NotHolder);
+    assert!(acquire(2).unwrap() > token);
+}
+
+// I-03.
+#[test]
+fn expired_lock_is_acquired_again_instead_of_reentered() {
+    let v = Virtual::new();
+    let session = v.node.session();
+    let options = LockOptions { owner: 1, ..lasting(2_000) };
+    let token = session.try_acquire_token(b"k", &options).unwrap();
+    v.freeze(3_000);
+    let next = session.try_acquire_token(b"k", &options).unwrap();
+    v.node.step();
+    assert!(next > token);
+    assert_eq!(session.try_acquire_token(b"k", &options).unwrap(), next);
+}
+
+#[test]
+fn only_a_single_exclusive_lock_can_be_reentrant() {
+    let v = Virtual::new();
+    let session = v.node.session();
+    let options = LockOptions { owner: 1, ..LockOptions::default() };
+    let shared = LockOptions { mode: tenure::node::LockMode::Shared, ..options.clone() };
+    for error in [
+        session.try_acquire_token(b"k", &shared).unwrap_err(),
+        session.acquire_all_tokens(&[b"a", b"b"], &options, None).unwrap_err(),
+    ] {
+        assert_eq!(error.status(), Status::InvalidArgument);
+    }
 }

@@ -183,7 +183,6 @@ def test_closing_a_node_waits_for_no_stuck_call(stuck):
         ("shared locks", lambda n: n.try_acquire("k", mode="shared")),
         ("semaphores", lambda n: n.try_acquire("k", mode="semaphore", limit=2)),
         ("lock_delay", lambda n: n.try_acquire("k", lock_delay=1)),
-        ("reentrant", lambda n: n.try_acquire("k", reentrant=True)),
         ("metadata", lambda n: n.try_acquire("k", metadata=b"x")),
         ("acquire_all", lambda n: n.acquire_all(["k", "l"])),
         ("force_release", lambda n: n.force_release("k")),

@@ -31,7 +31,6 @@ struct Hold {
     at: u64,
     since: u64,
     req: u64,
-    depth: u32,
     spec: Spec,
     revoke_at: Option<u64>,
 }
@@ -367,11 +366,7 @@ impl Model {
         let remaining_ms = self.promote(key, at, self.counter);
         let token = Token(self.counter);
         if place.seq {
-            self.settle(
-                place.session,
-                place.req,
-                Outcome::Granted { token, remaining_ms, depth: 1 },
-            );
+            self.settle(place.session, place.req, Outcome::Granted { token, remaining_ms });
         }
         self.events.push(Event::Granted {
             session: SessionId(place.session),
@@ -398,7 +393,6 @@ impl Model {
             at: now,
             since: now,
             req: p.req,
-            depth: 1,
             spec: p.spec,
             revoke_at: None,
         };
@@ -441,11 +435,7 @@ impl Model {
                 keys.iter().zip(token..).map(|(k, t)| self.promote(k, 0, t)).collect();
             let remaining_ms = left.into_iter().min().unwrap();
             if seq {
-                self.settle(
-                    session,
-                    req,
-                    Outcome::Granted { token: Token(token), remaining_ms, depth: 1 },
-                );
+                self.settle(session, req, Outcome::Granted { token: Token(token), remaining_ms });
             }
             self.events.push(Event::Granted {
                 session: SessionId(session),
@@ -491,7 +481,6 @@ impl Model {
                     mode: h.spec.mode,
                     remaining_ms: self.remaining(h),
                     held_ms: self.now - h.at,
-                    depth: h.depth,
                     metadata: h.spec.metadata.clone(),
                 })
                 .collect(),

@@ -61,7 +61,7 @@ impl Model {
         }
         let held = lock.holds.iter().find(|h| (h.session, h.req) == (id, *req))?;
         let (token, remaining_ms) = (Token(held.id), self.remaining(held));
-        (remaining_ms != 0).then_some(Outcome::Granted { token, remaining_ms, depth: held.depth })
+        (remaining_ms != 0).then_some(Outcome::Granted { token, remaining_ms })
     }
 
     fn open(&mut self, nonce: u128, name: &str, ttl: u32) -> Outcome {
@@ -189,7 +189,6 @@ impl Model {
                 at: self.now,
                 since: self.now,
                 req: 0,
-                depth: 1,
                 spec,
                 revoke_at: None,
             };
@@ -316,9 +315,6 @@ impl Model {
         if matches!(spec.mode, LockMode::Permits { count, limit } if count == 0 || count > limit) {
             return refuse(Refusal::Invalid(RequestFault::Permits));
         }
-        if spec.reentrant && (keys.len() != 1 || spec.mode != LockMode::Exclusive) {
-            return refuse(Refusal::Invalid(RequestFault::Reentrant));
-        }
         if spec.metadata.len() > p.max_metadata as usize {
             return refuse(Refusal::Limit {
                 kind: LimitKind::MetadataBytes,
@@ -359,22 +355,6 @@ impl Model {
             {
                 return refuse(Refusal::Invalid(RequestFault::PermitLimit));
             }
-            if !all && spec.reentrant {
-                let first = lock.holds.first().filter(|h| {
-                    h.session == id && h.spec.reentrant && h.spec.mode == LockMode::Exclusive
-                });
-                if first.is_some() {
-                    let h = &mut self.locks.get_mut(key).unwrap().holds[0];
-                    (h.depth, h.req) = (h.depth + 1, req);
-                    (h.spec.ttl_ms, h.since) = (h.spec.ttl_ms.max(spec.ttl_ms), self.now);
-                    let h = h.clone();
-                    return Outcome::Granted {
-                        token: Token(h.id),
-                        remaining_ms: self.remaining(&h),
-                        depth: h.depth,
-                    };
-                }
-            }
             let free = lock.queue.is_empty() && lock.delay.is_none() && Self::fits(lock, spec);
             let full = lock.queue.len() >= p.max_waiters_per_key as usize;
             if wait.is_some() && full && (all || !free) {
@@ -400,7 +380,6 @@ impl Model {
                         at: now,
                         since: now,
                         req,
-                        depth: 1,
                         spec: spec.clone(),
                         revoke_at: None,
                     };
@@ -410,7 +389,6 @@ impl Model {
                 Outcome::Granted {
                     token: Token(first),
                     remaining_ms: left.into_iter().min().unwrap(),
-                    depth: 1,
                 }
             }
             (Some((_, position)), Some(wait)) => {
@@ -456,32 +434,10 @@ impl Model {
         let (mut found, mut was_granted) = (false, false);
         for key in keys {
             let Some(lock) = self.locks.get_mut(key) else { continue };
-            let answers = &mut self.sessions.get_mut(&id).unwrap().answers;
-            let is_grant = |answer: &(u64, Outcome), held: u64| {
-                answer.0 == req
-                    && matches!(answer.1, Outcome::Granted { token, .. } if token.0 == held)
-            };
-            let is_queued = lock.queue.iter().any(|p| p.session == id && p.req == req);
-            let latest = lock.holds.iter().position(|h| h.session == id && h.req == req);
-            let nested = lock.holds.iter().position(|h| {
-                !is_queued && h.spec.reentrant && answers.values().any(|a| is_grant(a, h.id))
-            });
-            if let Some(at) = latest.or(nested) {
+            if let Some(at) = lock.holds.iter().position(|h| h.session == id && h.req == req) {
                 (found, was_granted) = (true, true);
-                let hold = &mut lock.holds[at];
-                if hold.depth > 1 {
-                    hold.depth -= 1;
-                    // A second cancellation of the request must find nothing.
-                    if hold.req == req {
-                        hold.req = 0;
-                    }
-                    for answer in answers.values_mut().filter(|a| is_grant(a, hold.id)) {
-                        answer.1 = Outcome::WaitEnded(WaitEnd::Cancelled);
-                    }
-                } else {
-                    lock.holds.remove(at);
-                    self.pump(key);
-                }
+                lock.holds.remove(at);
+                self.pump(key);
             } else if let Some(place) =
                 lock.queue.iter().find(|p| p.session == id && p.req == req).cloned()
             {
@@ -513,13 +469,9 @@ impl Model {
         let Some(at) = lock.holds.iter().position(|h| h.id == token.0 && h.session == id) else {
             return Outcome::NotHolder { current };
         };
-        if lock.holds[at].depth > 1 {
-            lock.holds[at].depth -= 1;
-            return Outcome::Released { left: lock.holds[at].depth };
-        }
         lock.holds.remove(at);
         self.pump(key);
-        Outcome::Released { left: 0 }
+        Outcome::Released
     }
 
     fn hand_over(&mut self, id: u64, key: &Key, token: Token, to: &str) -> Outcome {
@@ -544,6 +496,6 @@ impl Model {
         self.locks.get_mut(key).unwrap().holds.clear();
         self.serve(key, &place);
         self.pump(key);
-        Outcome::Released { left: 0 }
+        Outcome::Released
     }
 }
