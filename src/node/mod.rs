@@ -539,8 +539,21 @@ impl Node {
     /// # Errors
     /// The common errors; see [`Node`].
     pub fn locks(&self, prefix: &[u8], limit: usize) -> Result<Vec<LockInfo>> {
+        self.locks_after(prefix, None, limit)
+    }
+
+    /// Like [`Node::locks`], but starts after the key `after`. Use it to fetch the next page.
+    ///
+    /// # Errors
+    /// The common errors; see [`Node`].
+    pub fn locks_after(
+        &self,
+        prefix: &[u8],
+        after: Option<&Key>,
+        limit: usize,
+    ) -> Result<Vec<LockInfo>> {
         self.0.context.check()?;
-        let found = self.0.context.engine.locks(prefix, None, limit)?;
+        let found = self.0.context.engine.locks(prefix, after, limit)?;
         Ok(found
             .into_iter()
             .map(|i| LockInfo { key: Key::clone(&i.key), holders: options::holders(i) })

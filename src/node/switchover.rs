@@ -30,7 +30,7 @@ use crate::ledger::{
     GateQueryResult, KeyPattern, LockView, Query, QueryResult, SwitchoverEnd, SwitchoverOrder,
 };
 
-/// Maximum number of leases of each kind in a listing.
+/// Maximum number of leases that are searched for a gate name.
 const OFFICES_SHOWN: usize = 1_000;
 /// Maximum interval between polls of a command's state.
 const LOOK: Duration = Duration::from_millis(500);
@@ -81,10 +81,10 @@ impl Node {
         check_may_block()?;
         let engine = &self.0.context.engine;
         let mut rows = Vec::new();
-        for (office, gate) in self.find_offices(b"", OFFICES_SHOWN)? {
+        for (office, gate) in self.find_offices(b"", usize::MAX)? {
             rows.extend(engine.lock(&office)?.map(|lock| row(gate, lock)));
         }
-        for lock in engine.locks(OFFICES, None, OFFICES_SHOWN)? {
+        for lock in engine.locks(OFFICES, None, usize::MAX)? {
             let gate = group_of(&lock.key).map(|group| format!("g/{group}"));
             rows.push(row(gate.unwrap_or_default(), lock));
         }
