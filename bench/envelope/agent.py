@@ -56,7 +56,7 @@ class TenureAgent:
         self._stall = 0.0
 
     def wait_ready(self) -> None:
-        self._node.wait_ready(60)
+        self._node.wait_ready(timeout=60)
 
     def status(self) -> tuple[int, bool]:
         """Returns the term, and whether this member leads."""

@@ -23,7 +23,7 @@ class Calls:
         self.spans: list[tuple[float, float]] = []
         self.lock = threading.Lock()
 
-    def timed(self, _task: tenure.Task) -> None:
+    def timed(self, _task: tenure.orchestrator.Task) -> None:
         began = time.monotonic()
         with self.lock:
             self.spans.append((began, time.monotonic()))
@@ -72,7 +72,7 @@ class Calls:
 
 def main() -> None:
     node = tenure.Node(**json.loads(sys.argv[1]))
-    node.wait_ready(60)
+    node.wait_ready(timeout=60)
     calls = Calls(node)
     for line in sys.stdin:
         what, *args = json.loads(line)

@@ -176,11 +176,11 @@ def wake(members: list[Member]) -> None:
 
 def year() -> None:
     began = time.monotonic()
-    with tenure.Simulation(START, seed=1) as sim:
+    with tenure.orchestrator.Simulation(START, seed=1) as sim:
         orch, count = sim.orchestrator(), 0
 
         @orch.task("work")
-        def work(_task: tenure.Task) -> None:
+        def work(_task: tenure.orchestrator.Task) -> None:
             nonlocal count
             count += 1
 

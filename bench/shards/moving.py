@@ -77,7 +77,7 @@ class Writer:
 
 def key_in(slot: int) -> str:
     """Returns a hash tag of a slot."""
-    return next(f"{{{n}}}" for n in itertools.count() if tenure.key_slot(str(n)) == slot)
+    return next(f"{{{n}}}" for n in itertools.count() if tenure.shards.key_slot(str(n)) == slot)
 
 
 def fill(cluster: ElasticCluster) -> None:

@@ -23,7 +23,7 @@ MEMBER = """
 import sys, tenure
 address, where = sys.argv[1:]
 with tenure.Node(node_id="a", listen=address, peers={"a": address}, data_dir=where) as node:
-    node.wait_ready(60)
+    node.wait_ready(timeout=60)
     print("ready", flush=True)
     sys.stdin.read()
 """

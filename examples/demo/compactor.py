@@ -34,18 +34,18 @@ def main() -> None:
         peers=given["peers"],
         session_ttl=2,
     )
-    node.wait_ready(60)
+    node.wait_ready(timeout=60)
     orch = node.orchestrator(ramp_up=0, lock_only=given["lock_only"], wall_offset=given["offset"])
     database = redis.Redis("127.0.0.1", given["database"])
 
     @orch.task("compaction")
-    def compact(task: tenure.Task) -> None:
+    def compact(task: tenure.orchestrator.Task) -> None:
         tell(name, "start", task.idempotency_key, task.attempt, task.token)
         database.execute_command("COMPACT")
         tell(name, "compacted", task.idempotency_key, task.attempt, task.token)
 
     @orch.task("slow")
-    def slow(task: tenure.Task) -> None:
+    def slow(task: tenure.orchestrator.Task) -> None:
         tell(name, "start", task.idempotency_key, task.attempt, task.token)
         first = int(task.checkpoint or b"0")
         for piece in range(first, 8):
@@ -77,7 +77,7 @@ def main() -> None:
             orch.run_now("slow")
         elif line.strip() == "stop":
             break
-    orch.close(1)
+    orch.close(timeout=1)
 
 
 if __name__ == "__main__":

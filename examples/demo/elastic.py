@@ -54,7 +54,7 @@ class ElasticCluster:
         self.shards = self.operator.shards()
 
     def __enter__(self) -> Self:
-        self.operator.wait_ready(60)
+        self.operator.wait_ready(timeout=60)
         self.shards.define(SLOTS)
         return self
 
@@ -87,7 +87,7 @@ class ElasticCluster:
         """Starts the servers of a new group. Returns once it has a leader."""
         self.start(*members)
         order: dict[str, Any] = {"group": name, "members": list(members), "min_in_sync": 1}
-        self.shards.order(**order, **({"shards": slots} if slots else {}))
+        self.shards.execute(**order, **({"shards": slots} if slots else {}))
         self.wait_leader(name)
 
     def group(self, name: str) -> dict[str, Any]:
@@ -130,12 +130,12 @@ class ElasticCluster:
         """Brings members of groups back that were killed or drained. Waits until all is well."""
         for node in self.shards.nodes():
             if node["state"] == "draining":
-                self.shards.undrain(node["name"])
+                self.shards.restore(node["name"])
         groups = [group["name"] for group in self.shards.groups()]
         for server in [server for group in groups for server in self.members(group)]:
             if server.process is None:
                 server.start()
-        wait_until(lambda: not self.shards.moves()["open"], 120, "the ends of all moves")
+        wait_until(lambda: not self.shards.migrations()["open"], 120, "the ends of all moves")
         for group in groups:
             self.wait_in_sync(group)
             self.wait_leader(group)
@@ -157,12 +157,12 @@ class ElasticCluster:
 
     def move(self, slots: str, to: str, **how: Any) -> int:
         """Orders a move of slots. Returns its number."""
-        number = int(self.shards.order(move=slots, to=to, **how))
+        number = int(self.shards.execute(move=slots, to=to, **how))
         wait_until(lambda: self._moves(number), 120, f"move {number}")
         return number
 
     def _moves(self, number: int) -> list[dict[str, Any]]:
-        moves = self.shards.moves()
+        moves = self.shards.migrations()
         return [move for move in moves["open"] + moves["ended"] if move["id"] == number]
 
     def row(self, number: int) -> dict[str, Any]:
@@ -196,7 +196,7 @@ class ElasticCluster:
                 yield move
             return
         first = int(slots.partition("-")[0])
-        key = next(f"{{{n}}}" for n in itertools.count() if tenure.key_slot(f"{n}") == first)
+        key = next(f"{{{n}}}" for n in itertools.count() if tenure.shards.key_slot(f"{n}") == first)
         for _ in range(20):
             source = self.owner(first)
             target = next(g["name"] for g in self.shards.groups() if g["name"] != source)

@@ -48,7 +48,7 @@ class Ledger:
         """Waits until a node leads the others. Returns its name."""
 
         def leading() -> str:
-            found = [member.name for member in client.members() if member.leader]
+            found = [member.name for member in client.admin.members() if member.leader]
             return found[0] if found and found[0] in self.processes else ""
 
         return str(wait_until(leading, 60, "a leader of the ledger"))

@@ -87,7 +87,7 @@ def main() -> int:
         with Ledger(directory) as ledger, contextlib.ExitStack() as ending:
             at = ledger.addresses
             stuck = ending.enter_context(tenure.connect(at, node_id="stuck"))
-            stuck.wait_ready(60)
+            stuck.wait_ready(timeout=60)
             lost = stuck.acquire(STUCK, ttl=60)
             with stuck.orchestrator(drive=False) as orchestrator:
                 orchestrator.schedule("backup", "backup", every=3600, scope="singleton")

@@ -154,18 +154,18 @@ class Story:
         """A server is drained, as before an upgrade, and taken back."""
         errors = len(self.counters.errors)
         drained = self.cluster.wait_leader("g1").name
-        self.cluster.shards.drain(drained, timeout=60)
+        self.cluster.shards.evacuate(drained, timeout=60)
         successor = self.cluster.wait_leader("g1", other_than=drained).name
         self.counters.work(1_000)
         say(f"    {drained} has handed g1 over to {successor}.")
         self.claims.expect(len(self.counters.errors) == errors, "no client was told of an error")
-        self.cluster.shards.undrain(drained)
+        self.cluster.shards.restore(drained)
 
     def a_server_leaves(self) -> None:
         """A server leaves for good, and a spare one takes its place."""
         gone = self.cluster.wait_leader("g1").name
         self.cluster.start("spare")
-        self.cluster.shards.leave(gone, timeout=60)
+        self.cluster.shards.decommission(gone, timeout=60)
         members = " and ".join(m["node"] for m in self.cluster.group("g1")["members"])
         say(f"    {gone} can be switched off. g1 consists of {members}.")
         self.claims.expect(gone not in members.split(), f"nothing depends on {gone}")
@@ -173,7 +173,7 @@ class Story:
     def count(self) -> None:
         say()
         self.counters.check()
-        done = [row for row in self.cluster.shards.moves()["ended"] if row["end"] == "done"]
+        done = [row for row in self.cluster.shards.migrations()["ended"] if row["end"] == "done"]
         say(
             f"  {len(self.counters.times)} increments were acknowledged, and {len(done)} moves "
             f"done. All {len(self.counters.keys)} counters were read back."

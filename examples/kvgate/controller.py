@@ -160,7 +160,7 @@ class Controller:
     def _beat(self, peer: Peer, epoch: int) -> None:
         if peer.nonce is None:
             peer.nonce = int(self._call(peer, "CLUSTERX", "NONCE"))
-        order = self.promise(peer, epoch, peer.nonce)
+        order = self.issued_lease(peer, epoch, peer.nonce)
         if order is None:
             return
         peer.nonce = None
@@ -185,7 +185,7 @@ class Controller:
         else:
             peer.refused += 1
 
-    def promise(self, peer: Peer, epoch: int, nonce: int) -> tenure.Order | None:
+    def promise(self, peer: Peer, epoch: int, nonce: int) -> tenure.granter.LeaseGrant | None:
         """Records a heartbeat before it is sent.
 
         Returns ``None`` if another server is to be promoted, or if another controller is in
@@ -193,7 +193,7 @@ class Controller:
         """
         with self._lock, contextlib.suppress(tenure.Error):
             if self.master is peer and self.epoch == epoch and self._granter is not None:
-                return self._granter.heartbeat(OFFICE, self.ttl, nonce)
+                return self._granter.heartbeat(OFFICE, ttl=self.ttl, nonce=nonce)
         return None
 
     def _topology(self, master: Peer) -> str:
@@ -250,8 +250,8 @@ class Controller:
     def _promises_ended(self) -> bool:
         with contextlib.suppress(tenure.Error):
             assert self._granter is not None
-            promise = self._granter.promise(OFFICE)
-            return promise is None or promise.settled or promise.remaining <= 0
+            promise = self._granter.issued_lease(OFFICE)
+            return promise is None or promise.acknowledged or promise.remaining <= 0
         return False
 
     def _give_office(self, peer: Peer) -> bool:
@@ -259,7 +259,7 @@ class Controller:
         seen = max(self.epoch, *(max(other.version, *other.position[:1]) for other in self.peers))
         with contextlib.suppress(tenure.Error):
             assert self._granter is not None
-            promise = self._granter.promise(OFFICE)
+            promise = self._granter.issued_lease(OFFICE)
             epoch = self._granter.promote(
                 OFFICE, peer.name, max(seen, promise.epoch if promise else 0) + 1
             )
@@ -273,7 +273,7 @@ class Controller:
 
     def _in_office(self) -> bool:
         """Returns whether this controller is in office. Tries to take the office if not."""
-        if self._granter is not None and self._granter.in_office:
+        if self._granter is not None and self._granter.is_leader:
             return True
         with contextlib.suppress(tenure.Error):
             self._granter = self._node.granter("kvgate/controller", timeout=0)

@@ -33,16 +33,16 @@ SLOTS = 16_384
 def take_step(node: tenure.Node, index: dict[str, Any]) -> None:
     """Brings an index to its next state.
 
-    The catalog refuses that, with ``NotConvergedError``, until all servers have taken the step before
-    and no write is under way that does not know of it.
+    The catalog refuses that, with ``NotConvergedError``, until all servers have taken the step
+    before and no write is under way that does not know of it.
     """
     state, field = index["payload"].split(" ", 1)
     following = f"{STATES[STATES.index(state) + 1]} {field}"
     name, definition = (text.replace("'", "''") for text in (index["name"], following))
-    node.execute(f"ALTER index '{name}' AS '{definition}' EXPECT VERSION {index['version']}")
+    node.admin.execute(f"ALTER index '{name}' AS '{definition}' EXPECT VERSION {index['version']}")
 
 
-def fill(shards: tenure.Shards, name: str) -> Iterator[float]:
+def fill(shards: tenure.shards.Shards, name: str) -> Iterator[float]:
     """Has the servers add the entries of all rows. Yields the part that is done, 0 to 1.
 
     Leaders may change meanwhile, and slots may move: each slot is asked for where it is then.
@@ -52,14 +52,14 @@ def fill(shards: tenure.Shards, name: str) -> Iterator[float]:
         yield slot / SLOTS
         before = slot
         with contextlib.suppress(tenure.UnavailableError, redis.RedisError):
-            host, _, port = shards.where(slot).address.rpartition(":")
+            host, _, port = shards.locate(slot).address.rpartition(":")
             with redis.Redis(host, int(port)) as server:
                 slot = int(server.execute_command("INDEX.FILL", name, slot))
         if slot == before:
             time.sleep(0.1)
 
 
-def build_indexes(node: tenure.Node, orchestrator: tenure.Orchestrator) -> None:
+def build_indexes(node: tenure.Node, orchestrator: tenure.orchestrator.Orchestrator) -> None:
     """Has one node of the cluster build the indexes that are not public.
 
     If that node is lost, or a server does not follow, a later run goes on.
@@ -67,9 +67,9 @@ def build_indexes(node: tenure.Node, orchestrator: tenure.Orchestrator) -> None:
     shards = node.shards()
 
     @orchestrator.task("build-indexes")
-    def build(task: tenure.Task) -> None:
+    def build(task: tenure.orchestrator.Task) -> None:
         def unfinished() -> list[dict[str, Any]]:
-            rows = node.execute("SHOW OBJECTS").dicts()
+            rows = node.admin.execute("SHOW OBJECTS").dicts()
             return [
                 row
                 for row in rows

@@ -64,7 +64,7 @@ def main() -> None:
         path.with_suffix(".epochs").unlink()
         try:
             FencedFile(path)
-        except tenure.DataLostError:
+        except tenure.errors.DataLostError:
             print("without its epochs the file is not opened")
 
 

@@ -34,7 +34,7 @@ async def main() -> None:
 
         await asyncio.gather(*(limited() for _ in range(6)))
         print("at most at once:", most)
-        print("left behind:", await node.locks())
+        print("left behind:", [lock async for lock in node.locks()])
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Leases, fencing locks and a write gate inside a process.
+"""Distributed locks, leader election, leases and write gating.
 
 >>> import tenure
 >>> with tenure.Node() as node:
@@ -7,146 +7,184 @@
 1
 
 A :class:`Node` keeps its locks in memory, or durably in a directory (``Node(data_dir=...)``).
-:mod:`tenure.aio` offers the same methods for asyncio. Durations are seconds or a ``timedelta``.
-Keys are ``str`` or ``bytes``. Every exception that Tenure raises derives from :class:`Error`.
-``docs/guarantees.md`` says what is promised and what is not.
+To share locks between processes, run a cluster and call :func:`connect` in each process.
+:mod:`tenure.aio` provides the same API for asyncio. Durations are seconds or a ``timedelta``.
+Keys are ``str`` or ``bytes``. All of Tenure's exceptions derive from :class:`Error`.
+``docs/guarantees.md`` describes the guarantees and their limits.
+
+Less common names are in submodules such as :mod:`tenure.errors`, :mod:`tenure.types` and
+:mod:`tenure.shards`. All modules are loaded on first use.
 """
 
-from tenure import errors
-from tenure._core import Permit, Verdict, version
-from tenure._election import Election, Leadership
-from tenure._grant import Grant, Grants, Lost
-from tenure._once import JobTick, due
-from tenure._types import (
-    ClientUsage,
-    Contenders,
-    Duration,
-    Event,
-    GateMode,
-    GateOffice,
-    HeartbeatReply,
-    Holder,
-    Key,
-    Leader,
-    LocalHolder,
-    LockInfo,
-    LockMode,
-    LockOptions,
-    Member,
-    OpsResponse,
-    Peer,
-    PeerChange,
-    Switchover,
-    Waiter,
-    Watched,
-    WriteClass,
-)
-from tenure._watch import Leaders, PeerWatch, Watch
-from tenure.catalog import (
-    Catalog,
-    CatalogBatch,
-    CatalogChange,
-    CatalogEffect,
-    CatalogLease,
-    CatalogObject,
-    CatalogStep,
-    CommittedChange,
-)
-from tenure.errors import *  # noqa: F403
-from tenure.fence import EpochAdmission, EpochFence, EpochPass, admit_epoch, read_epoch
-from tenure.gate import Gate
-from tenure.granter import Granter, Order, Promise
-from tenure.node import Node, Session, connect
-from tenure.orchestrator import Orchestrator, Simulation, Task
-from tenure.plug import Capabilities, LockHolder, LockService
-from tenure.shards import (
-    CopyProgress,
-    NodeLoad,
-    ReadDecision,
-    ShardCopy,
-    ShardHost,
-    ShardLoad,
-    ShardLocation,
-    ShardRead,
-    Shards,
-    key_slot,
-)
-from tenure.statements import StatementResult, Statements
+from tenure import _exit as _exit
 
-__version__ = version()
+# Avoids importing `typing`, which takes longer than the rest of this module.
+TYPE_CHECKING = False
 
-__all__ = [  # noqa: PLE0604
-    "Capabilities",
-    "Catalog",
-    "CatalogBatch",
-    "CatalogChange",
-    "CatalogEffect",
-    "CatalogLease",
-    "CatalogObject",
-    "CatalogStep",
-    "ClientUsage",
-    "CommittedChange",
-    "Contenders",
-    "CopyProgress",
-    "Duration",
+__all__ = [
+    "BusyError",
+    "CancelledError",
+    "ClosedError",
+    "DenialReason",
+    "DeniedError",
     "Election",
-    "EpochAdmission",
     "EpochFence",
-    "EpochPass",
+    "Error",
     "Event",
+    "EventKind",
+    "ExpiredError",
+    "FencedError",
+    "ForbiddenError",
+    "ForkedError",
     "Gate",
     "GateMode",
-    "GateOffice",
     "Grant",
     "Granter",
     "Grants",
-    "HeartbeatReply",
     "Holder",
-    "JobTick",
-    "Key",
+    "InvalidArgumentError",
     "Leader",
-    "Leaders",
     "Leadership",
-    "LocalHolder",
-    "LockHolder",
-    "LockInfo",
+    "Lock",
     "LockMode",
-    "LockOptions",
-    "LockService",
+    "LockTimeout",
+    "LossReason",
     "Lost",
-    "Member",
+    "MisuseError",
     "Node",
-    "NodeLoad",
-    "OpsResponse",
-    "Orchestrator",
-    "Order",
-    "Peer",
-    "PeerChange",
-    "PeerWatch",
+    "NotHolderError",
+    "OperationTimeout",
     "Permit",
-    "Promise",
-    "ReadDecision",
     "Session",
-    "ShardCopy",
-    "ShardHost",
-    "ShardLoad",
-    "ShardLocation",
-    "ShardRead",
-    "Shards",
-    "Simulation",
-    "StatementResult",
-    "Statements",
-    "Switchover",
-    "Task",
+    "UnavailableError",
+    "UncertainError",
     "Verdict",
-    "Waiter",
     "Watch",
-    "Watched",
-    "WriteClass",
     "admit_epoch",
     "connect",
     "due",
-    "key_slot",
     "read_epoch",
-    *errors.__all__,
 ]
+
+_EXPORTS = {
+    "_core": ("Permit", "Verdict"),
+    "_election": ("Election", "Leadership"),
+    "_grant": ("Grant", "Grants", "Lost"),
+    "_locks": ("Lock",),
+    "_once": ("due",),
+    "enums": ("DenialReason", "EventKind", "GateMode", "LockMode", "LossReason"),
+    "errors": (
+        "BusyError",
+        "CancelledError",
+        "ClosedError",
+        "DeniedError",
+        "Error",
+        "ExpiredError",
+        "FencedError",
+        "ForbiddenError",
+        "ForkedError",
+        "InvalidArgumentError",
+        "LockTimeout",
+        "MisuseError",
+        "NotHolderError",
+        "OperationTimeout",
+        "UnavailableError",
+        "UncertainError",
+    ),
+    "fence": ("EpochFence", "admit_epoch", "read_epoch"),
+    "gate": ("Gate",),
+    "granter": ("Granter",),
+    "node": ("Node", "Session", "connect"),
+    "types": ("Event", "Holder", "Leader"),
+    "watch": ("Watch",),
+}
+_SUBMODULES = (
+    "_core",
+    "admin",
+    "aio",
+    "catalog",
+    "enums",
+    "errors",
+    "fence",
+    "gate",
+    "granter",
+    "node",
+    "orchestrator",
+    "plug",
+    "recovery",
+    "shards",
+    "statements",
+    "status",
+    "testing",
+    "types",
+    "watch",
+)
+
+if TYPE_CHECKING:
+    from tenure import admin as admin
+    from tenure import aio as aio
+    from tenure import catalog as catalog
+    from tenure import enums as enums
+    from tenure import errors as errors
+    from tenure import fence as fence
+    from tenure import gate as gate
+    from tenure import granter as granter
+    from tenure import node as node
+    from tenure import orchestrator as orchestrator
+    from tenure import plug as plug
+    from tenure import recovery as recovery
+    from tenure import shards as shards
+    from tenure import statements as statements
+    from tenure import status as status
+    from tenure import testing as testing
+    from tenure import types as types
+    from tenure import watch as watch
+    from tenure._core import Permit, Verdict
+    from tenure._election import Election, Leadership
+    from tenure._grant import Grant, Grants, Lost
+    from tenure._locks import Lock
+    from tenure._once import due
+    from tenure.enums import DenialReason, EventKind, GateMode, LockMode, LossReason
+    from tenure.errors import (
+        BusyError,
+        CancelledError,
+        ClosedError,
+        DeniedError,
+        Error,
+        ExpiredError,
+        FencedError,
+        ForbiddenError,
+        ForkedError,
+        InvalidArgumentError,
+        LockTimeout,
+        MisuseError,
+        NotHolderError,
+        OperationTimeout,
+        UnavailableError,
+        UncertainError,
+    )
+    from tenure.fence import EpochFence, admit_epoch, read_epoch
+    from tenure.gate import Gate
+    from tenure.granter import Granter
+    from tenure.node import Node, Session, connect
+    from tenure.types import Event, Holder, Leader
+    from tenure.watch import Watch
+
+    __version__: str
+else:
+
+    def __getattr__(name: str) -> object:
+        from importlib import import_module  # noqa: PLC0415
+
+        if name in _SUBMODULES:
+            return import_module(f"tenure.{name}")
+        if name == "__version__":
+            return import_module("tenure._core").version()
+        for module, names in _EXPORTS.items():
+            if name in names:
+                value = globals()[name] = getattr(import_module(f"tenure.{module}"), name)
+                return value
+        raise AttributeError(f"module 'tenure' has no attribute {name!r}")
+
+    def __dir__() -> list[str]:
+        return [*__all__, "__version__", *(name for name in globals() if name.startswith("__"))]

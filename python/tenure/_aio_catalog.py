@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 from collections.abc import Callable, Generator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tenure._aio_orchestrator import on_loop
+from tenure._aio_threads import open_in_thread, to_thread
 from tenure._bound import Bound
-from tenure._types import Duration
+from tenure._typing import Self
 from tenure.catalog import Catalog as _SyncCatalog
 from tenure.catalog import CatalogLease, ChangeSteps, CommittedChange
 from tenure.errors import MisuseError
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
+from tenure.types import Duration
 
 
 def plain(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -30,11 +28,11 @@ class CatalogChange(ChangeSteps):
     """
 
     async def commit(self) -> CommittedChange:
-        """Commits the steps. See :meth:`tenure.CatalogChange.commit`.
+        """Commits the steps. See :meth:`tenure.catalog.CatalogChange.commit`.
 
         If the task is cancelled meanwhile, the change may happen all the same.
         """
-        return await asyncio.to_thread(self._commit)
+        return await to_thread(self._commit)
 
     async def __aenter__(self) -> Self:
         return self
@@ -45,7 +43,9 @@ class CatalogChange(ChangeSteps):
 
 
 class Catalog(Bound):
-    """Catalog of a node. An async context manager that closes it. See :class:`tenure.Catalog`.
+    """Catalog of a node. An async context manager that closes it.
+
+    See :class:`tenure.catalog.Catalog`.
 
     ``async with node.catalog(...)`` and ``await node.catalog(...)`` open it on another thread.
     """
@@ -64,7 +64,7 @@ class Catalog(Bound):
 
     async def _open(self) -> Self:
         if self._opened is None:
-            self._opened = await asyncio.to_thread(self._open_sync)
+            self._opened = await open_in_thread(self._open_sync, _SyncCatalog.close)
         return self
 
     def __await__(self) -> Generator[Any, None, Self]:
@@ -78,21 +78,21 @@ class Catalog(Bound):
     def change(self, wait: Duration = 10.0) -> CatalogChange:
         """Begins a change: ``async with catalog.change() as change: change.create(...)``.
 
-        See :meth:`tenure.Catalog.change`.
+        See :meth:`tenure.catalog.Catalog.change`.
         """
         return CatalogChange(self._sync._core.change(), self._sync._check, wait)
 
     async def lease(self) -> CatalogLease:
         """Opens the lease of a transaction: ``with await catalog.lease() as lease:``.
 
-        The block may contain ``await``. See :meth:`tenure.Catalog.lease`.
+        The block may contain ``await``. See :meth:`tenure.catalog.Catalog.lease`.
         """
         lease = self._sync._core.try_lease()
-        return await asyncio.to_thread(self._sync.lease) if lease is None else lease
+        return await to_thread(self._sync.lease) if lease is None else lease
 
-    async def close(self, timeout: Duration = 5.0) -> None:
-        """Closes the catalog. See :meth:`tenure.Catalog.close`."""
-        await asyncio.to_thread(self._sync.close, timeout)
+    async def close(self, *, timeout: Duration = 5.0) -> None:
+        """Closes the catalog. See :meth:`tenure.catalog.Catalog.close`."""
+        await to_thread(self._sync.close, timeout=timeout)
 
     async def __aenter__(self) -> Self:
         return await self._open()

@@ -6,21 +6,46 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tenure._aio_grant import Grant
-from tenure._aio_locks import Locks
-from tenure._aio_watch import Leaders
+from tenure._aio_locks import Lock, Locks
+from tenure._aio_threads import wait_for_event
+from tenure._aio_watch import LeaderWatch
 from tenure._bound import Bound
-from tenure._election import AGAIN_S, NOT_ELECTED, OUT_OF_OFFICE
+from tenure._election import AGAIN_S, NOT_ELECTED, OUT_OF_OFFICE, log_failed_work, still_running
 from tenure._log import say
 from tenure._sigterm import at_sigterm
-from tenure._types import DEFAULT_TTL, Duration, Key, Leader
+from tenure._threads import now, seconds
+from tenure._typing import Self
 from tenure._waiting import LOOK_S
-from tenure.errors import ClosedError, Error, MisuseError
+from tenure.errors import ClosedError, Error
+from tenure.types import DEFAULT_TTL, Duration, Key, Leader
 
-if TYPE_CHECKING:
-    from typing_extensions import Self
+
+class Stop(Bound):
+    """Event that is set when the leader must stop: it lost the lock or is shutting down."""
+
+    def __init__(self, grant: Grant, ended: Callable[[], bool]) -> None:
+        self._grant = grant
+        self._ended = ended
+
+    def is_set(self) -> bool:
+        """Returns whether the leader must stop. Never waits."""
+        return self._ended() or self._grant.lost.is_set()
+
+    __bool__ = is_set
+
+    async def wait(self, timeout: Duration | None = None) -> bool:
+        """Waits until the leader must stop, at most ``timeout``. Returns whether it must stop."""
+        limit = seconds(timeout)
+        end = None if limit is None else now() + limit
+        while not self.is_set():
+            left = LOOK_S if end is None else min(end - now(), LOOK_S)
+            if left <= 0:
+                return False
+            await self._grant.lost.wait(left)
+        return True
 
 
 class Leadership(Bound):
@@ -29,9 +54,11 @@ class Leadership(Bound):
     See :class:`tenure.Leadership`.
     """
 
-    def __init__(self, grant: Grant) -> None:
+    def __init__(self, grant: Grant, ended: Callable[[], bool] = lambda: False) -> None:
         self.grant = grant
         """Grant of the election's lock."""
+        self.stop = Stop(grant, ended)
+        """Event that is set when the leader must stop."""
 
     @property
     def token(self) -> int:
@@ -71,17 +98,19 @@ class Election(Bound):
         self._name = name
         self._ttl = ttl
         self._value = value
-        self._leading: Leadership | None = None
+        self._lock = Lock(owner, name, ttl, None, {"metadata": value})
 
     async def campaign(
-        self, value: Key | None = None, timeout: Duration | None = None
+        self, value: Key | None = None, *, timeout: Duration | None = None
     ) -> Leadership:
         """Waits until this session is elected, at most ``timeout``, and returns its leadership.
 
         Cancelling the call leaves nothing held or queued. See :meth:`tenure.Election.campaign`.
         """
         shown = self._value if value is None else value
-        return Leadership(await self._owner.acquire(self._name, self._ttl, timeout, metadata=shown))
+        return Leadership(
+            await self._owner.acquire(self._name, ttl=self._ttl, timeout=timeout, metadata=shown)
+        )
 
     async def run(
         self, work: Callable[[Leadership], Awaitable[object]], stop: asyncio.Event | None = None
@@ -94,14 +123,28 @@ class Election(Bound):
         :meth:`tenure.Election.run`.
         """
         loop, terminated = asyncio.get_running_loop(), asyncio.Event()
+
+        def ended() -> bool:
+            return terminated.is_set() or (stop is not None and stop.is_set())
+
         with at_sigterm(lambda: loop.call_soon_threadsafe(terminated.set)):
             ends = [terminated.wait(), _poll_signals()]
-            await _unless(self._stand(work), *ends, *([] if stop is None else [stop.wait()]))
+            await _unless(self._stand(work, ended), *ends, *([] if stop is None else [stop.wait()]))
 
-    async def _stand(self, work: Callable[[Leadership], Awaitable[object]]) -> None:
+    def start(self, work: Callable[[Leadership], Awaitable[object]]) -> Candidate:
+        """Like :meth:`run`, but in a background task: ``async with election.start(work):``.
+
+        It ignores SIGTERM, and campaigns again if ``work`` raises. See
+        :meth:`tenure.Election.start`.
+        """
+        return Candidate(self, work)
+
+    async def _stand(
+        self, work: Callable[[Leadership], Awaitable[object]], ended: Callable[[], bool]
+    ) -> None:
         while True:
             try:
-                leadership = await self.campaign()
+                leadership = Leadership((await self.campaign()).grant, ended)
             except NOT_ELECTED as error:
                 say(logging.WARNING, "standing for %r: %s", self._name, error)
                 await asyncio.sleep(AGAIN_S)
@@ -139,27 +182,65 @@ class Election(Bound):
         holder = await self._owner.holder(self._name)
         return None if holder is None else Leader(holder.node, holder.token, holder.metadata)
 
-    def observe(self) -> Leaders:
+    def observe(self) -> LeaderWatch:
         """Watches the election. See :meth:`tenure.Election.observe`."""
-        return Leaders(self._owner.watch(self._name))
+        return LeaderWatch(self._owner.watch(self._name))
 
     async def __aenter__(self) -> Leadership:
-        if self._leading is not None:
-            raise MisuseError("this election() object is in use by another block")
-        leading = await self.campaign()
-        self._leading = leading
-        return leading
+        return Leadership(await self._lock.__aenter__())
 
     async def __aexit__(self, *exc_info: Any) -> None:
-        leading, self._leading = self._leading, None
-        if leading is not None:
-            await leading.__aexit__(*exc_info)
+        await self._lock.__aexit__(*exc_info)
+
+
+_campaigns: set[asyncio.Task[None]] = set()
+"""Running candidates. The event loop holds only weak references to its tasks."""
+
+
+class Candidate(Bound):
+    """Background campaign from :meth:`Election.start`. An async context manager that stops it."""
+
+    def __init__(self, election: Election, work: Callable[[Leadership], Awaitable[object]]) -> None:
+        self._name = election._name
+        self._stopping = asyncio.Event()
+        self._task = asyncio.get_running_loop().create_task(self._run(election, work))
+        _campaigns.add(self._task)
+        self._task.add_done_callback(_campaigns.discard)
+
+    async def _run(
+        self, election: Election, work: Callable[[Leadership], Awaitable[object]]
+    ) -> None:
+        stopping = self._stopping
+        while not stopping.is_set():
+            try:
+                await _unless(election._stand(work, stopping.is_set), stopping.wait())
+            except Exception as error:
+                log_failed_work(self._name, error)
+                await wait_for_event(stopping, AGAIN_S)
+            else:
+                return
+
+    async def stop(self, *, timeout: Duration | None = None) -> None:
+        """Cancels ``work``, and waits until it has finished and the leader has resigned.
+
+        Raises ``OperationTimeout`` if that takes longer than ``timeout``.
+        """
+        self._stopping.set()
+        _, pending = await asyncio.wait({self._task}, timeout=seconds(timeout))
+        if pending:
+            raise still_running(self._name)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.stop()
 
 
 class LocksAndElections(Locks):
     """Base class of nodes and sessions: adds elections, which are built on locks."""
 
-    def election(self, name: Key, ttl: Duration = DEFAULT_TTL, value: Key = b"") -> Election:
+    def election(self, name: Key, *, ttl: Duration = DEFAULT_TTL, value: Key = b"") -> Election:
         """Returns the election of this name. See :meth:`tenure.Node.election`."""
         return Election(self, name, ttl, value)
 

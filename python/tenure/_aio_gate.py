@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
-from typing import TYPE_CHECKING, Any
-
+from tenure._aio_threads import to_thread
 from tenure._bound import Bound
-from tenure._types import Duration, GateMode, HeartbeatReply, Key, Leader, WriteClass
+from tenure._typing import Self
+from tenure.enums import GateMode, WriteClass
 from tenure.gate import Gate as _SyncGate
 from tenure.gate import Permit
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
+from tenure.status import GateStatus
+from tenure.types import Duration, HeartbeatReply, Key, Leader
 
 
 class Gate(Bound):
@@ -39,14 +37,14 @@ class Gate(Bound):
         return self._sync.mode
 
     @mode.setter
-    def mode(self, mode: GateMode) -> None:
+    def mode(self, mode: GateMode | str) -> None:
         self._sync.mode = mode
 
-    def write(self, write_class: WriteClass = "client") -> Permit:
+    def write(self, write_class: WriteClass | str = WriteClass.CLIENT) -> Permit:
         """Lets a write in: ``with gate.write() as permit:``. See :meth:`tenure.Gate.write`."""
         return self._sync.write(write_class)
 
-    def enter(self, write_class: WriteClass = "client") -> Permit:
+    def enter(self, write_class: WriteClass | str = WriteClass.CLIENT) -> Permit:
         """Returns a permit like :meth:`write`, for code that calls ``permit.finish()`` itself.
 
         See :meth:`tenure.Gate.enter`.
@@ -72,15 +70,15 @@ class Gate(Bound):
         self._sync.check_epoch(epoch)
 
     async def heartbeat(
-        self, epoch: int, ttl: Duration, nonce: int | None = None
+        self, epoch: int, *, ttl: Duration, nonce: int | None = None
     ) -> HeartbeatReply:
         """Takes a controller's heartbeat, which grants or renews the lease in ``epoch``.
 
         See :meth:`tenure.Gate.heartbeat`.
         """
         if self._waits:
-            return await asyncio.to_thread(self._sync.heartbeat, epoch, ttl, nonce)
-        return self._sync.heartbeat(epoch, ttl, nonce)
+            return await to_thread(self._sync.heartbeat, epoch, ttl=ttl, nonce=nonce)
+        return self._sync.heartbeat(epoch, ttl=ttl, nonce=nonce)
 
     def next_nonce(self) -> int:
         """Returns a nonce for the next heartbeat. Its lease will count from this call.
@@ -89,33 +87,33 @@ class Gate(Bound):
         """
         return self._sync.next_nonce()
 
-    def beat(self) -> None:
+    def ping_watchdog(self) -> None:
         """Reports that the host is alive, for the setting ``beat_timeout_ms``.
 
-        See :meth:`tenure.Gate.beat`.
+        See :meth:`tenure.Gate.ping_watchdog`.
         """
-        self._sync.beat()
+        self._sync.ping_watchdog()
 
     async def observe(self, epoch: int, holder: str) -> None:
         """Tells the gate that the node ``holder`` holds the office in ``epoch``.
 
         See :meth:`tenure.Gate.observe`.
         """
-        await asyncio.to_thread(self._sync.observe, epoch, holder)
+        await to_thread(self._sync.observe, epoch, holder)
 
     async def reset(self) -> None:
         """Drops the lease and gives the office back, for a server that becomes a replica.
 
         See :meth:`tenure.Gate.reset`.
         """
-        await asyncio.to_thread(self._sync.reset)
+        await to_thread(self._sync.reset)
 
-    async def hold(self, key: Key, ttl: Duration = 10.0, metadata: Key = b"") -> None:
+    async def hold(self, key: Key, *, ttl: Duration = 10.0, metadata: Key = b"") -> None:
         """Campaigns for the office ``key``: a lock of the node's own session.
 
         See :meth:`tenure.Gate.hold`.
         """
-        await asyncio.to_thread(self._sync.hold, key, ttl, metadata)
+        await to_thread(self._sync.hold, key, ttl=ttl, metadata=metadata)
 
     def leader(self) -> Leader | None:
         """Returns the holder of the office of :meth:`hold`: this node or another.
@@ -124,52 +122,52 @@ class Gate(Bound):
         """
         return self._sync.leader()
 
-    async def drain(self, timeout: Duration = 10.0) -> None:
+    async def drain(self, *, timeout: Duration = 10.0) -> None:
         """Refuses new writes and waits until no write is in flight.
 
         If the call is cancelled, the drain goes on until ``timeout``. See
         :meth:`tenure.Gate.drain`.
         """
-        await asyncio.to_thread(self._sync.drain, timeout)
+        await to_thread(self._sync.drain, timeout=timeout)
 
     async def cancel_drain(self) -> None:
         """Cancels a drain that has timed out. Writes are let in again while the lease holds.
 
         See :meth:`tenure.Gate.cancel_drain`.
         """
-        await asyncio.to_thread(self._sync.cancel_drain)
+        await to_thread(self._sync.cancel_drain)
 
-    async def grace(self, timeout: Duration = 10.0) -> None:
+    async def grace(self, *, timeout: Duration = 10.0) -> None:
         """Waits until every write that is in flight now has ended, while new writes are let in.
 
         If the call is cancelled, the wait goes on in the background until ``timeout``. See
         :meth:`tenure.Gate.grace`.
         """
-        await asyncio.to_thread(self._sync.grace, timeout)
+        await to_thread(self._sync.grace, timeout=timeout)
 
-    async def resign(self, timeout: Duration = 10.0) -> None:
+    async def resign(self, *, timeout: Duration = 10.0) -> None:
         """Drains the gate, then gives the office of :meth:`hold` back.
 
         If the call is cancelled, it goes on in the background until ``timeout``. See
         :meth:`tenure.Gate.resign`.
         """
-        await asyncio.to_thread(self._sync.resign, timeout)
+        await to_thread(self._sync.resign, timeout=timeout)
 
-    async def resign_to(self, node: str, timeout: Duration = 10.0) -> None:
+    async def resign_to(self, node: str, *, timeout: Duration = 10.0) -> None:
         """Resigns like :meth:`resign`, but hands the office to ``node``.
 
         If the call is cancelled, it goes on in the background until ``timeout``. See
         :meth:`tenure.Gate.resign_to`.
         """
-        await asyncio.to_thread(self._sync.resign_to, node, timeout)
+        await to_thread(self._sync.resign_to, node, timeout=timeout)
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> GateStatus:
         """Returns the gate's status. See :meth:`tenure.Gate.status`."""
         return self._sync.status()
 
     async def close(self) -> None:
         """Closes the gate for good. A new gate may use its name. See :meth:`tenure.Gate.close`."""
-        await asyncio.to_thread(self._sync.close)
+        await to_thread(self._sync.close)
 
     async def __aenter__(self) -> Self:
         return self

@@ -3,21 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable, Iterable
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
+from tenure import _core
+from tenure._aio_threads import to_thread, wait_for_event
 from tenure._bound import Bound
-from tenure._grant import BaseGrant
+from tenure._grant import BaseGrant, release_grant
 from tenure._grant import Lost as _Lost
 from tenure._inbox import inbox
-from tenure._types import Duration, Key
-from tenure.errors import Error, UnavailableError
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
-
-    from tenure import _core
+from tenure._threads import seconds
+from tenure._typing import Self
+from tenure.enums import LossReason
+from tenure.errors import Error
+from tenure.types import Duration, Key
 
 T = TypeVar("T")
 
@@ -93,17 +94,17 @@ class Lost(Bound):
     __bool__ = is_set
 
     @property
-    def reason(self) -> str | None:
+    def reason(self) -> LossReason | None:
         """Reason of the loss. See :attr:`tenure.Lost.reason`."""
         return self._lost.reason
 
-    async def wait(self) -> None:
-        """Waits until the grant is lost."""
+    async def wait(self, timeout: Duration | None = None) -> bool:
+        """Waits until the grant is lost, at most ``timeout``. Returns whether it is lost."""
         lost = asyncio.Event()
         tell: Callable[[_Lost], None] = on_loop(asyncio.get_running_loop(), lambda _: lost.set())
         self._lost.add_callback(tell)
         try:
-            await lost.wait()
+            return await wait_for_event(lost, seconds(timeout)) or self.is_set()
         finally:
             self._lost._forget(tell)
 
@@ -116,7 +117,7 @@ class Lost(Bound):
 class Grant(BaseGrant):
     """A lock that is held. An async context manager that releases the lock.
 
-    A grant that is collected as garbage releases its lock too, with a ``ResourceWarning``.
+    Garbage collection does not release the lock; see :class:`tenure.Grant`.
     """
 
     __slots__ = ()
@@ -124,37 +125,26 @@ class Grant(BaseGrant):
     @property
     def lost(self) -> Lost:  # type: ignore[override]
         """Event that is set when the lock is lost against the holder's will."""
-        return Lost(super().lost)
+        return Lost(self._lost_event())
 
     async def release(self) -> None:
         """Releases the lock. If the call is cancelled, the lock is released all the same.
 
         Raises the exceptions of :meth:`tenure.Grant.release`.
         """
-        core = self._owner._core
-        if self._owner._node._waits:
-            request = Request()
-            request.submit(lambda: core.submit_release(request.tag, self._key, self._token))
-            try:
-                await request.future
-            except (UnavailableError, asyncio.CancelledError):
-                # The release is on its way and takes effect all the same.
-                self._given_back()
-                raise
-        else:
-            core.release(self._key, self._token, self)
-        self._given_back()
+        await release(self)
 
-    async def renew(self, ttl: Duration | None = None) -> float:
+    async def renew(self, *, ttl: Duration | None = None) -> float:
         """Extends the grant to ``ttl`` from now and returns the seconds left.
 
         ``ttl`` defaults to that of the acquisition. See :meth:`tenure.Grant.renew`.
         """
         core = self._owner._core
         wanted = self._ttl if ttl is None else ttl
-        if self._owner._node._waits:
-            return await asyncio.to_thread(core.renew, self._key, self._token, wanted)
-        return core.renew(self._key, self._token, wanted)
+        with self._operation("renew"):
+            if self._owner._node._waits:
+                return await to_thread(core.renew, self._key, self._token, wanted)
+            return core.renew(self._key, self._token, wanted)
 
     async def annotate(self, metadata: Key) -> None:
         """Replaces the metadata that ``holder()`` and watches show.
@@ -162,10 +152,11 @@ class Grant(BaseGrant):
         Raises ``NotHolderError`` if the lock was lost.
         """
         core = self._owner._core
-        if self._owner._node._waits:
-            await asyncio.to_thread(core.annotate, self._key, self._token, metadata)
-        else:
-            core.annotate(self._key, self._token, metadata)
+        with self._operation("annotate"):
+            if self._owner._node._waits:
+                await to_thread(core.annotate, self._key, self._token, metadata)
+            else:
+                core.annotate(self._key, self._token, metadata)
 
     async def __aenter__(self) -> Self:
         return self
@@ -183,14 +174,36 @@ class Grant(BaseGrant):
         """
         if self._released:
             return
-        loss = None
         try:
-            loss = self._owner._core.loss(self._token)
             await self.release()
-        except Error as failed:
+        except Error:
             self._given_back()
             if error is None:
-                raise self._end_error(failed, loss) from None
+                raise
+
+
+async def release(grant: BaseGrant) -> None:
+    """Releases a grant. Once started, the release takes effect even if the caller is cancelled."""
+    if grant._released:
+        raise grant._already_released("release")
+    if not grant._owner._node._waits:
+        release_grant(grant)
+        return
+    core, loss, request = grant._owner._core, grant._loss_reason(), Request()
+    # Set before the first await, so that another task cannot release the grant a second time.
+    grant._released = True
+    try:
+        request.submit(lambda: core.submit_release(request.tag, grant._key, grant._token))
+        await request.future
+    except asyncio.CancelledError:
+        with contextlib.suppress(Error):
+            grant._finish_release(loss, None)
+        raise
+    except Error as error:
+        grant._released = False
+        grant._finish_release(loss, error)
+    else:
+        grant._finish_release(loss, None)
 
 
 class Grants(tuple[Grant, ...]):

@@ -2,20 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-from typing import TYPE_CHECKING
-
+from tenure._aio_threads import to_thread
 from tenure._bound import Bound
-from tenure._types import Duration, Key
-from tenure.errors import Error
+from tenure._typing import Self
 from tenure.granter import Granter as _SyncGranter
-from tenure.granter import Order, Promise
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from typing_extensions import Self
+from tenure.granter import IssuedLease, LeaseGrant
+from tenure.types import Duration, Key
 
 
 class Granter(Bound):
@@ -36,69 +28,50 @@ class Granter(Bound):
         return self._sync.term
 
     @property
-    def in_office(self) -> bool:
+    def is_leader(self) -> bool:
         """``True`` while the granter holds its lock, in its own view.
 
-        See :attr:`tenure.Granter.in_office`.
+        See :attr:`tenure.Granter.is_leader`.
         """
-        return self._sync.in_office
+        return self._sync.is_leader
 
-    async def promote(self, office: Key, holder: str, epoch: int | None = None) -> int:
+    async def promote(self, key: Key, holder: str, epoch: int | None = None) -> int:
         """Gives the office to ``holder`` under a new epoch. Returns the epoch.
 
         See :meth:`tenure.Granter.promote`.
         """
-        return await asyncio.to_thread(self._sync.promote, office, holder, epoch)
+        return await to_thread(self._sync.promote, key, holder, epoch)
 
-    async def heartbeat(self, office: Key, ttl: Duration, nonce: int | None = None) -> Order:
+    async def heartbeat(self, key: Key, *, ttl: Duration, nonce: int | None = None) -> LeaseGrant:
         """Lets the office's holder act for another ``ttl``. Returns the lease to send to it.
 
         See :meth:`tenure.Granter.heartbeat`.
         """
-        return await asyncio.to_thread(self._sync.heartbeat, office, ttl, nonce)
+        return await to_thread(self._sync.heartbeat, key, ttl=ttl, nonce=nonce)
 
-    async def acknowledge(self, office: Key, epoch: int) -> None:
+    async def acknowledge(self, key: Key, epoch: int) -> None:
         """Records that the holder no longer acts in ``epoch``, for example after ``gate.drain()``.
 
         See :meth:`tenure.Granter.acknowledge`.
         """
-        await asyncio.to_thread(self._sync.acknowledge, office, epoch)
+        await to_thread(self._sync.acknowledge, key, epoch)
 
-    async def promise(self, office: Key) -> Promise | None:
+    async def issued_lease(self, key: Key) -> IssuedLease | None:
         """Returns the record of the office, or ``None`` if it was never given.
 
-        See :meth:`tenure.Granter.promise`.
+        See :meth:`tenure.Granter.issued_lease`.
         """
-        return await asyncio.to_thread(self._sync.promise, office)
+        return await to_thread(self._sync.issued_lease, key)
 
     async def resign(self) -> None:
         """Gives the granter's lock back. What was promised stands.
 
         See :meth:`tenure.Granter.resign`.
         """
-        await asyncio.to_thread(self._sync.resign)
+        await to_thread(self._sync.resign)
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        if self.in_office:
-            await self.resign()
-
-
-async def open_granter(wait: Callable[[], _SyncGranter]) -> Granter:
-    """Waits on another thread until this node is the granter.
-
-    If the caller is cancelled, a lock that is granted later is given back.
-    """
-    asked = asyncio.ensure_future(asyncio.to_thread(wait))
-    try:
-        return Granter(await asyncio.shield(asked))
-    except asyncio.CancelledError:
-        asked.add_done_callback(_give_back)
-        raise
-
-
-def _give_back(asked: asyncio.Future[_SyncGranter]) -> None:
-    with contextlib.suppress(Error, asyncio.CancelledError):
-        asked.result().resign()
+        await to_thread(self._sync.__exit__)

@@ -3,24 +3,41 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, TypeVar
+import functools
+import inspect
+import weakref
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from typing import Any, ParamSpec, TypeVar
 
-from tenure._aio_grant import Grant, Grants, Request
+from tenure import _locks
+from tenure._aio_grant import Grant, Grants, Request, release
+from tenure._aio_threads import to_thread
 from tenure._aio_watch import Watch
 from tenure._bound import Bound
-from tenure._types import DEFAULT_TTL, Contenders, Duration, Holder, Key, LocalHolder
-from tenure.errors import BusyError, LockDelayError, MisuseError
+from tenure._help import LOCK_OPTIONS, with_options
+from tenure._settings import milliseconds
+from tenure._threads import current_owner, owner_ids
+from tenure._typing import Unpack
+from tenure.errors import BusyError, CancelledError, LockDelayError, LockTimeout, OperationTimeout
+from tenure.types import DEFAULT_TTL, Contenders, Duration, Holder, Key, LocalHolder, LockOptions
 
-if TYPE_CHECKING:
-    from typing_extensions import ParamSpec, Unpack
-
-    from tenure import _locks
-    from tenure._types import LockOptions
-
-    P = ParamSpec("P")
-
+P = ParamSpec("P")
 T = TypeVar("T")
+
+_task_owners: weakref.WeakKeyDictionary[asyncio.Task[Any], int] = weakref.WeakKeyDictionary()
+
+
+def _current_owner() -> int:
+    """Returns the ID under which the calling task owns re-entrant locks."""
+    try:
+        task = asyncio.current_task()
+    except RuntimeError:
+        task = None
+    return current_owner() if task is None else _task_owners.setdefault(task, next(owner_ids))
+
+
+def _owner_id(options: LockOptions) -> int:
+    return _current_owner() if options.get("reentrant") else 0
 
 
 class Locks(Bound):
@@ -32,7 +49,7 @@ class Locks(Bound):
     async def _run(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Calls a blocking function: directly for a node in memory, else on another thread."""
         if self._waits:
-            return await asyncio.to_thread(call, *args, **kwargs)
+            return await to_thread(call, *args, **kwargs)
         return call(*args, **kwargs)
 
     async def _ask(
@@ -43,7 +60,14 @@ class Locks(Bound):
         if core.id == 0:
             await self._run(core.ready)
         request, keys = Request(), [grant.key for grant in grants]
-        op = request.submit(lambda: core.submit_acquire(request.tag, keys, ttl, timeout, options))
+        owner_id = _owner_id(options)
+        op = request.submit(
+            lambda: core.submit_acquire(request.tag, keys, ttl, timeout, options, owner_id)
+        )
+        for grant in grants:
+            grant._request = op
+            if grant._cancelled:
+                core.cancel(op)
         try:
             claim = await request.future
         except asyncio.CancelledError:
@@ -58,26 +82,31 @@ class Locks(Bound):
         if claim is not None:
             claim.give(grants)
 
+    @with_options(LOCK_OPTIONS)
     async def try_acquire(
-        self, key: Key, ttl: Duration = DEFAULT_TTL, **options: Unpack[LockOptions]
+        self, key: Key, *, ttl: Duration = DEFAULT_TTL, **options: Unpack[LockOptions]
     ) -> Grant | None:
         """Takes the lock if it is free. Returns ``None`` if it is not.
 
         See :meth:`tenure.Node.try_acquire`.
         """
+        grant = Grant(self._sync, key, 0, ttl, _owner_id(options))
         if not self._waits:
-            grant = Grant(self._sync, key, 0, ttl)
-            return grant if self._sync._core.try_acquire(key, ttl, options, grant) else None
-        grants = Grants([Grant(self._sync, key, 0, ttl)])
+            return grant if self._try_in_memory(grant, options) else None
         try:
-            await self._ask(grants, ttl, 0.0, options)
+            await self._ask(Grants([grant]), ttl, 0.0, options)
         except (BusyError, LockDelayError):
             return None
-        return grants[0]
+        return grant
 
+    def _try_in_memory(self, grant: Grant, options: LockOptions) -> bool:
+        return self._sync._core.try_acquire(grant._key, grant._ttl, options, grant._owner_id, grant)
+
+    @with_options(LOCK_OPTIONS)
     async def acquire(
         self,
         key: Key,
+        *,
         ttl: Duration = DEFAULT_TTL,
         timeout: Duration | None = None,
         **options: Unpack[LockOptions],
@@ -86,15 +115,22 @@ class Locks(Bound):
 
         Cancelling the call leaves nothing held. See :meth:`tenure.Node.acquire`.
         """
-        if not self._waits:
-            grant = Grant(self._sync, key, 0, ttl)
-            if self._sync._core.try_acquire(key, ttl, options, grant):
-                return grant
-        return (await self.acquire_all([key], ttl, timeout, **options))[0]
+        grant = Grant(self._sync, key, 0, ttl, _owner_id(options))
+        await self._acquire(grant, timeout, options)
+        return grant
 
+    async def _acquire(self, grant: Grant, timeout: Duration | None, options: LockOptions) -> None:
+        if timeout is not None:
+            # The fast path would accept an invalid timeout.
+            milliseconds("timeout", timeout)
+        if self._waits or not self._try_in_memory(grant, options):
+            await self._acquire_all(Grants([grant]), grant._ttl, timeout, options)
+
+    @with_options(LOCK_OPTIONS)
     async def acquire_all(
         self,
         keys: Iterable[Key],
+        *,
         ttl: Duration = DEFAULT_TTL,
         timeout: Duration | None = None,
         **options: Unpack[LockOptions],
@@ -105,25 +141,39 @@ class Locks(Bound):
         """
         if isinstance(keys, (str, bytes)):
             raise TypeError("keys: expected several keys, not one")
-        grants = Grants(Grant(self._sync, key, 0, ttl) for key in keys)
+        grants = Grants(Grant(self._sync, key, 0, ttl, _owner_id(options)) for key in keys)
+        await self._acquire_all(grants, ttl, timeout, options)
+        return grants
+
+    async def _acquire_all(
+        self, grants: Grants, ttl: Duration, timeout: Duration | None, options: LockOptions
+    ) -> None:
         try:
             await self._ask(grants, ttl, timeout, options)
         except (BusyError, LockDelayError):
-            raise self._sync._core.not_free([g.key for g in grants]) from None
-        return grants
+            busy = self._sync._core.not_free([grant.key for grant in grants])
+            raise LockTimeout._from(busy, grants[0].key) from None
+        except OperationTimeout as error:
+            raise LockTimeout._from(error, grants[0].key) from None
 
+    @with_options(LOCK_OPTIONS)
     def lock(
         self,
         key: Key,
+        *,
         ttl: Duration = DEFAULT_TTL,
         timeout: Duration | None = None,
         **options: Unpack[LockOptions],
-    ) -> LockContext:
-        """Holds the lock during a block: ``async with node.lock("k") as grant:``.
+    ) -> Lock:
+        """Returns a reusable :class:`tenure.aio.Lock`: ``async with node.lock("k") as grant:``.
 
         See :meth:`tenure.Node.lock`.
         """
-        return LockContext(self, key, ttl, timeout, options)
+        return Lock(self, key, ttl, timeout, options)
+
+    async def release(self, key: Key) -> None:
+        """Releases this session's most recent grant of ``key``. See :meth:`tenure.Node.release`."""
+        await release(self._sync._releasable(key, _current_owner()))
 
     async def holder(self, key: Key) -> Holder | None:
         """Returns the holder of the lock, or ``None`` if the lock is free.
@@ -151,12 +201,12 @@ class Locks(Bound):
 
         See :meth:`tenure.Node.watch`.
         """
-        return Watch(self._sync._node._open.watch_locks(key, False))
+        return Watch(self._sync._node, self._sync._node._open.watch_locks(key, False))
 
     async def revoke(
         self,
         key: Key,
-        why: str = "",
+        reason: str = "",
         force_after: Duration | None = None,
         token: int | None = None,
     ) -> int:
@@ -164,7 +214,7 @@ class Locks(Bound):
 
         See :meth:`tenure.Node.revoke`.
         """
-        return await self._run(self._sync.revoke, key, why, force_after, token)
+        return await self._run(self._sync.revoke, key, reason, force_after, token)
 
     @property
     def secret(self) -> bytes:
@@ -197,36 +247,76 @@ class Locks(Bound):
         return await self._run(self._sync.force_release, key, delay)
 
 
-class LockContext(Bound):
-    """Async context manager that ``lock()`` returns.
+class Lock(_locks.BaseLock[Grant]):
+    """A reusable distributed lock for asyncio. See :class:`tenure.Lock`.
 
-    It may be used again after its block has ended.
+    It is also an async context manager that yields the grant, and a decorator for coroutine
+    functions. A re-entrant lock belongs to the task that acquired it. Child tasks are different
+    owners, including those that ``asyncio.wait_for`` creates before Python 3.12; pass ``timeout``
+    instead.
     """
 
-    __slots__ = ("_arguments", "_grant", "_owner")
+    __slots__ = ("_owner",)
 
     def __init__(
-        self,
-        owner: Locks,
-        key: Key,
-        ttl: Duration,
-        timeout: Duration | None,
-        options: LockOptions,
+        self, owner: Locks, key: Key, ttl: Duration, timeout: Duration | None, options: LockOptions
     ) -> None:
+        super().__init__(key, ttl, timeout, options)
         self._owner = owner
-        self._arguments = (key, ttl, timeout, options)
-        self._grant: Grant | None = None
 
-    async def __aenter__(self) -> Grant:
-        key, ttl, timeout, options = self._arguments
-        grant = await self._owner.acquire(key, ttl, timeout, **options)
-        if self._grant is not None:
-            await grant.release()
-            raise MisuseError("this lock() object is in use by another block")
-        self._grant = grant
+    def _caller(self) -> int:
+        return _current_owner()
+
+    async def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> bool:
+        """Acquires the lock. Returns ``False`` if it was not available in time.
+
+        Cancelling the call leaves nothing held. See :meth:`tenure.Lock.acquire`.
+        """
+        try:
+            await self._acquire(self._wait_limit(blocking, timeout))
+        except LockTimeout:
+            return False
+        return True
+
+    async def _acquire(self, timeout: Duration | None) -> Grant:
+        grant = Grant(self._owner._sync, self._key, 0, self._ttl, _owner_id(self._options))
+        self._pending[grant] = None
+        try:
+            await self._owner._acquire(grant, timeout, self._options)
+        except CancelledError:
+            if grant._cancelled:
+                raise _locks.cancelled(self._key) from None
+            raise
+        finally:
+            del self._pending[grant]
+        self._held[grant] = _current_owner()
         return grant
 
+    async def release(self, n: int = 1) -> None:
+        """Undoes ``n`` acquisitions made through this object. See :meth:`tenure.Lock.release`."""
+        self._check_release_count(n)
+        for _ in range(n):
+            await self._pop().release()
+
+    async def locked(self) -> bool:
+        """Returns whether any process holds the lock. The read is linearizable."""
+        return await self._owner.holder(self._key) is not None
+
+    async def __aenter__(self) -> Grant:
+        return await self._acquire(self._timeout)
+
     async def __aexit__(self, *exc_info: Any) -> None:
-        grant, self._grant = self._grant, None
-        if grant is not None:
-            await grant.__aexit__(*exc_info)
+        await self._pop().__aexit__(*exc_info)
+
+    def __call__(self, function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+        """Wraps a coroutine function so that each call holds the lock."""
+        if not inspect.iscoroutinefunction(function):
+            raise TypeError(f"cannot decorate {function!r}: it is not a coroutine function")
+
+        @functools.wraps(function)
+        async def locked(*args: P.args, **kwargs: P.kwargs) -> T:
+            async with self:
+                result: T = await function(*args, **kwargs)
+                return result
+
+        return locked

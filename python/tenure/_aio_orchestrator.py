@@ -4,48 +4,54 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
+from tenure._aio_threads import to_thread
 from tenure._bound import Bound
-from tenure._types import Duration
+from tenure._help import SCHEDULE_FIELDS, with_options
+from tenure._paging import iterate_async
+from tenure._schedule import ScheduleFields
+from tenure._typing import Self, Unpack
+from tenure.node import Node
 from tenure.orchestrator import Orchestrator as _SyncOrchestrator
 from tenure.orchestrator import Task as _SyncTask
+from tenure.plug import LockService
+from tenure.status import OrchestratorStatus
+from tenure.types import Duration
 
-if TYPE_CHECKING:
-    from typing_extensions import ParamSpec, Self, Unpack
-
-    from tenure._schedule import ScheduleFields
-    from tenure.node import Node
-    from tenure.plug import LockService
-
-    P = ParamSpec("P")
-
+P = ParamSpec("P")
 T = TypeVar("T")
 Handled = TypeVar("Handled", bound=Callable[..., Any])
 
 
 class Task(_SyncTask):
-    """One try of one task. Methods that wait are awaitable. See :class:`tenure.Task`."""
+    """One try of one task. Methods that wait are awaitable.
+
+    See :class:`tenure.orchestrator.Task`.
+    """
 
     async def save_checkpoint(self, data: bytes) -> None:  # type: ignore[override]
-        """Saves up to 64 KiB for the next attempt. See :meth:`tenure.Task.save_checkpoint`."""
-        await asyncio.to_thread(super().save_checkpoint, data)
+        """Saves up to 64 KiB for the next attempt.
+
+        See :meth:`tenure.orchestrator.Task.save_checkpoint`.
+        """
+        await to_thread(super().save_checkpoint, data)
 
     async def wait_cancelled(self, timeout: Duration) -> bool:  # type: ignore[override]
         """Waits until the handler has to stop, at most ``timeout``. Returns whether it has to stop.
 
-        The wait takes a thread of the loop's pool. See :meth:`tenure.Task.wait_cancelled`.
+        The wait takes a worker thread. See :meth:`tenure.orchestrator.Task.wait_cancelled`.
         """
-        return await asyncio.to_thread(super().wait_cancelled, timeout)
+        return await to_thread(super().wait_cancelled, timeout)
 
     async def pace(self, byte_count: int = 0) -> bool:  # type: ignore[override]
         """Pauses as the schedule's throttle demands, after a piece of work of ``byte_count`` bytes.
 
-        See :meth:`tenure.Task.pace`.
+        See :meth:`tenure.orchestrator.Task.pace`.
         """
-        return await asyncio.to_thread(super().pace, byte_count)
+        return await to_thread(super().pace, byte_count)
 
 
 def on_loop(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -70,9 +76,9 @@ def on_loop(function: Callable[..., Any]) -> Callable[..., Any]:
 class Orchestrator(Bound):
     """Orchestrator of a node. An async context manager that closes it.
 
-    Coroutine functions given to ``task``, ``add_gate`` and ``set_topology`` run on the loop that
-    was running at that time. Plain functions run on threads of their own. See
-    :class:`tenure.Orchestrator`.
+    Coroutine functions given to ``task``, ``add_precondition`` and ``set_topology`` run on the loop
+    that was running at that time. Plain functions run on threads of their own. See
+    :class:`tenure.orchestrator.Orchestrator`.
     """
 
     def __init__(self, orchestrator: _SyncOrchestrator, waits: bool) -> None:
@@ -81,14 +87,14 @@ class Orchestrator(Bound):
 
     async def _run(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         if self._waits:
-            return await asyncio.to_thread(call, *args, **kwargs)
+            return await to_thread(call, *args, **kwargs)
         return call(*args, **kwargs)
 
     def task(self, kind: str) -> Callable[[Handled], Handled]:
         """Registers the handler of a kind of task: ``@orch.task("compaction")``.
 
         A coroutine function gets a :class:`tenure.aio.Task`. See
-        :meth:`tenure.Orchestrator.task`.
+        :meth:`tenure.orchestrator.Orchestrator.task`.
         """
 
         def register(handler: Handled) -> Handled:
@@ -101,23 +107,26 @@ class Orchestrator(Bound):
 
         return register
 
-    def add_gate(self, gate: Handled) -> Handled:
-        """Adds a gate for runs on this node. May be used as a decorator.
+    def add_precondition(self, precondition: Handled) -> Handled:
+        """Adds a precondition for runs on this node. May be used as a decorator.
 
-        See :meth:`tenure.Orchestrator.add_gate`.
+        See :meth:`tenure.orchestrator.Orchestrator.add_precondition`.
         """
-        self._sync.add_gate(on_loop(gate) if inspect.iscoroutinefunction(gate) else gate)
-        return gate
+        self._sync.add_precondition(
+            on_loop(precondition) if inspect.iscoroutinefunction(precondition) else precondition
+        )
+        return precondition
 
     def set_topology(self, topology: Callable[[str], Any] | None) -> None:
         """Sets the function that names the shards, for schedules of scope ``each_shard``.
 
-        See :meth:`tenure.Orchestrator.set_topology`.
+        See :meth:`tenure.orchestrator.Orchestrator.set_topology`.
         """
         self._sync.set_topology(
             on_loop(topology) if topology and inspect.iscoroutinefunction(topology) else topology
         )
 
+    @with_options(SCHEDULE_FIELDS)
     async def schedule(
         self,
         schedule_id: str,
@@ -126,7 +135,10 @@ class Orchestrator(Bound):
         expected: int | None = None,
         **fields: Unpack[ScheduleFields],
     ) -> int:
-        """Writes a schedule and returns its revision. See :meth:`tenure.Orchestrator.schedule`."""
+        """Writes a schedule and returns its revision.
+
+        See :meth:`tenure.orchestrator.Orchestrator.schedule`.
+        """
         return await self._run(
             lambda: self._sync.schedule(schedule_id, tasks, expected=expected, **fields)
         )
@@ -134,54 +146,51 @@ class Orchestrator(Bound):
     async def put_themis(self, entry: Mapping[str, Any], expected: int | None = None) -> int:
         """Writes a schedule in ThemisDB's JSON form and returns its revision.
 
-        See :meth:`tenure.Orchestrator.put_themis`.
+        See :meth:`tenure.orchestrator.Orchestrator.put_themis`.
         """
         return await self._run(self._sync.put_themis, entry, expected)
 
     async def get_themis(self, schedule_id: str) -> dict[str, Any]:
         """Returns a schedule in ThemisDB's JSON form.
 
-        See :meth:`tenure.Orchestrator.get_themis`.
+        See :meth:`tenure.orchestrator.Orchestrator.get_themis`.
         """
         return await self._run(self._sync.get_themis, schedule_id)
 
     async def patch_themis(self, schedule_id: str, **fields: Any) -> int:
         """Changes some fields of a schedule, by their names in ThemisDB. Returns the new revision.
 
-        See :meth:`tenure.Orchestrator.patch_themis`.
+        See :meth:`tenure.orchestrator.Orchestrator.patch_themis`.
         """
         return await self._run(lambda: self._sync.patch_themis(schedule_id, **fields))
 
     async def get(self, schedule_id: str) -> dict[str, Any] | None:
         """Returns a schedule with its definition, revision, watermarks and runs.
 
-        See :meth:`tenure.Orchestrator.get`.
+        See :meth:`tenure.orchestrator.Orchestrator.get`.
         """
         return await self._run(self._sync.get, schedule_id)
 
-    async def schedules(self, after: str = "", limit: int = 1000) -> list[dict[str, Any]]:
-        """Returns the schedules whose ids come after ``after``, sorted by id, at most ``limit``.
-
-        See :meth:`tenure.Orchestrator.schedules`.
-        """
-        return await self._run(self._sync.schedules, after, limit)
+    def schedules(self) -> AsyncIterator[dict[str, Any]]:
+        """Iterates over all schedules, sorted by ID: ``async for schedule in ...``."""
+        return iterate_async(lambda last: self._run(self._sync._schedules_after, last))
 
     async def remove(self, schedule_id: str, expected: int | None = None) -> None:
         """Removes a schedule and its history. Its runs are cancelled.
 
-        See :meth:`tenure.Orchestrator.remove`.
+        See :meth:`tenure.orchestrator.Orchestrator.remove`.
         """
         await self._run(self._sync.remove, schedule_id, expected)
 
     async def enable(self, schedule_id: str, enabled: bool = True) -> None:
         """Enables a schedule, or disables it with ``enabled=False``.
 
-        See :meth:`tenure.Orchestrator.enable`.
+        See :meth:`tenure.orchestrator.Orchestrator.enable`.
         """
         await self._run(self._sync.enable, schedule_id, enabled)
 
     async def disable(self, schedule_id: str) -> None:
-        """Disables a schedule. See :meth:`tenure.Orchestrator.disable`."""
+        """Disables a schedule. See :meth:`tenure.orchestrator.Orchestrator.disable`."""
         await self._run(self._sync.disable, schedule_id)
 
     async def run_now(
@@ -196,7 +205,7 @@ class Orchestrator(Bound):
     ) -> int:
         """Requests a run and returns its number. Works on any node.
 
-        See :meth:`tenure.Orchestrator.run_now`.
+        See :meth:`tenure.orchestrator.Orchestrator.run_now`.
         """
         return await self._run(
             lambda: self._sync.run_now(
@@ -209,12 +218,15 @@ class Orchestrator(Bound):
     ) -> list[int]:
         """Requests a run for each tick from ``start`` to ``end``, both included.
 
-        See :meth:`tenure.Orchestrator.backfill`.
+        See :meth:`tenure.orchestrator.Orchestrator.backfill`.
         """
         return await self._run(self._sync.backfill, schedule_id, start, end, target)
 
     async def cancel(self, run: int, reason: str = "") -> None:
-        """Asks a run to stop. Works on any node. See :meth:`tenure.Orchestrator.cancel`."""
+        """Asks a run to stop. Works on any node.
+
+        See :meth:`tenure.orchestrator.Orchestrator.cancel`.
+        """
         await self._run(self._sync.cancel, run, reason)
 
     async def pause(
@@ -222,74 +234,86 @@ class Orchestrator(Bound):
     ) -> None:
         """Pauses a schedule, or all schedules, until an instant. Current runs go on.
 
-        See :meth:`tenure.Orchestrator.pause`.
+        See :meth:`tenure.orchestrator.Orchestrator.pause`.
         """
         await self._run(self._sync.pause, schedule_id, note, until)
 
     async def unpause(self, schedule_id: str | None = None) -> None:
         """Ends a pause. The schedule's misfire policy decides about the ticks missed meanwhile.
 
-        See :meth:`tenure.Orchestrator.unpause`.
+        See :meth:`tenure.orchestrator.Orchestrator.unpause`.
         """
         await self._run(self._sync.unpause, schedule_id)
 
     async def reset(self, schedule_id: str | None = None) -> None:
         """Starts ticks of a schedule again that were decided while the cluster's time was ahead.
 
-        See :meth:`tenure.Orchestrator.reset`.
+        See :meth:`tenure.orchestrator.Orchestrator.reset`.
         """
         await self._run(self._sync.reset, schedule_id)
 
     async def set_distributed_lock(self, lock: LockService | Node | None) -> None:
         """Sets the lock that is taken around each run on this node.
 
-        See :meth:`tenure.Orchestrator.set_distributed_lock`.
+        See :meth:`tenure.orchestrator.Orchestrator.set_distributed_lock`.
         """
         await self._run(self._sync.set_distributed_lock, lock)
 
     async def history(self, schedule_id: str, limit: int = 100) -> list[dict[str, Any]] | None:
         """Returns the latest entries of a schedule's history, oldest first.
 
-        See :meth:`tenure.Orchestrator.history`.
+        See :meth:`tenure.orchestrator.Orchestrator.history`.
         """
         return await self._run(self._sync.history, schedule_id, limit)
 
     async def run(self, run: int) -> dict[str, Any] | None:
-        """Returns a run. ``None`` if it is not known. See :meth:`tenure.Orchestrator.run`."""
+        """Returns a run. ``None`` if it is not known.
+
+        See :meth:`tenure.orchestrator.Orchestrator.run`.
+        """
         return await self._run(self._sync.run, run)
 
-    async def runs(self, limit: int = 1000) -> list[dict[str, Any]]:
-        """Returns the runs that have not ended. See :meth:`tenure.Orchestrator.runs`."""
-        return await self._run(self._sync.runs, limit)
+    async def runs(self) -> list[dict[str, Any]]:
+        """Returns the runs that have not ended.
+
+        See :meth:`tenure.orchestrator.Orchestrator.runs`.
+        """
+        return await self._run(self._sync.runs)
 
     async def next_fires(
         self, schedule_id: str, count: int = 10, after: datetime | None = None
     ) -> list[datetime]:
-        """Returns the next ticks of a schedule. See :meth:`tenure.Orchestrator.next_fires`."""
+        """Returns the next ticks of a schedule.
+
+        See :meth:`tenure.orchestrator.Orchestrator.next_fires`.
+        """
         return await self._run(self._sync.next_fires, schedule_id, count, after)
 
     async def set_budget(self, name: str, limit: int) -> None:
         """Sets the size of a cluster-wide budget. 0 removes the budget.
 
-        See :meth:`tenure.Orchestrator.set_budget`.
+        See :meth:`tenure.orchestrator.Orchestrator.set_budget`.
         """
         await self._run(self._sync.set_budget, name, limit)
 
     async def health(self) -> dict[str, Any]:
-        """Returns the health of maintenance. See :meth:`tenure.Orchestrator.health`."""
+        """Returns the health of maintenance.
+
+        See :meth:`tenure.orchestrator.Orchestrator.health`.
+        """
         return await self._run(self._sync.health)
 
     async def themis_job(self, run: int) -> dict[str, Any] | None:
         """Returns a run in the form of a ThemisDB job. ``None`` if it is not known.
 
-        See :meth:`tenure.Orchestrator.themis_job`.
+        See :meth:`tenure.orchestrator.Orchestrator.themis_job`.
         """
         return await self._run(self._sync.themis_job, run)
 
-    async def status(self) -> dict[str, Any]:
+    async def status(self) -> OrchestratorStatus:
         """Returns workers, budgets, counts, start lags, and the node that assigns the runs.
 
-        See :meth:`tenure.Orchestrator.status`.
+        See :meth:`tenure.orchestrator.Orchestrator.status`.
         """
         return await self._run(self._sync.status)
 
@@ -297,7 +321,7 @@ class Orchestrator(Bound):
     def handlers(self) -> list[str]:
         """Kinds of tasks that this orchestrator has handlers for.
 
-        See :attr:`tenure.Orchestrator.handlers`.
+        See :attr:`tenure.orchestrator.Orchestrator.handlers`.
         """
         return self._sync.handlers
 
@@ -305,16 +329,16 @@ class Orchestrator(Bound):
     def journal(self) -> str:
         """Digest of all starts and ends of runs, in order.
 
-        See :attr:`tenure.Orchestrator.journal`.
+        See :attr:`tenure.orchestrator.Orchestrator.journal`.
         """
         return self._sync.journal
 
-    async def close(self, timeout: Duration = 5.0) -> None:
+    async def close(self, *, timeout: Duration = 5.0) -> None:
         """Stops taking runs, tells the handlers to stop, and waits for them at most ``timeout``.
 
-        See :meth:`tenure.Orchestrator.close`.
+        See :meth:`tenure.orchestrator.Orchestrator.close`.
         """
-        await asyncio.to_thread(self._sync.close, timeout)
+        await to_thread(self._sync.close, timeout=timeout)
 
     async def __aenter__(self) -> Self:
         return self

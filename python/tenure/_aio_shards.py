@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 from collections.abc import Iterable
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tenure._aio_orchestrator import on_loop
+from tenure._aio_threads import to_thread
 from tenure._bound import Bound
-from tenure._types import Duration, Key, WriteClass
+from tenure._core import Permit
+from tenure._typing import Self
+from tenure.enums import WriteClass
 from tenure.shards import METHODS, SLOTS, ReadDecision, ShardLocation, ShardRead
 from tenure.shards import Shards as _SyncShards
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
-
-    from tenure._core import Permit
+from tenure.types import Duration, Key
 
 
 class Host:
@@ -37,7 +35,7 @@ class Shards(Bound):
 
     Methods that never wait are plain, the others awaitable. The methods of the host may be
     coroutine functions: they run on the loop that was running when the shards were opened. See
-    :class:`tenure.Shards`.
+    :class:`tenure.shards.Shards`.
     """
 
     def __init__(self, shards: _SyncShards) -> None:
@@ -46,151 +44,161 @@ class Shards(Bound):
     def enter(self, shard: int, *others: int) -> Permit:
         """Lets a write to a shard in: ``with shards.enter(shard) as permit:``.
 
-        The block may contain ``await``. See :meth:`tenure.Shards.enter`.
+        The block may contain ``await``. See :meth:`tenure.shards.Shards.enter`.
         """
         return self._sync.enter(shard, *others)
 
-    def enter_group(self, group: str, write_class: WriteClass = "deferrable") -> Permit:
+    def enter_group(
+        self, group: str, write_class: WriteClass | str = WriteClass.DEFERRABLE
+    ) -> Permit:
         """Lets a write of the program itself in, such as a copy that arrives.
 
-        See :meth:`tenure.Shards.enter_group`.
+        See :meth:`tenure.shards.Shards.enter_group`.
         """
         return self._sync.enter_group(group, write_class)
 
     def check(self, shard: int) -> int:
         """Returns a number that stays the same while this node may answer reads of the shard.
 
-        See :meth:`tenure.Shards.check`.
+        See :meth:`tenure.shards.Shards.check`.
         """
         return self._sync.check(shard)
 
     def acks(self, group: str) -> list[str]:
         """Returns the members that have to confirm a write to a group that this node leads.
 
-        See :meth:`tenure.Shards.acks`.
+        See :meth:`tenure.shards.Shards.acks`.
         """
         return self._sync.acks(group)
 
-    async def may_copy(self, move: int, epoch: int) -> None:
+    async def may_copy(self, migration: int, epoch: int) -> None:
         """Checks that a batch of a copy may be written here, at its target.
 
-        See :meth:`tenure.Shards.may_copy`.
+        See :meth:`tenure.shards.Shards.may_copy`.
         """
-        await asyncio.to_thread(self._sync.may_copy, move, epoch)
+        await to_thread(self._sync.may_copy, migration, epoch)
 
-    async def where(self, shard: int | Key) -> ShardLocation:
-        """Returns the place to which requests for a shard go. See :meth:`tenure.Shards.where`."""
-        return await asyncio.to_thread(self._sync.where, shard)
+    async def locate(self, shard: int | Key) -> ShardLocation:
+        """Returns the place to which requests for a shard go.
+
+        See :meth:`tenure.shards.Shards.locate`.
+        """
+        return await to_thread(self._sync.locate, shard)
 
     async def begin_read(self, level: str) -> ShardRead:
         """Begins a read at a member that need not lead the shard's group.
 
-        See :meth:`tenure.Shards.begin_read`.
+        See :meth:`tenure.shards.Shards.begin_read`.
         """
-        return await asyncio.to_thread(self._sync.begin_read, level)
+        return await to_thread(self._sync.begin_read, level)
 
     async def may_read(self, read: ShardRead, shard: int, applied: int) -> ReadDecision:
-        """Decides whether this member may answer a read. See :meth:`tenure.Shards.may_read`."""
-        return await asyncio.to_thread(self._sync.may_read, read, shard, applied)
+        """Decides whether this member may answer a read.
+
+        See :meth:`tenure.shards.Shards.may_read`.
+        """
+        return await to_thread(self._sync.may_read, read, shard, applied)
 
     async def ask_reads(self, peer: str) -> bytes:
         """Returns a question to the leader ``peer``, for its :meth:`answer_reads`.
 
-        See :meth:`tenure.Shards.ask_reads`.
+        See :meth:`tenure.shards.Shards.ask_reads`.
         """
-        return await asyncio.to_thread(self._sync.ask_reads, peer)
+        return await to_thread(self._sync.ask_reads, peer)
 
     async def answer_reads(self, question: bytes) -> bytes:
         """Returns the answer to a member's question, for its :meth:`hear_reads`."""
-        return await asyncio.to_thread(self._sync.answer_reads, question)
+        return await to_thread(self._sync.answer_reads, question)
 
     async def hear_reads(self, answer: bytes) -> None:
         """Takes the answer of a leader."""
-        await asyncio.to_thread(self._sync.hear_reads, answer)
+        await to_thread(self._sync.hear_reads, answer)
 
     async def closed_time(self, group: str) -> datetime | None:
         """Returns the time up to which a group has no write in flight, by the leader's clock.
 
-        See :meth:`tenure.Shards.closed_time`.
+        See :meth:`tenure.shards.Shards.closed_time`.
         """
-        return await asyncio.to_thread(self._sync.closed_time, group)
+        return await to_thread(self._sync.closed_time, group)
 
-    async def order(self, **order: Any) -> int:
-        """Carries out an order: ``await shards.order(move="0-4095", to="g4")``.
+    async def execute(self, **command: Any) -> int:
+        """Carries out an order: ``await shards.execute(move="0-4095", to="g4")``.
 
-        See :meth:`tenure.Shards.order`.
+        See :meth:`tenure.shards.Shards.execute`.
         """
-        return await asyncio.to_thread(lambda: self._sync.order(**order))
+        return await to_thread(lambda: self._sync.execute(**command))
 
-    async def plan(self, **order: Any) -> dict[str, list[Any]]:
-        """Tries an order without carrying it out. See :meth:`tenure.Shards.plan`."""
-        return await asyncio.to_thread(lambda: self._sync.plan(**order))
+    async def plan(self, **command: Any) -> dict[str, list[Any]]:
+        """Tries an order without carrying it out. See :meth:`tenure.shards.Shards.plan`."""
+        return await to_thread(lambda: self._sync.plan(**command))
 
     async def define(self, shards: int = SLOTS) -> None:
         """Sets the number of shards, once for all."""
-        await asyncio.to_thread(self._sync.define, shards)
+        await to_thread(self._sync.define, shards)
 
-    async def wait(self, move: int, timeout: Duration | None = None) -> None:
+    async def wait(self, migration: int, *, timeout: Duration | None = None) -> None:
         """Waits until a move has ended, as this node sees it.
 
-        The wait takes a thread of the loop's pool. See :meth:`tenure.Shards.wait`.
+        The wait takes a worker thread. See :meth:`tenure.shards.Shards.wait`.
         """
-        await asyncio.to_thread(self._sync.wait, move, timeout)
+        await to_thread(self._sync.wait, migration, timeout=timeout)
 
-    async def drain(self, node: str, timeout: Duration | None = 60.0) -> None:
-        """Takes a node out of service until :meth:`undrain`, and waits until it leads no group.
+    async def evacuate(self, node: str, *, timeout: Duration | None = 60.0) -> None:
+        """Takes a node out of service until :meth:`restore`, and waits until it leads no group.
 
-        See :meth:`tenure.Shards.drain`.
+        See :meth:`tenure.shards.Shards.evacuate`.
         """
-        await asyncio.to_thread(self._sync.drain, node, timeout)
+        await to_thread(self._sync.evacuate, node, timeout=timeout)
 
-    async def undrain(self, node: str) -> None:
-        """Takes a node back into service after :meth:`drain`."""
-        await asyncio.to_thread(self._sync.undrain, node)
+    async def restore(self, node: str) -> None:
+        """Takes a node back into service after :meth:`evacuate`."""
+        await to_thread(self._sync.restore, node)
 
-    async def leave(self, nodes: str | Iterable[str], timeout: Duration | None = None) -> None:
+    async def decommission(
+        self, nodes: str | Iterable[str], *, timeout: Duration | None = None
+    ) -> None:
         """Takes nodes out for good, and waits until their memberships have moved to others.
 
-        See :meth:`tenure.Shards.leave`.
+        See :meth:`tenure.shards.Shards.decommission`.
         """
-        await asyncio.to_thread(self._sync.leave, nodes, timeout)
+        await to_thread(self._sync.decommission, nodes, timeout=timeout)
 
-    async def wait_node(self, node: str, timeout: Duration | None = None) -> None:
+    async def wait_node(self, node: str, *, timeout: Duration | None = None) -> None:
         """Waits until a node that is drained leads no group, or one that leaves has gone.
 
-        See :meth:`tenure.Shards.wait_node`.
+        See :meth:`tenure.shards.Shards.wait_node`.
         """
-        await asyncio.to_thread(self._sync.wait_node, node, timeout)
+        await to_thread(self._sync.wait_node, node, timeout=timeout)
 
     async def ranges(self) -> list[dict[str, Any]]:
         """Returns the shards in runs, each with its group, its leader and the leader's address."""
-        return await asyncio.to_thread(self._sync.ranges)
+        return await to_thread(self._sync.ranges)
 
     async def groups(self) -> list[dict[str, Any]]:
         """Returns the groups with their leaders and members."""
-        return await asyncio.to_thread(self._sync.groups)
+        return await to_thread(self._sync.groups)
 
     async def nodes(self) -> list[dict[str, Any]]:
         """Returns the nodes with their states and groups."""
-        return await asyncio.to_thread(self._sync.nodes)
+        return await to_thread(self._sync.nodes)
 
-    async def moves(self) -> dict[str, list[dict[str, Any]]]:
+    async def migrations(self) -> dict[str, list[dict[str, Any]]]:
         """Returns the moves that are ``open``, and the latest ones that have ``ended``."""
-        return await asyncio.to_thread(self._sync.moves)
+        return await to_thread(self._sync.migrations)
 
-    async def why(self, name: str = "", move: int = 0) -> list[dict[str, Any]]:
+    async def explain(self, name: str = "", migration: int = 0) -> list[dict[str, Any]]:
         """Returns the reasons why something does not go on, each with what it is ``about``.
 
-        See :meth:`tenure.Shards.why`.
+        See :meth:`tenure.shards.Shards.explain`.
         """
-        return await asyncio.to_thread(self._sync.why, name, move)
+        return await to_thread(self._sync.explain, name, migration)
 
-    async def close(self, timeout: Duration = 5.0) -> None:
+    async def close(self, *, timeout: Duration = 5.0) -> None:
         """Closes the gates of all groups, and gives their offices back after the last write.
 
-        See :meth:`tenure.Shards.close`.
+        See :meth:`tenure.shards.Shards.close`.
         """
-        await asyncio.to_thread(self._sync.close, timeout)
+        await to_thread(self._sync.close, timeout=timeout)
 
     async def __aenter__(self) -> Self:
         return self

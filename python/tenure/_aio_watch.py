@@ -4,31 +4,31 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Generic
+from typing import Any, Generic
 
+from tenure import _core
+from tenure._aio_threads import wait_for_event
 from tenure._bound import Bound
 from tenure._inbox import inbox
-from tenure._types import Leader, PeerChange, Watched
-from tenure._watch import CoreWatch, State, leader_of, peer_change, watched
+from tenure._threads import now, seconds
+from tenure._typing import Self
 from tenure.errors import ClosedError
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
-
-    from tenure import _core
+from tenure.types import Duration, Leader, LockState, PeerChange
+from tenure.watch import CoreWatch, State, leader_of, peer_change, watched
 
 
 class BaseWatch(Bound, Generic[State]):
     """Part that the watches for asyncio have in common."""
 
-    def __init__(self, core: CoreWatch[Any], convert: Callable[[Any], State]) -> None:
+    def __init__(self, node: object, core: CoreWatch[Any], convert: Callable[[Any], State]) -> None:
+        self._node = node  # Keeps the node alive.
         self._core = core
         self._convert = convert
         self._loop = asyncio.get_running_loop()
         self._rung = asyncio.Event()
         core.ring(inbox().attach(self))
 
-    def ring(self) -> None:
+    def _ring(self) -> None:
         """Wakes the task that waits for the next state. Called on the inbox's thread."""
         try:
             self._loop.call_soon_threadsafe(self._rung.set)
@@ -36,32 +36,36 @@ class BaseWatch(Bound, Generic[State]):
             # The loop is closed, so no task waits any more.
             return
 
-    async def next(self) -> State:
-        """Waits for the next state and returns it.
+    async def next(self, *, timeout: Duration | None = None) -> State | None:
+        """Waits at most ``timeout`` for the next state. Returns ``None`` if there was none.
 
-        Raises ``ClosedError`` once the watch or its node is closed, ``PoisonedError`` or
-        ``ForkedError``.
+        Raises the exceptions of :meth:`tenure.Watch.next`.
         """
+        limit = seconds(timeout)
+        end = None if limit is None else now() + limit
         while True:
             self._rung.clear()
             fields = self._core.next(0)
             if fields is not None:
                 return self._convert(fields)
-            await self._rung.wait()
+            if not await wait_for_event(self._rung, None if end is None else end - now()):
+                return None
 
     def close(self) -> None:
         """Ends the watch and wakes the task that waits for it. Closing twice is no error."""
         self._core.close()
-        self.ring()
+        self._ring()
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> State:
         try:
-            return await self.next()
+            while (state := await self.next()) is None:
+                pass
         except ClosedError:
             raise StopAsyncIteration from None
+        return state
 
     async def __aenter__(self) -> Self:
         return self
@@ -70,37 +74,42 @@ class BaseWatch(Bound, Generic[State]):
         self.close()
 
 
-class Watch(BaseWatch[Watched]):
+class Watch(BaseWatch[LockState]):
     """Reports the holder of a lock, or of all locks with a prefix, each time it changes.
 
     An async iterator, and an async context manager that closes the watch. Only one task at a
     time may wait for it. See :class:`tenure.Watch`.
     """
 
-    def __init__(self, core: _core.Watch) -> None:
-        super().__init__(core, watched)
+    def __init__(self, node: object, core: _core.Watch) -> None:
+        super().__init__(node, core, watched)
 
 
 class PeerWatch(BaseWatch[PeerChange]):
     """Reports the peers of a node, each time one of them changes.
 
     An async iterator, and an async context manager that closes the watch. Only one task at a
-    time may wait for it. See :class:`tenure.PeerWatch`.
+    time may wait for it. See :class:`tenure.watch.PeerWatch`.
     """
 
-    def __init__(self, core: _core.PeerWatch) -> None:
-        super().__init__(core, peer_change)
+    def __init__(self, node: object, core: _core.PeerWatch) -> None:
+        super().__init__(node, core, peer_change)
 
 
-class Leaders(Bound):
+class LeaderWatch(Bound):
     """Reports the leader of an election and its value each time one of them changes.
 
     An async iterator, and an async context manager that closes the watch. See
-    :class:`tenure.Leaders`.
+    :class:`tenure.watch.LeaderWatch`.
     """
 
     def __init__(self, watch: Watch) -> None:
         self._watch = watch
+
+    async def next(self, *, timeout: Duration | None = None) -> tuple[Leader | None] | None:
+        """Waits for the next state and returns ``(leader,)``, or ``None`` after ``timeout``."""
+        state = await self._watch.next(timeout=timeout)
+        return None if state is None else (leader_of(state),)
 
     def close(self) -> None:
         """Ends the watch."""

@@ -4,35 +4,31 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import threading
 import time
 from collections.abc import Callable
-from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from tenure import _waiting
 from tenure._bound import Bound
-from tenure._core import releasing, releasing_held
+from tenure._core import exit_method, releasing
 from tenure._grant import Grant
-from tenure._locks import Locks
+from tenure._locks import Lock, Locks
 from tenure._log import say
 from tenure._sigterm import at_sigterm
-from tenure._threads import Flag, now
-from tenure._types import DEFAULT_TTL, Duration, Key, Leader
-from tenure._watch import Leaders
+from tenure._threads import Flag, now, seconds
+from tenure._typing import Self
 from tenure.errors import (
     ClosedError,
     Error,
     ExpiredError,
     FencedError,
-    MisuseError,
     NotHolderError,
+    OperationTimeout,
     UnavailableError,
 )
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
-
-    from tenure._types import LockOptions
+from tenure.types import DEFAULT_TTL, Duration, Key, Leader, LockOptions
+from tenure.watch import LeaderWatch
 
 OUT_OF_OFFICE = (ClosedError, ExpiredError, FencedError, NotHolderError)
 """Errors that a leader's work may raise because the office was lost."""
@@ -75,8 +71,8 @@ class Stop(Bound):
 
         Ctrl-C ends the wait.
         """
-        seconds = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
-        end = None if seconds is None else now() + seconds
+        limit = seconds(timeout)
+        end = None if limit is None else now() + limit
         while not self.is_set():
             left = _waiting.LOOK_S if end is None else min(end - now(), _waiting.LOOK_S)
             if left <= 0:
@@ -141,17 +137,18 @@ class Election(Bound):
         self._name = name
         self._ttl = ttl
         self._value = value
-        self._held: Leadership | None = None
+        self._lock = Lock(owner, name, ttl, None, {"metadata": value})
 
-    def campaign(self, value: Key | None = None, timeout: Duration | None = None) -> Leadership:
+    def campaign(self, value: Key | None = None, *, timeout: Duration | None = None) -> Leadership:
         """Waits until this session is elected, at most ``timeout``, and returns its leadership.
 
         Candidates are elected in the order in which they came. ``value`` (up to 1024 bytes) is
         what the leader proclaims. Raises the exceptions of ``acquire()``.
         """
         shown = self._value if value is None else value
-        grant = self._owner.acquire(self._name, self._ttl, timeout, metadata=shown)
+        grant = Grant(self._owner, self._name, 0, self._ttl)
         try:
+            self._owner._acquire(grant, timeout, {"metadata": shown})
             return Leadership(grant)
         except BaseException:
             grant._give_back_later()
@@ -167,7 +164,8 @@ class Election(Bound):
         ``run`` returns when ``work`` has returned while still in office, when ``stop`` is set,
         at SIGTERM, and when the node is closed. SIGTERM is only noticed on the main thread of a
         program that has no SIGTERM handler of its own. Elsewhere use ``stop``. If ``work``
-        raises, the office is given up and the exception is passed on.
+        raises, the leader resigns and the exception propagates. In a server, use :meth:`start`,
+        which campaigns again instead.
         """
         terminated = Flag()
 
@@ -181,7 +179,7 @@ class Election(Bound):
                 try:
                     try:
                         elected = _waiting.acquire(
-                            self._owner._core, [grant], self._ttl, None, options, ended
+                            self._owner._core, [grant], self._ttl, None, options, 0, ended
                         )
                     except NOT_ELECTED as error:
                         say(logging.WARNING, "standing for %r: %s", self._name, error)
@@ -194,6 +192,14 @@ class Election(Bound):
                 except BaseException:
                     grant._give_back_later()
                     raise
+
+    def start(self, work: Callable[[Leadership], object]) -> Candidate:
+        """Like :meth:`run`, but on a background thread, for servers. Returns at once.
+
+        If ``work`` raises, the exception is logged and the leader resigns, so that another
+        candidate can take over. This candidate campaigns again one second later.
+        """
+        return Candidate(self, work)
 
     def _lead(self, leadership: Leadership, work: Callable[[Leadership], object]) -> bool:
         """Runs the work. Returns whether it ended while still in office."""
@@ -214,33 +220,90 @@ class Election(Bound):
         holder = self._owner.holder(self._name)
         return None if holder is None else Leader(holder.node, holder.token, holder.metadata)
 
-    def observe(self) -> Leaders:
+    def observe(self) -> LeaderWatch:
         """Watches the election.
 
         Reports the present leader first, then every change of leader or value.
         """
-        return Leaders(self._owner.watch(self._name))
+        return LeaderWatch(self._owner.watch(self._name))
 
     def __enter__(self) -> Leadership:
-        if self._held is None:
-            leadership = self.campaign()
-            if self._held is None:
-                self._held = leadership
-                return leadership
-            leadership.resign()
-        raise MisuseError("this election() object is in use by another block")
+        grant = self._lock.__enter__()
+        try:
+            return Leadership(grant)
+        except BaseException:
+            self._lock._pop()._give_back_later()
+            raise
 
-    @releasing_held
-    def __exit__(self, *exc_info: Any) -> None:
-        leadership, self._held = self._held, None
-        if leadership is not None:
-            leadership.__exit__(*exc_info)
+    def _pop(self) -> Grant:
+        return self._lock._pop()
+
+    __exit__ = exit_method(_pop)
+
+
+class Candidate(Bound):
+    """A background campaign, from :meth:`Election.start`. A context manager that stops it.
+
+    The thread is a daemon. If the process exits without :meth:`stop`, the node is closed and the
+    leadership passes on without waiting for ``work``.
+    """
+
+    def __init__(self, election: Election, work: Callable[[Leadership], object]) -> None:
+        self._name = election._name
+        self._stopping = Flag()
+        self._thread = threading.Thread(
+            target=self._run, args=(election, work), name="tenure-election", daemon=True
+        )
+        self._thread.start()
+
+    def _run(self, election: Election, work: Callable[[Leadership], object]) -> None:
+        while not self._stopping.is_set():
+            try:
+                election.run(work, self._stopping)
+            except Exception as error:
+                log_failed_work(self._name, error)
+                self._stopping.wait(AGAIN_S)
+            else:
+                return
+
+    def stop(self, *, timeout: Duration | None = None) -> None:
+        """Sets ``leadership.stop``, and waits until ``work`` has returned and the leader resigned.
+
+        Raises ``OperationTimeout`` if that takes longer than ``timeout``. The leader then resigns
+        when ``work`` returns.
+        """
+        self._stopping.set()
+        if threading.current_thread() is not self._thread:
+            self._thread.join(seconds(timeout))
+            if self._thread.is_alive():
+                raise still_running(self._name)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+
+
+def log_failed_work(name: Key, error: Exception) -> None:
+    """Logs the failure of a background candidate."""
+    say(
+        logging.ERROR,
+        "election %r: the candidate failed and will campaign again",
+        name,
+        error=error,
+    )
+
+
+def still_running(name: Key) -> OperationTimeout:
+    """Returns the exception for a candidate that did not stop in time."""
+    return OperationTimeout(f"cannot stop the candidate for {name!r}: its work is still running")
 
 
 class LocksAndElections(Locks):
     """Base class of nodes and sessions: adds elections, which are built on locks."""
 
-    def election(self, name: Key, ttl: Duration = DEFAULT_TTL, value: Key = b"") -> Election:
+    def election(self, name: Key, *, ttl: Duration = DEFAULT_TTL, value: Key = b"") -> Election:
         """Returns the election of this name, see :class:`tenure.Election`.
 
         ``value`` is what a leader proclaims until it calls ``proclaim()``.

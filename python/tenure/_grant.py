@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 import sys
 import warnings
-from collections.abc import Callable
-from datetime import timedelta
+import weakref
+from collections.abc import Callable, Iterator
 from types import TracebackType
 
 from tenure import _core
@@ -15,9 +16,18 @@ from tenure._bound import Bound, public_name
 from tenure._core import releasing
 from tenure._inbox import inbox
 from tenure._log import say
-from tenure._threads import Flag
-from tenure._types import Duration, Key
-from tenure.errors import Error, NotHolderError, UnavailableError
+from tenure._threads import Flag, seconds
+from tenure.enums import LossReason
+from tenure.errors import (
+    ClosedError,
+    Error,
+    ExpiredError,
+    ForkedError,
+    LeaseError,
+    NotHolderError,
+    UnavailableError,
+)
+from tenure.types import Duration, Key
 
 _MAX_RECENT_LOSSES = 4096
 """Number of losses whose reasons are kept for grants that nothing watches yet."""
@@ -33,6 +43,28 @@ class BaseNode(Bound):
     """ID of the process that opened the node."""
     _waits: bool
     """True if calls may block, so that asyncio code must make them on another thread."""
+    _services: set[object]
+    """Open gates, granters, shards and the like; see :func:`keep_open`."""
+
+
+_roots: dict[object, object] = {}
+"""Keeps nodes and sessions reachable while they hold locks or run services.
+
+Finalizing a node or session closes it, which would release its locks. Finalizers in a reference
+cycle run in any order, so a reference from the grant alone would not prevent that.
+"""
+
+
+def keep_open(node: BaseNode, service: object) -> None:
+    """Protects ``service`` and its node from garbage collection until either is closed."""
+    node._services.add(service)
+    _roots[service] = node
+
+
+def mark_closed(node: BaseNode, service: object) -> None:
+    """Undoes :func:`keep_open`."""
+    node._services.discard(service)
+    _roots.pop(service, None)
 
 
 class GrantOwner(Bound):
@@ -41,6 +73,36 @@ class GrantOwner(Bound):
     _core: _core.Session
     _node: BaseNode
     _closed: bool
+    _grants: dict[weakref.ref[BaseGrant], BaseGrant | None]
+    """Unreleased grants, oldest first. The value is set once the application has dropped one."""
+
+    def _unreleased(self, key: Key | None = None) -> list[BaseGrant]:
+        """Returns the unreleased grants, oldest first: all of them, or those of ``key``."""
+        wanted = None if key is None else _encoded(key)
+        return [
+            grant
+            for ref in self._grants.copy()
+            if (grant := ref()) is not None
+            and grant._token
+            and not grant._released
+            and (wanted is None or _encoded(grant._key) == wanted)
+        ]
+
+    def _releasable(self, key: Key, owner_id: int) -> BaseGrant:
+        """Returns the newest grant of ``key`` that the thread or task ``owner_id`` may release."""
+        for grant in reversed(self._unreleased(key)):
+            if grant._owner_id in (0, owner_id):
+                return grant
+        raise NotHolderError(f"cannot release lock {key!r}: the caller does not hold it", key=key)
+
+    def _unpin_grants(self) -> None:
+        for ref in self._grants.copy():
+            self._grants.pop(ref, None)
+            _roots.pop(ref, None)
+
+
+def _encoded(key: Key) -> bytes:
+    return key.encode() if isinstance(key, str) else key
 
 
 class LossTracker:
@@ -101,7 +163,8 @@ class Lost(Bound):
 
     The holder must then no longer believe that it holds the lock. The event follows the holder's
     own view of the grant. That view ends before the lock can be granted to another session, and
-    it needs no answer from the cluster. A grant that was released is not lost.
+    it needs no answer from the cluster. Releasing a grant does not set the event, and does not
+    clear it.
     """
 
     def __init__(self, owner: GrantOwner, key: Key, token: int) -> None:
@@ -113,7 +176,7 @@ class Lost(Bound):
         self._watching = False
         self._watched = False
         self._released = False
-        self._reason: str | None = None
+        self._reason: LossReason | None = None
 
     def is_set(self) -> bool:
         """Returns whether the grant is lost, even if the reason is not known yet. Never waits."""
@@ -129,26 +192,13 @@ class Lost(Bound):
         Ctrl-C ends the wait.
         """
         self._watch()
-        seconds = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
-        return self._told.wait(seconds) or self.is_set()
+        return self._told.wait(seconds(timeout)) or self.is_set()
 
     @property
-    def reason(self) -> str | None:
-        """Reason of the loss.
-
-        ``None`` while the grant is not lost, and for a moment after the loss.
-
-        - ``expired``, ``session_expired``: the grant was not renewed in time.
-        - ``node_lost``: the renewals were not answered.
-        - ``clock``: the machine's clocks disagree, for example after a suspend.
-        - ``revoked``: the holder was asked to give the lock back and did not do so in time.
-        - ``forced``: an operator has taken the lock away.
-        - ``superseded``: another process has taken over the session.
-        - ``closed``, ``poisoned``: the session or its node has ended.
-        - ``forked``: the grant belongs to the parent process.
-        """
+    def reason(self) -> LossReason | None:
+        """Why the lock was lost. ``None`` before the loss, and briefly after it."""
         if self._owner._node._process != os.getpid():
-            return "forked"
+            return LossReason.FORKED
         self._watch()
         return self._reason
 
@@ -186,21 +236,34 @@ class Lost(Bound):
             # arrives after everything that is already on its way. The release itself has no
             # effect any more.
             tag = inbox().expect(
-                lambda _claim, _error: self._set(self._owner._core.loss(self._token) or "expired")
+                lambda _claim, _error: self._set(
+                    self._owner._core.loss_reason(self._token) or "expired"
+                )
             )
             try:
                 self._owner._core.submit_release(tag, self._key, self._token)
             except Error:
                 inbox().forget(tag)
                 self._set(
-                    self._owner._core.loss(self._token) or ("closed" if node._closed else "expired")
+                    self._owner._core.loss_reason(self._token)
+                    or ("closed" if node._closed else "expired")
                 )
 
     def _set(self, reason: str) -> None:
         if self._released or self._told.is_set():
             return
-        self._reason = reason
+        self._reason = LossReason(reason)
         self._told.set()
+        self._run_callbacks()
+
+    def _set_at_release(self, reason: LossReason) -> None:
+        """Records a loss that a release discovered. Callbacks still run on the inbox thread."""
+        if not self._told.is_set():
+            self._reason = reason
+            self._told.set()
+            inbox().post(self._run_callbacks)
+
+    def _run_callbacks(self) -> None:
         while self._callbacks:
             try:
                 callback = self._callbacks.pop(0)
@@ -211,7 +274,8 @@ class Lost(Bound):
 
     def _given_back(self) -> None:
         self._released = True
-        self._callbacks.clear()
+        if not self._told.is_set():
+            self._callbacks.clear()
         if self._watching:
             self._owner._node._losses.unwatch(self._token, self)
 
@@ -219,15 +283,37 @@ class Lost(Bound):
 class BaseGrant(Bound):
     """Methods that ``tenure.Grant`` and ``tenure.aio.Grant`` have in common."""
 
-    __slots__ = ("__weakref__", "_key", "_lost", "_owner", "_released", "_token", "_ttl")
+    __slots__ = (
+        "__weakref__",
+        "_cancelled",
+        "_key",
+        "_lost",
+        "_owner",
+        "_owner_id",
+        "_ref",
+        "_released",
+        "_request",
+        "_token",
+        "_ttl",
+    )
 
-    def __init__(self, owner: GrantOwner, key: Key, token: int, ttl: Duration) -> None:
+    def __init__(
+        self, owner: GrantOwner, key: Key, token: int, ttl: Duration, owner_id: int = 0
+    ) -> None:
         self._owner = owner
         self._key = key
         self._token = token
         self._ttl = ttl
+        # The thread or task that owns a re-entrant grant, otherwise 0.
+        self._owner_id = owner_id
+        # `Lock.cancel` uses these two while the grant is still being acquired.
+        self._request = 0
+        self._cancelled = False
         self._lost: Lost | None = None
+        self._ref = ref = weakref.ref(self)
         self._released = False
+        owner._grants[ref] = None
+        _roots[ref] = owner
 
     @property
     def key(self) -> Key:
@@ -258,71 +344,135 @@ class BaseGrant(Bound):
         """``True`` while the lock is held, in the holder's own view."""
         return self.remaining > 0
 
-    def ensure(self, left: Duration) -> float:
-        """Returns the seconds left of the grant.
+    def require_ttl(self, minimum: Duration) -> float:
+        """Returns the remaining seconds, or raises ``ExpiredError`` if they are below ``minimum``.
 
-        Raises ``ExpiredError`` if they are fewer than ``left``.
-
-        Call it before a step that takes up to ``left``. It asks nobody: it uses the holder's own
-        view.
+        Call it before a step that takes up to ``minimum``. It uses the holder's local view and
+        sends no request.
         """
-        return self._owner._core.ensure(self._key, self._token, left)
+        with self._operation("use", ExpiredError):
+            return self._owner._core.require_ttl(self._key, self._token, minimum)
 
     @property
     def lost(self) -> Lost:
-        """Event that is set when the lock is lost against the holder's will."""
+        """Event that is set when the lock is lost. It stays set after the grant is released."""
+        return self._lost_event()
+
+    def _lost_event(self) -> Lost:
         if self._lost is None:
             self._lost = Lost(self._owner, self._key, self._token)
             self._lost._released = self._released
         return self._lost
 
+    def _loss_reason(self) -> LossReason | None:
+        """Returns why the lock was lost, if that is known. Never blocks."""
+        if self._lost is not None and self._lost._reason is not None:
+            return self._lost._reason
+        reason = self._owner._core.loss_reason(self._token)
+        return None if reason is None else LossReason(reason)
+
+    def _not_held(
+        self, verb: str, loss: LossReason | None, kind: type[Error] = NotHolderError
+    ) -> Error:
+        cause = "it was already released" if loss is None else f"it was lost ({loss})"
+        message = f"cannot {verb} lock {self._key!r}: {cause}"
+        return kind(message, token=self._token, key=self._key, reason=loss)
+
+    def _already_released(self, verb: str, kind: type[Error] = NotHolderError) -> Error:
+        return self._not_held(verb, None if self._lost is None else self._lost._reason, kind)
+
+    @contextlib.contextmanager
+    def _operation(self, verb: str, kind: type[Error] = NotHolderError) -> Iterator[None]:
+        """Rejects the use of a released grant, and adds the key and loss reason to errors."""
+        if self._released:
+            # The core cannot detect this if an outer re-entrant grant still holds the token.
+            raise self._already_released(verb, kind)
+        try:
+            yield
+        except LeaseError as error:
+            if (loss := self._loss_reason()) is not None:
+                raise self._not_held(verb, loss, type(error)) from None
+            error.key = self._key
+            raise
+
+    def _finish_release(self, loss: LossReason | None, error: Error | None) -> None:
+        """Records the outcome of a release, and raises if it failed or the lock had been lost.
+
+        ``loss`` is the loss known before the release. It takes precedence over a successful or
+        unanswered release, because the lock did not protect the caller's work to the end.
+        """
+        if isinstance(error, ForkedError):
+            raise error
+        if isinstance(error, ClosedError):
+            loss = loss or LossReason.CLOSED
+        elif isinstance(error, LeaseError):
+            loss = loss or self._loss_reason() or LossReason.EXPIRED
+        if loss is not None:
+            lost = self._lost_event()
+            lost._set_at_release(loss)
+            self._given_back()
+            if error is None or isinstance(error, (LeaseError, UnavailableError)):
+                raise self._not_held("release", loss) from None
+        elif error is None or isinstance(error, UnavailableError):
+            self._given_back()
+        if error is not None:
+            error.key, error.reason = self._key, loss
+            raise error
+
     def _given_back(self) -> None:
         self._released = True
         if self._lost is not None:
             self._lost._given_back()
+        self._unpin()
+
+    def _unpin(self) -> None:
+        self._owner._grants.pop(self._ref, None)
+        _roots.pop(self._ref, None)
 
     def _give_back_later(self) -> None:
         """Releases the lock, if it was granted, without waiting for an answer."""
         if self._token and not self._released:
-            self._given_back()
+            self._released = True
             self._owner._core.release_later(self._key, self._token)
-
-    def _end_error(self, error: Error, loss: str | None) -> Error:
-        """Returns the error of a ``with`` block whose release has failed.
-
-        ``loss`` is the reason why the lock was lost inside the block. Then it does not matter that
-        the cluster has not answered the release.
-        """
-        if loss is None or not isinstance(error, UnavailableError):
-            return error
-        return NotHolderError(f"the lock {self._key!r} was lost inside the block: {loss}")
+        self._given_back()
 
     def __repr__(self) -> str:
         return f"<{public_name(type(self))} {self._key!r} token={self._token}>"
 
-    def __del__(self) -> None:
-        # The attribute is missing if the constructor itself failed. No lock has the token 0.
-        if getattr(self, "_released", True) or not self._token or sys.is_finalizing():
+    def __del__(self, _is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
+        # The attribute is missing if the constructor was interrupted.
+        if not hasattr(self, "_released") or _is_finalizing():
             return
+        self._unpin()
         owner = self._owner
-        if owner._node._process != os.getpid():
-            # The lock belongs to the parent process, not to this forked child.
+        if self._released or not self._token or owner._closed or owner._node._closed:
             return
-        # ``loss`` does not wait for an answer. A finaliser may interrupt any code, so it must
-        # not wait.
-        held = not (owner._closed or owner._node._closed) and owner._core.loss(self._token) is None
-        self._give_back_later()
-        if held:
-            warnings.warn(
-                f"{self!r} was never released", ResourceWarning, stacklevel=2, source=self
-            )
+        # This also covers a forked child, whose grants belong to the parent.
+        if self._loss_reason() is not None:
+            return
+        # Resurrect the grant, so that its session stays open and `release(key)` finds it. The
+        # collector has already cleared the old weak reference.
+        self._ref = ref = weakref.ref(self)
+        owner._grants[ref] = self
+        _roots[ref] = owner
+        lost = self._lost_event()
+        lost._callbacks.append(lambda _: self._unpin())
+        if not lost._watching:
+            lost._watching = lost._watched = True
+            owner._node._losses.watch(self._token, lost)
+        warnings.warn(
+            f"lock {self._key!r} is still held, but its grant was garbage-collected; use "
+            f"`with node.lock({self._key!r}):`, or release it with `node.release({self._key!r})`",
+            RuntimeWarning,
+            stacklevel=2,
+        )
 
 
 class Grant(BaseGrant):
-    """A lock that is held. A context manager that releases the lock.
+    """A held lock. A context manager that releases the lock. Any thread may use it.
 
-    A grant that is collected as garbage releases its lock too, with a ``ResourceWarning``. Any
-    thread may use a grant: it belongs to the object, not to a thread.
+    The lock is held until it is released or lost, or its session ends. Garbage collection does not
+    release it: a dropped grant emits a ``RuntimeWarning``, and ``node.release(key)`` releases it.
     """
 
     __slots__ = ()
@@ -331,33 +481,30 @@ class Grant(BaseGrant):
     def release(self) -> None:
         """Releases the lock.
 
-        Raises ``NotHolderError`` if the lock was lost or released before; nothing was done then.
-        After an ``UnavailableError`` the node repeats the release until it is answered.
+        Raises ``NotHolderError`` with ``key`` and ``reason`` if the lock was lost. A second release
+        raises it too, and has no effect. After an ``UnavailableError`` the node retries the release
+        in the background.
         """
-        self._release()
+        release_grant(self)
 
-    def _release(self) -> None:
-        try:
-            self._owner._core.release(self._key, self._token, self)
-        except UnavailableError:
-            self._given_back()
-            raise
-        self._given_back()
-
-    def renew(self, ttl: Duration | None = None) -> float:
+    def renew(self, *, ttl: Duration | None = None) -> float:
         """Extends the grant to ``ttl`` from now and returns the seconds left.
 
         ``ttl`` defaults to that of the acquisition. Only grants with ``renew="manual"`` need
         this. Raises ``NotHolderError`` or ``ExpiredError`` if the grant was lost.
         """
-        return self._owner._core.renew(self._key, self._token, self._ttl if ttl is None else ttl)
+        with self._operation("renew"):
+            return self._owner._core.renew(
+                self._key, self._token, self._ttl if ttl is None else ttl
+            )
 
     def annotate(self, metadata: Key) -> None:
         """Replaces the metadata that ``holder()`` and watches show.
 
         Raises ``NotHolderError`` if the lock was lost.
         """
-        self._owner._core.annotate(self._key, self._token, metadata)
+        with self._operation("annotate"):
+            self._owner._core.annotate(self._key, self._token, metadata)
 
     @releasing
     def __enter__(self) -> Grant:
@@ -381,14 +528,25 @@ class Grant(BaseGrant):
         """Ends a ``with`` block that has raised ``error``, or nothing."""
         if self._released:
             return
-        loss = None
         try:
-            loss = self._owner._core.loss(self._token)
-            self._release()
-        except Error as failed:
+            release_grant(self)
+        except Error:
             self._given_back()
             if error is None:
-                raise self._end_error(failed, loss) from None
+                raise
+
+
+def release_grant(grant: BaseGrant) -> None:
+    """Releases a grant of either API, blocking until the release is acknowledged."""
+    loss = grant._loss_reason()
+    try:
+        first = grant._owner._core.release(grant._key, grant._token, grant)
+    except Error as error:
+        grant._finish_release(loss, error)
+    else:
+        if not first:
+            raise grant._already_released("release")
+        grant._finish_release(loss, None)
 
 
 class Grants(tuple[Grant, ...]):
@@ -405,7 +563,7 @@ class Grants(tuple[Grant, ...]):
         failed: Error | None = None
         for grant in self:
             try:
-                grant._release()
+                release_grant(grant)
             except Error as error:
                 failed = failed or error
         if failed is not None:

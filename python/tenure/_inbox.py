@@ -11,7 +11,6 @@ the inbox's thread.
 
 from __future__ import annotations
 
-import atexit
 import contextlib
 import itertools
 import logging
@@ -22,7 +21,7 @@ import weakref
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from tenure import _core, _log
+from tenure import _core, _exit, _log
 from tenure._log import say
 from tenure._threads import Flag, native, start
 from tenure.errors import ClosedError, Error
@@ -40,7 +39,7 @@ _EXIT_WAIT_S = 2.0
 class Bell(Protocol):
     """Object that is told when its watch has a new state."""
 
-    def ring(self) -> None:
+    def _ring(self) -> None:
         """Called on the inbox's thread. Must not wait."""
 
 
@@ -92,8 +91,7 @@ class Inbox:
             while working := [t for t in threading.enumerate() if not t.daemon and t not in others]:
                 for thread in working:
                     thread.join()
-            atexit.unregister(_at_exit)
-            _at_exit()
+            _exit.run_hooks()
 
         closing = threading.Thread(target=close, name="tenure-exit", daemon=False)
         Finalize(None, closing.start, exitpriority=-1)
@@ -208,7 +206,7 @@ class Inbox:
         elif item[0] == "event":
             listener._deliver(item[2])
         else:
-            listener.ring()
+            listener._ring()
 
 
 def _is_forked_worker() -> bool:
@@ -265,4 +263,4 @@ def _at_exit() -> None:
 
 
 os.register_at_fork(after_in_child=_after_fork_in_child)
-atexit.register(_at_exit)
+_exit.hooks.append(_at_exit)

@@ -2,57 +2,73 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from types import TracebackType
-from typing import TYPE_CHECKING
+import functools
+import inspect
+import threading
+from collections.abc import Callable, Iterable
+from typing import Generic, ParamSpec, TypeVar
 
 from tenure import _waiting
-from tenure._bound import Bound
-from tenure._core import releasing_held
-from tenure._grant import Grant, GrantOwner, Grants
-from tenure._threads import greenlets
-from tenure._types import (
+from tenure._bound import Bound, public_name
+from tenure._core import check_lock_options, exit_method
+from tenure._grant import BaseGrant, Grant, GrantOwner, Grants, release_grant
+from tenure._help import LOCK_OPTIONS, with_options
+from tenure._threads import current_owner, greenlets
+from tenure._typing import Unpack
+from tenure.errors import (
+    CancelledError,
+    InvalidArgumentError,
+    LockTimeout,
+    NotHolderError,
+    OperationTimeout,
+)
+from tenure.types import (
     DEFAULT_TTL,
     Contenders,
     Duration,
     Holder,
     Key,
     LocalHolder,
+    LockOptions,
     Waiter,
 )
-from tenure._watch import Watch
-from tenure.errors import MisuseError
+from tenure.watch import Watch
 
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
+G = TypeVar("G", bound=BaseGrant)
+P = ParamSpec("P")
+T = TypeVar("T")
 
-    from tenure._types import LockOptions
+
+def _owner_id(options: LockOptions) -> int:
+    return current_owner() if options.get("reentrant") else 0
 
 
 class Locks(GrantOwner):
     """Methods that nodes and sessions have in common."""
 
+    @with_options(LOCK_OPTIONS)
     def try_acquire(
-        self, key: Key, ttl: Duration = DEFAULT_TTL, **options: Unpack[LockOptions]
+        self, key: Key, *, ttl: Duration = DEFAULT_TTL, **options: Unpack[LockOptions]
     ) -> Grant | None:
         """Takes the lock if it is free. Returns ``None`` if it is not.
 
-        ``ttl`` is how long the grant outlives its last renewal, 0.1 s to 24 h. ``options`` are
-        those of :class:`tenure.LockOptions`.
+        Keep the grant and release it: the lock stays held even if the grant is dropped.
 
         Raises ``InvalidArgumentError``, ``LimitError``, ``ClosedError`` or ``ForkedError``.
         """
-        grant = Grant(self, key, 0, ttl)
+        grant = Grant(self, key, 0, ttl, _owner_id(options))
         try:
-            free = self._core.try_acquire(key, ttl, options, grant)
+            free = self._core.try_acquire(key, ttl, options, grant._owner_id, grant)
         except BaseException:
             grant._give_back_later()
             raise
         return grant if free else None
 
+    @with_options(LOCK_OPTIONS)
     def acquire(
         self,
         key: Key,
+        *,
         ttl: Duration = DEFAULT_TTL,
         timeout: Duration | None = None,
         **options: Unpack[LockOptions],
@@ -65,21 +81,33 @@ class Locks(GrantOwner):
         Raises ``LockTimeout`` if the lock was not acquired in time, otherwise the exceptions of
         ``try_acquire``.
         """
-        grant = Grant(self, key, 0, ttl)
+        grant = Grant(self, key, 0, ttl, _owner_id(options))
         try:
-            if greenlets():
-                _waiting.acquire(self._core, [grant], ttl, timeout, options)
-            else:
-                self._core.acquire(key, ttl, timeout, options, grant)
+            self._acquire(grant, timeout, options)
         except BaseException:
             # The handler of a signal may have raised this just after the grant.
             grant._give_back_later()
             raise
         return grant
 
+    def _acquire(self, grant: Grant, timeout: Duration | None, options: LockOptions) -> None:
+        """Acquires the lock of ``grant``. After an exception the caller must release the grant."""
+        core, ttl, owner_id = self._core, grant._ttl, grant._owner_id
+        try:
+            if not greenlets():
+                core.acquire(grant._key, ttl, timeout, options, owner_id, grant)
+            elif not _waiting.acquire(
+                core, [grant], ttl, timeout, options, owner_id, lambda: grant._cancelled
+            ):
+                raise cancelled(grant._key)
+        except OperationTimeout as error:
+            raise LockTimeout._from(error, grant._key) from None
+
+    @with_options(LOCK_OPTIONS)
     def acquire_all(
         self,
         keys: Iterable[Key],
+        *,
         ttl: Duration = DEFAULT_TTL,
         timeout: Duration | None = None,
         **options: Unpack[LockOptions],
@@ -91,31 +119,45 @@ class Locks(GrantOwner):
         """
         if isinstance(keys, (str, bytes)):
             raise TypeError("keys: expected several keys, not one")
-        grants = Grants(Grant(self, key, 0, ttl) for key in keys)
+        owner_id, names = _owner_id(options), list(keys)
+        grants = Grants(Grant(self, key, 0, ttl, owner_id) for key in names)
         try:
             if greenlets():
-                _waiting.acquire(self._core, grants, ttl, timeout, options)
+                _waiting.acquire(self._core, grants, ttl, timeout, options, owner_id)
             else:
-                self._core.acquire_all([g.key for g in grants], ttl, timeout, options, grants)
-        except BaseException:
+                self._core.acquire_all(names, ttl, timeout, options, owner_id, grants)
+        except BaseException as error:
             for grant in grants:
                 grant._give_back_later()
+            if isinstance(error, OperationTimeout):
+                raise LockTimeout._from(error, names[0]) from None
             raise
         return grants
 
+    @with_options(LOCK_OPTIONS)
     def lock(
         self,
         key: Key,
+        *,
         ttl: Duration = DEFAULT_TTL,
         timeout: Duration | None = None,
         **options: Unpack[LockOptions],
-    ) -> LockContext:
-        """Holds the lock during a block: ``with node.lock("k") as grant:``.
+    ) -> Lock:
+        """Returns a reusable :class:`tenure.Lock`: ``with node.lock("k") as grant:``.
 
-        The start of the block raises ``LockTimeout`` if the lock was not acquired in time. The
-        end of the block raises ``NotHolderError`` if the lock was lost during the block.
+        ``timeout`` limits each acquisition; ``None`` waits indefinitely. Entering the block raises
+        ``LockTimeout`` if the lock is not acquired in time. Leaving it raises ``NotHolderError``
+        if the lock was lost in the meantime.
         """
-        return LockContext(self, key, ttl, timeout, options)
+        return Lock(self, key, ttl, timeout, options)
+
+    def release(self, key: Key) -> None:
+        """Releases this session's most recent grant of ``key``, for example one that was dropped.
+
+        A re-entrant grant can be released this way only by the thread that acquired it. Raises
+        ``NotHolderError`` if there is no such grant, and the exceptions of ``Grant.release``.
+        """
+        release_grant(self._releasable(key, current_owner()))
 
     def holder(self, key: Key) -> Holder | None:
         """Returns the holder of the lock, or ``None`` if the lock is free.
@@ -145,18 +187,18 @@ class Locks(GrantOwner):
 
     def watch(self, key: Key) -> Watch:
         """Watches the holder of the lock: ``for state in node.watch("k"): ...``."""
-        return Watch(self._node._open.watch_locks(key, False))
+        return Watch(self._node, self._node._open.watch_locks(key, False))
 
     def revoke(
         self,
         key: Key,
-        why: str = "",
+        reason: str = "",
         force_after: Duration | None = None,
         token: int | None = None,
     ) -> int:
         """Asks the holders of the lock to give it back. Returns the number of holders asked.
 
-        Each holder gets the event ``revoke_requested``. ``why`` is a reason for the holder to
+        Each holder gets the event ``revoke_requested``. ``reason`` is a reason for the holder to
         read, up to 256 bytes. After ``force_after``, on the ledger's clock, the lock is taken
         away from those that still hold it. A second request can bring that moment forward but
         cannot delay it. With ``token`` only the grant with that token is asked for.
@@ -164,7 +206,7 @@ class Locks(GrantOwner):
         The lease of a gate is not reassigned until its holder confirms that the gate is closed,
         or until the lease expires.
         """
-        return self._core.revoke(key, why, force_after, token)
+        return self._core.revoke(key, reason, force_after, token)
 
     @property
     def secret(self) -> bytes:
@@ -184,7 +226,12 @@ class Locks(GrantOwner):
 
     def release_all(self) -> int:
         """Releases all locks of this session but the offices of its gates. Returns their number."""
-        return self._core.release_all()
+        grants = self._unreleased()
+        count = self._core.release_all()
+        for grant in grants:
+            if grant._loss_reason() is None:
+                grant._given_back()
+        return count
 
     def force_release(self, key: Key, delay: Duration = 0.0) -> bool:
         """Takes the lock away from its holder. Meant for operators.
@@ -199,40 +246,178 @@ class Locks(GrantOwner):
         return self._core.force_release(key, delay)
 
 
-class LockContext(Bound):
-    """Context manager that ``lock()`` returns. It may be used again after its block has ended."""
+def cancelled(key: Key) -> CancelledError:
+    """Returns the exception for an acquisition that ``Lock.cancel`` interrupted."""
+    return CancelledError(f"cannot acquire lock {key!r}: the request was cancelled", key=key)
 
-    __slots__ = ("_arguments", "_held", "_owner")
+
+class BaseLock(Bound, Generic[G]):
+    """State shared by the blocking and asyncio lock objects.
+
+    There is no mutex, because signal handlers and finalizers may use a lock at any point. Each
+    update is a single dict operation.
+    """
+
+    __slots__ = ("__weakref__", "_held", "_key", "_options", "_pending", "_timeout", "_ttl")
 
     def __init__(
-        self,
-        owner: Locks,
-        key: Key,
-        ttl: Duration,
-        timeout: Duration | None,
-        options: LockOptions,
+        self, key: Key, ttl: Duration, timeout: Duration | None, options: LockOptions
     ) -> None:
+        if options:
+            check_lock_options(key, ttl, options)
+        self._key = key
+        self._ttl = ttl
+        self._timeout = timeout
+        self._options = options
+        # Grants acquired through this object, oldest first, each with its thread or task.
+        self._held: dict[G, int] = {}
+        self._pending: dict[G, None] = {}
+
+    def _caller(self) -> int:
+        return current_owner()
+
+    @property
+    def key(self) -> Key:
+        """Key of the lock."""
+        return self._key
+
+    @property
+    def grant(self) -> G | None:
+        """The grant that ``release()`` would release, with its fencing token, or ``None``."""
+        caller, other = self._caller(), None
+        for grant, holder in reversed(self._held.copy().items()):
+            if holder == caller:
+                return grant
+            if not grant._owner_id:
+                other = grant
+        return other
+
+    def _pop(self) -> G:
+        """Removes and returns :attr:`grant`. It has no effect if it raises."""
+        while (grant := self.grant) is not None:
+            # Signal handlers cannot run between `del` and `return`, as they could after `pop()`.
+            try:
+                del self._held[grant]
+            except KeyError:
+                continue
+            return grant
+        message = f"cannot release lock {self._key!r}: the caller does not hold it"
+        raise NotHolderError(message, key=self._key)
+
+    def _wait_limit(self, blocking: bool, timeout: Duration | None) -> Duration | None:
+        """Validates the arguments of ``acquire`` like ``threading.Lock``; returns the timeout."""
+        if not blocking:
+            if timeout not in (None, -1):
+                raise InvalidArgumentError("timeout: cannot be combined with blocking=False")
+            return 0
+        if isinstance(timeout, (int, float)) and timeout > threading.TIMEOUT_MAX:
+            raise OverflowError("timeout: exceeds threading.TIMEOUT_MAX")
+        if timeout is None:
+            return self._timeout
+        return None if timeout == -1 else timeout
+
+    def _check_release_count(self, n: int) -> None:
+        if n < 1:
+            raise InvalidArgumentError(f"n: expected at least 1, not {n}")
+
+    def cancel(self) -> None:
+        """Cancels the acquisitions that are waiting on this object. Never blocks.
+
+        They raise ``tenure.CancelledError``. Held grants and later acquisitions are not affected.
+        """
+        for grant in self._pending.copy():
+            grant._cancelled = True
+            if grant._request:
+                grant._owner._core.cancel(grant._request)
+
+    def __repr__(self) -> str:
+        return f"<{public_name(type(self))} {self._key!r}>"
+
+
+class Lock(BaseLock[Grant]):
+    """A reusable distributed lock with the interface of ``threading.Lock``, from ``node.lock()``.
+
+    It is also a context manager that yields the :class:`tenure.Grant`, and a decorator that holds
+    the lock during each call. Threads may share it. With ``reentrant=True`` it behaves like
+    ``threading.RLock``, and with ``mode="semaphore"`` like ``threading.BoundedSemaphore``.
+    """
+
+    __slots__ = ("_owner",)
+
+    def __init__(
+        self, owner: Locks, key: Key, ttl: Duration, timeout: Duration | None, options: LockOptions
+    ) -> None:
+        super().__init__(key, ttl, timeout, options)
         self._owner = owner
-        self._arguments = (key, ttl, timeout, options)
-        self._held: Grant | None = None
+
+    def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> bool:
+        """Acquires the lock. Returns ``False`` if it was not available in time.
+
+        With ``blocking=False`` the call does not wait for other holders. ``timeout`` defaults to
+        the one passed to ``node.lock()``; -1 waits indefinitely. :attr:`grant` has the fencing
+        token. Raises ``CancelledError`` after :meth:`cancel`, and the exceptions of
+        ``Node.try_acquire``.
+        """
+        try:
+            self._acquire(self._wait_limit(blocking, timeout))
+        except LockTimeout:
+            return False
+        return True
+
+    def _acquire(self, timeout: Duration | None) -> Grant:
+        caller = current_owner()
+        owner_id = caller if self._options.get("reentrant") else 0
+        grant = Grant(self._owner, self._key, 0, self._ttl, owner_id)
+        try:
+            self._pending[grant] = None
+            self._owner._acquire(grant, timeout, self._options)
+            self._held[grant] = caller
+        except BaseException as error:
+            grant._give_back_later()
+            if grant._cancelled and isinstance(error, CancelledError):
+                raise cancelled(self._key) from None
+            raise
+        finally:
+            del self._pending[grant]
+        return grant
+
+    def release(self, n: int = 1) -> None:
+        """Undoes ``n`` acquisitions made through this object, starting with the caller's latest.
+
+        Any thread may release the lock unless it is re-entrant. Raises ``NotHolderError``, a
+        ``RuntimeError``, if the lock is not held or was lost.
+        """
+        self._check_release_count(n)
+        for _ in range(n):
+            self._pop().release()
+
+    def locked(self) -> bool:
+        """Returns whether any process holds the lock. The read is linearizable."""
+        return self._owner.holder(self._key) is not None
 
     def __enter__(self) -> Grant:
-        key, ttl, timeout, options = self._arguments
-        if self._held is None:
-            grant = self._owner.acquire(key, ttl, timeout, **options)
-            if self._held is None:
-                self._held = grant
-                return grant
-            grant.release()
-        raise MisuseError("this lock() object is in use by another block")
+        return self._acquire(self._timeout)
 
-    @releasing_held
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        grant, self._held = self._held, None
-        if grant is not None:
-            grant._leave(error)
+    __exit__ = exit_method(BaseLock._pop)
+
+    def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
+        """Wraps ``function`` so that each call holds the lock."""
+        if any(check(function) for check in _DEFERRED):
+            raise TypeError(
+                f"cannot decorate {function!r}: its body would run after the lock is released; "
+                "use a `with` block inside it, or tenure.aio for a coroutine function"
+            )
+
+        @functools.wraps(function)
+        def locked(*args: P.args, **kwargs: P.kwargs) -> T:
+            with self:
+                return function(*args, **kwargs)
+
+        return locked
+
+
+_DEFERRED: tuple[Callable[[object], bool], ...] = (
+    inspect.iscoroutinefunction,
+    inspect.isgeneratorfunction,
+    inspect.isasyncgenfunction,
+)

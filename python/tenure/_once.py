@@ -2,34 +2,14 @@
 
 from __future__ import annotations
 
-import dataclasses
 import time
 from datetime import datetime, timedelta
 
 from tenure import _core
 from tenure._schedule import EPOCH, instant
 from tenure._settings import milliseconds
-from tenure._types import Duration
 from tenure.errors import InvalidArgumentError
-
-
-@dataclasses.dataclass(frozen=True)
-class JobTick:
-    """A claimed tick of a job."""
-
-    job: bytes
-    """Name of the job."""
-    tick: datetime
-    """Instant at which the job is due by its timetable, in UTC."""
-    token: int
-    """Fencing token, larger than those of all earlier ticks.
-
-    Give it to the resource that the job writes to.
-    """
-    node: str
-    """Name of the node that has claimed the tick."""
-    age: float = 0.0
-    """Seconds since the claim, on the ledger's clock."""
+from tenure.types import Duration
 
 
 def tick_ms(tick: datetime | float) -> int:

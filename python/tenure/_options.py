@@ -6,9 +6,9 @@ import os
 from collections.abc import Iterable, Mapping
 from typing import Literal, TypedDict, Union
 
-from tenure._types import Duration
+from tenure.types import Duration
 
-Path = Union[str, "os.PathLike[str]"]
+Path = Union[str, os.PathLike[str]]
 Addresses = Union[str, Iterable[str], Mapping[str, str]]
 """``"host:port,..."``, several of them, or, for ``peers``, those of named members."""
 

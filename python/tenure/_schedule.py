@@ -5,13 +5,11 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta, timezone
-from typing import TYPE_CHECKING, Any, Literal, TypedDict, Union
+from typing import Any, Literal, TypedDict, Union
 
 from tenure._settings import milliseconds, unique_fields
 from tenure.errors import InvalidArgumentError
-
-if TYPE_CHECKING:
-    from tenure._types import Duration
+from tenure.types import Duration
 
 EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 _DAYS = ("sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday")

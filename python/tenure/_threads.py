@@ -7,12 +7,14 @@ all of them.
 from __future__ import annotations
 
 import _thread
+import itertools
 import os
 import sys
 import threading
 import time
 from collections import deque
 from collections.abc import Callable
+from datetime import timedelta
 from typing import Any
 
 _REST_MIN_S = 0.0005
@@ -27,6 +29,11 @@ def now() -> float:
     Users' tests replace ``time.monotonic`` by a clock that stands still. Waits must end even then.
     """
     return time.clock_gettime(time.CLOCK_MONOTONIC)
+
+
+def seconds(timeout: float | timedelta | None) -> float | None:
+    """Converts an optional timeout to seconds."""
+    return timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
 
 
 def native(name: str) -> Any:
@@ -55,6 +62,24 @@ def greenlets() -> bool:
     if gevent is not None and gevent.is_module_patched("time"):
         return True
     return eventlet is not None and bool(eventlet.is_monkey_patched("time"))
+
+
+owner_ids = itertools.count(1)
+"""Source of owner IDs. Unlike thread IDs, they are not reused after a thread exits."""
+
+_local = threading.local()
+
+
+def current_owner() -> int:
+    """Returns the ID under which the calling thread or greenlet owns re-entrant locks."""
+    if greenlets():
+        # `_local` is shared by all greenlets if it was created before the monkey patch.
+        return threading.get_ident()
+    try:
+        owner: int = _local.owner
+    except AttributeError:
+        owner = _local.owner = next(owner_ids)
+    return owner
 
 
 def start(run: Callable[..., object], name: str, *arguments: object) -> None:

@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING
 
 from tenure._inbox import inbox
 from tenure._threads import Flag
-from tenure._types import Duration
-from tenure.errors import Error, BusyError, LockDelayError
+from tenure.errors import BusyError, Error, LockDelayError
+from tenure.types import Duration
 
 if TYPE_CHECKING:
     from tenure import _core
     from tenure._grant import BaseGrant
-    from tenure._types import LockOptions
+    from tenure.types import LockOptions
 
 LOOK_S = 0.2
 """Interval between two checks whether to stop waiting, in seconds."""
@@ -50,6 +50,7 @@ def acquire(
     ttl: Duration,
     timeout: Duration | None,
     options: LockOptions,
+    owner_id: int,
     stopped: Callable[[], bool] = lambda: False,
 ) -> bool:
     """Acquires the locks of all grants, and gives the grants their tokens.
@@ -63,7 +64,7 @@ def acquire(
     answer = _Answer()
     tag = inbox().expect(answer.receive)
     try:
-        op = core.submit_acquire(tag, keys, ttl, timeout, options)
+        op = core.submit_acquire(tag, keys, ttl, timeout, options, owner_id)
     except BaseException:
         inbox().forget(tag)
         raise

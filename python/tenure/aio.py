@@ -10,59 +10,61 @@ already on its way. The same holds if the event loop is closed before the grant 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Generator, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Generator, Iterable, Mapping
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, overload
 
 from tenure import node as _sync
 from tenure._aio_catalog import Catalog, CatalogChange, plain
-from tenure._aio_election import Election, Leadership, LocksAndElections
+from tenure._aio_election import Candidate, Election, Leadership, LocksAndElections
 from tenure._aio_gate import Gate
 from tenure._aio_grant import Grant, Grants, Lost, on_loop
-from tenure._aio_granter import Granter, open_granter
+from tenure._aio_granter import Granter
+from tenure._aio_locks import Lock
 from tenure._aio_orchestrator import Orchestrator, Task
 from tenure._aio_shards import Host, Shards
-from tenure._aio_watch import Leaders, PeerWatch, Watch
-from tenure._once import JobTick
+from tenure._aio_threads import open_in_thread, to_thread
+from tenure._aio_watch import LeaderWatch, PeerWatch, Watch
+from tenure._bound import Bound
+from tenure._help import GATE_SETTINGS, NODE_SETTINGS, SHARD_OPTIONS, with_options
+from tenure._options import GateOptions, NodeOptions
+from tenure._paging import iterate_async
 from tenure._settings import members
-from tenure._types import (
+from tenure._typing import Self, Unpack
+from tenure.catalog import CatalogBatch, CatalogStep
+from tenure.enums import GateMode
+from tenure.errors import MisuseError
+from tenure.gate import Permit, Verdict
+from tenure.granter import IssuedLease
+from tenure.plug import LockService
+from tenure.shards import ShardOptions
+from tenure.statements import StatementResult
+from tenure.statements import Statements as _SyncStatements
+from tenure.status import NodeStatus
+from tenure.types import (
     DEFAULT_TTL,
     ClientUsage,
     Duration,
     Event,
-    GateMode,
-    GateOffice,
-    GossipKeyChange,
+    GateLease,
+    GossipKeyAction,
+    JobTick,
     Key,
     LockInfo,
     Member,
     OpsResponse,
     Peer,
+    PeerChange,
     Switchover,
 )
-from tenure.errors import MisuseError
-from tenure.gate import Permit, Verdict
-from tenure.granter import Order, Promise
-from tenure.statements import StatementResult
-from tenure.statements import Statements as _SyncStatements
-
-if TYPE_CHECKING:
-    from typing_extensions import ParamSpec, Self, Unpack
-
-    from tenure._options import GateOptions, NodeOptions
-    from tenure.catalog import CatalogBatch, CatalogStep
-    from tenure.plug import LockService
-    from tenure.shards import ShardOptions
-
-    P = ParamSpec("P")
-
-T = TypeVar("T")
 
 _CANCELLED_MAX = 64
 """Most cancelled calls of ``Node.once`` whose answers are kept."""
 
 __all__ = [
+    "Admin",
+    "Candidate",
     "Catalog",
     "CatalogChange",
     "Election",
@@ -70,18 +72,16 @@ __all__ = [
     "Grant",
     "Granter",
     "Grants",
-    "Leaders",
+    "LeaderWatch",
     "Leadership",
+    "Lock",
     "Lost",
     "Node",
     "Orchestrator",
-    "Order",
     "PeerWatch",
     "Permit",
-    "Promise",
     "Session",
     "Shards",
-    "StatementResult",
     "Statements",
     "Task",
     "Verdict",
@@ -121,6 +121,7 @@ class Session(LocksAndElections):
         await self.close()
 
 
+@with_options(NODE_SETTINGS)
 class Node(LocksAndElections):
     """A node of this process. An async context manager that closes the node.
 
@@ -148,7 +149,7 @@ class Node(LocksAndElections):
 
     async def _open(self) -> Self:
         if self._opened is None:
-            self._opened = await asyncio.to_thread(
+            self._opened = await to_thread(
                 lambda: _sync.Node(lock_service=self._service, **self._options)
             )
         return self
@@ -168,81 +169,26 @@ class Node(LocksAndElections):
         return self._sync.node_id
 
     @property
+    def durable(self) -> bool:
+        """``True`` if the node keeps its locks in a data directory."""
+        return self._sync.durable
+
+    @property
+    def admin(self) -> Admin:
+        """Administrative operations: membership, ACL, switchover and SQL statements."""
+        return Admin(self)
+
+    @property
     def closed(self) -> bool:
         """``True`` unless the node is open."""
         return self._opened is None or self._opened.closed
 
-    async def wait_ready(self, timeout: Duration = 30.0) -> None:
+    async def wait_ready(self, *, timeout: Duration = 30.0) -> None:
         """Waits until the node can be used. Only members and clients of a cluster have to wait.
 
         See :meth:`tenure.Node.wait_ready`.
         """
-        await asyncio.to_thread(self._sync.wait_ready, timeout)
-
-    async def members(self) -> list[Member]:
-        """Returns the members of the cluster as this node knows them.
-
-        See :meth:`tenure.Node.members`.
-        """
-        return await self._run(self._sync.members)
-
-    async def transfer_leader(self, to: str | None = None) -> None:
-        """Hands the cluster's leadership to the member ``to`` and waits until that is done.
-
-        See :meth:`tenure.Node.transfer_leader`.
-        """
-        await self._run(self._sync.transfer_leader, to)
-
-    async def gates(self) -> list[GateOffice]:
-        """Returns the offices for which gates of any node campaign, sorted by name.
-
-        See :meth:`tenure.Node.gates`.
-        """
-        return await self._run(self._sync.gates)
-
-    async def switchover(
-        self, gate: Key, to: str | None = None, timeout: Duration = 30.0
-    ) -> Switchover:
-        """Has the holder of a gate's office hand it over, and waits until that is done.
-
-        If the call is cancelled, the order stays. See :meth:`tenure.Node.switchover`.
-        """
-        return await asyncio.to_thread(self._sync.switchover, gate, to, timeout)
-
-    async def remove_member(self, name: str) -> None:
-        """Removes a member from the cluster for good. Its data directory is refused from then on.
-
-        See :meth:`tenure.Node.remove_member`.
-        """
-        await self._run(self._sync.remove_member, name)
-
-    async def join_token_create(self, node_id: str, ttl: Duration = 3600.0) -> str:
-        """Creates a token that lets the node ``node_id`` join the cluster once, within ``ttl``.
-
-        See :meth:`tenure.Node.join_token_create`.
-        """
-        return await self._run(self._sync.join_token_create, node_id, ttl)
-
-    async def rights(self) -> str:
-        """Returns the rights and shares of the cluster's clients.
-
-        See :meth:`tenure.Node.rights`.
-        """
-        return await self._run(self._sync.rights)
-
-    async def set_rights(self, text: str) -> None:
-        """Replaces the rights and shares of the cluster's clients.
-
-        See :meth:`tenure.Node.set_rights`.
-        """
-        await self._run(self._sync.set_rights, text)
-
-    async def client_usage(self) -> list[ClientUsage]:
-        """Returns the numbers of sessions and locks of each client, sorted by name.
-
-        See :meth:`tenure.Node.client_usage`.
-        """
-        return await self._run(self._sync.client_usage)
+        await to_thread(self._sync.wait_ready, timeout=timeout)
 
     def peers(self) -> list[Peer]:
         """Returns the other processes of the cluster that take part in gossip.
@@ -251,43 +197,47 @@ class Node(LocksAndElections):
         """
         return self._sync.peers()
 
-    def watch_peers(self) -> PeerWatch:
+    @overload
+    def watch_peers(self) -> PeerWatch: ...
+
+    @overload
+    def watch_peers(self, on_change: Callable[[PeerChange], object]) -> Callable[[], None]: ...
+
+    def watch_peers(
+        self, on_change: Callable[[PeerChange], object] | None = None
+    ) -> PeerWatch | Callable[[], None]:
         """Watches the peers: ``async for change in node.watch_peers(): ...``.
 
-        See :meth:`tenure.Node.watch_peers`.
+        ``on_change`` is called on the running loop. See :meth:`tenure.Node.watch_peers`.
         """
-        return PeerWatch(self._sync._open.watch_peers())
+        if on_change is None:
+            return PeerWatch(self._sync, self._sync._open.watch_peers())
+        return self._sync.watch_peers(on_loop(asyncio.get_running_loop(), on_change))
 
-    async def gossip_key(self, what: GossipKeyChange, key: int = 0) -> int:
-        """Changes the keys of gossip. See :meth:`tenure.Node.gossip_key`."""
-        return await self._run(self._sync.gossip_key, what, key)
-
-    async def session(self, name: str, ttl: Duration = DEFAULT_TTL) -> Session:
+    async def session(self, name: str, *, ttl: Duration = DEFAULT_TTL) -> Session:
         """Opens a further session. See :meth:`tenure.Node.session`."""
-        return Session(await self._run(self._sync.session, name, ttl))
+        return Session(await self._run(self._sync.session, name, ttl=ttl))
 
-    async def locks(self, prefix: Key = b"", limit: int = 1000) -> list[LockInfo]:
-        """Returns the locks whose names start with ``prefix``, sorted by name, at most ``limit``.
+    def locks(self, prefix: Key = b"") -> AsyncIterator[LockInfo]:
+        """Iterates over all locks whose keys start with ``prefix``: ``async for lock in ...``.
 
         See :meth:`tenure.Node.locks`.
         """
-        return await self._run(self._sync.locks, prefix, limit)
+        return iterate_async(lambda last: self._run(self._sync._locks_after, prefix, last))
 
     async def granter(
-        self, lock: Key, ttl: Duration = 10.0, timeout: Duration | None = None
+        self, key: Key, *, ttl: Duration = 10.0, timeout: Duration | None = None
     ) -> Granter:
         """Makes this node the granter of offices: ``async with await node.granter("controller"):``.
 
         Cancelling the call leaves nothing held in the end. See :meth:`tenure.Node.granter`.
         """
-        return await open_granter(lambda: self._sync.granter(lock, ttl, timeout))
+        open_ = partial(self._sync.granter, key, ttl=ttl, timeout=timeout)
+        return Granter(await open_in_thread(open_, lambda granter: granter.resign()))
 
-    async def promises(self, prefix: Key = b"", limit: int = 1000) -> list[Promise]:
-        """Returns what granters have promised about the offices whose names start with ``prefix``.
-
-        See :meth:`tenure.Node.promises`.
-        """
-        return await self._run(self._sync.promises, prefix, limit)
+    async def issued_leases(self, prefix: Key = b"") -> list[IssuedLease]:
+        """Returns all leases issued by granters whose keys start with ``prefix``, sorted by key."""
+        return await self._run(self._sync.issued_leases, prefix)
 
     async def once(self, job: Key, tick: datetime | float) -> JobTick | None:
         """Claims a tick of a job: of all callers in the cluster one gets it, the others ``None``.
@@ -309,34 +259,40 @@ class Node(LocksAndElections):
                 del self._cancelled[next(iter(self._cancelled))]
             raise
 
-    async def job_ticks(self, prefix: Key = b"", limit: int = 1000) -> list[JobTick]:
+    async def job_ticks(self, prefix: Key = b"") -> list[JobTick]:
         """Returns the last claimed tick of each job whose name starts with ``prefix``.
 
         See :meth:`tenure.Node.job_ticks`.
         """
-        return await self._run(self._sync.job_ticks, prefix, limit)
+        return await self._run(self._sync.job_ticks, prefix)
 
     def watch_prefix(self, prefix: Key = b"") -> Watch:
         """Watches the holders of all locks whose names start with ``prefix``.
 
         See :meth:`tenure.Node.watch_prefix`.
         """
-        return Watch(self._sync._open.watch_locks(prefix, True))
+        return Watch(self._sync, self._sync._open.watch_locks(prefix, True))
 
     async def take_over(
-        self, name: str, secret: bytes, ttl: Duration = DEFAULT_TTL, keep: bool = True
+        self, name: str, secret: bytes, *, ttl: Duration = DEFAULT_TTL, keep: bool = True
     ) -> Session:
         """Opens a session that replaces another one, for example that of a crashed process.
 
         See :meth:`tenure.Node.take_over`.
         """
-        return Session(await self._run(self._sync.take_over, name, secret, ttl, keep))
+        open_ = partial(self._sync.take_over, name, secret, ttl=ttl, keep=keep)
+        return Session(await open_in_thread(open_, _sync.Session.close))
 
+    @with_options(GATE_SETTINGS)
     async def gate(
-        self, name: str = "writes", mode: GateMode | None = None, **options: Unpack[GateOptions]
+        self,
+        name: str = "writes",
+        mode: GateMode | str | None = None,
+        **options: Unpack[GateOptions],
     ) -> Gate:
         """Opens a write gate. See :meth:`tenure.Node.gate`."""
-        return Gate(await self._run(lambda: self._sync.gate(name, mode, **options)), self._waits)
+        open_ = partial(self._sync.gate, name, mode, **options)
+        return Gate(await open_in_thread(open_, lambda gate: gate.close()), self._waits)
 
     async def orchestrator(
         self,
@@ -361,13 +317,15 @@ class Node(LocksAndElections):
         )
         return Orchestrator(made, self._waits)
 
+    @with_options(SHARD_OPTIONS)
     async def shards(self, host: object | None = None, **options: Unpack[ShardOptions]) -> Shards:
         """Opens the shards of this node. See :meth:`tenure.Node.shards`.
 
         The methods of the host may be coroutine functions.
         """
         called: Any = None if host is None else Host(host)
-        return Shards(await asyncio.to_thread(lambda: self._sync.shards(called, **options)))
+        open_ = partial(self._sync.shards, called, **options)
+        return Shards(await open_in_thread(open_, lambda shards: shards.close()))
 
     def catalog(
         self,
@@ -391,7 +349,7 @@ class Node(LocksAndElections):
             )
         )
 
-    async def status(self) -> dict[str, Any]:
+    async def status(self) -> NodeStatus:
         """Returns the node's form, state, counts and gates, and the named weaker modes that are on.
 
         See :meth:`tenure.Node.status`.
@@ -402,15 +360,7 @@ class Node(LocksAndElections):
         self, target: str, method: str = "GET", headers: Mapping[str, str] | None = None
     ) -> OpsResponse:
         """Answers an HTTP request. See :meth:`tenure.Node.ops`."""
-        return await asyncio.to_thread(self._sync.ops, target, method, headers)
-
-    async def execute(self, statement: str) -> StatementResult:
-        """Executes a statement for operators. See :meth:`tenure.Node.execute`."""
-        return await asyncio.to_thread(self._sync.execute, statement)
-
-    def statements(self) -> Statements:
-        """Returns an object that executes statements and keeps what ``SET`` has changed."""
-        return Statements(self._sync.statements())
+        return await to_thread(self._sync.ops, target, method, headers)
 
     def on_event(self, callback: Callable[[Event], object]) -> Callable[[], None]:
         """Calls ``callback(event)`` on the running loop for every event from now on.
@@ -419,26 +369,111 @@ class Node(LocksAndElections):
         """
         return self._sync.on_event(on_loop(asyncio.get_running_loop(), callback))
 
-    async def close(self, timeout: Duration = 5.0) -> None:
+    async def close(self, *, timeout: Duration = 5.0) -> None:
         """Closes the node: its orchestrator first, then its gates and its sessions.
 
         See :meth:`tenure.Node.close`.
         """
         if self._opened is not None:
-            await asyncio.to_thread(self._opened.close, timeout)
+            await to_thread(self._opened.close, timeout=timeout)
+
+
+class Admin(Bound):
+    """Administrative operations of a node. See :class:`tenure.admin.Admin`."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+
+    async def members(self) -> list[Member]:
+        """Returns the members of the cluster as this node knows them.
+
+        See :meth:`tenure.admin.Admin.members`.
+        """
+        return await self._node._run(self._node._sync.admin.members)
+
+    async def transfer_leader(self, to: str | None = None) -> None:
+        """Hands the cluster's leadership to the member ``to`` and waits until that is done.
+
+        See :meth:`tenure.admin.Admin.transfer_leader`.
+        """
+        await self._node._run(self._node._sync.admin.transfer_leader, to)
+
+    async def gate_leases(self) -> list[GateLease]:
+        """Returns the offices for which gates of any node campaign, sorted by name.
+
+        See :meth:`tenure.admin.Admin.gate_leases`.
+        """
+        return await self._node._run(self._node._sync.admin.gate_leases)
+
+    async def switchover(
+        self, gate: Key, to: str | None = None, *, timeout: Duration = 30.0
+    ) -> Switchover:
+        """Has the holder of a gate's office hand it over, and waits until that is done.
+
+        If the call is cancelled, the order stays. See :meth:`tenure.admin.Admin.switchover`.
+        """
+        return await to_thread(self._node._sync.admin.switchover, gate, to, timeout=timeout)
+
+    async def remove_member(self, name: str) -> None:
+        """Removes a member from the cluster for good. Its data directory is refused from then on.
+
+        See :meth:`tenure.admin.Admin.remove_member`.
+        """
+        await self._node._run(self._node._sync.admin.remove_member, name)
+
+    async def join_token_create(self, node_id: str, *, ttl: Duration = 3600.0) -> str:
+        """Creates a token that lets the node ``node_id`` join the cluster once, within ``ttl``.
+
+        See :meth:`tenure.admin.Admin.join_token_create`.
+        """
+        return await self._node._run(self._node._sync.admin.join_token_create, node_id, ttl=ttl)
+
+    async def acl(self) -> str:
+        """Returns the rights and shares of the cluster's clients.
+
+        See :meth:`tenure.admin.Admin.acl`.
+        """
+        return await self._node._run(self._node._sync.admin.acl)
+
+    async def set_acl(self, text: str) -> None:
+        """Replaces the rights and shares of the cluster's clients.
+
+        See :meth:`tenure.admin.Admin.set_acl`.
+        """
+        await self._node._run(self._node._sync.admin.set_acl, text)
+
+    async def client_usage(self) -> list[ClientUsage]:
+        """Returns the numbers of sessions and locks of each client, sorted by name.
+
+        See :meth:`tenure.admin.Admin.client_usage`.
+        """
+        return await self._node._run(self._node._sync.admin.client_usage)
+
+    async def gossip_key(self, action: GossipKeyAction, key: int = 0) -> int:
+        """Changes the keys of gossip. See :meth:`tenure.admin.Admin.gossip_key`."""
+        return await self._node._run(self._node._sync.admin.gossip_key, action, key)
+
+    async def execute(self, statement: str) -> StatementResult:
+        """Executes a statement for operators. See :meth:`tenure.admin.Admin.execute`."""
+        return await to_thread(self._node._sync.admin.execute, statement)
+
+    def statements(self) -> Statements:
+        """Returns an object that executes statements and keeps what ``SET`` has changed."""
+        return Statements(self._node._sync.admin.statements())
 
 
 class Statements:
-    """Executes statements for operators. See :class:`tenure.Statements`."""
+    """Executes statements for operators. See :class:`tenure.statements.Statements`."""
 
     def __init__(self, statements: _SyncStatements) -> None:
         self._sync = statements
 
     async def execute(self, statement: str) -> StatementResult:
-        """Executes one statement. See :meth:`tenure.Statements.execute`."""
-        return await asyncio.to_thread(self._sync.execute, statement)
+        """Executes one statement. See :meth:`tenure.statements.Statements.execute`."""
+        return await to_thread(self._sync.execute, statement)
 
 
+@with_options(NODE_SETTINGS)
 def connect(addresses: str | Iterable[str] | None = None, **options: Unpack[NodeOptions]) -> Node:
     """Creates a client of a cluster, which is opened like a :class:`Node`.
 

@@ -16,18 +16,17 @@ from __future__ import annotations
 import dataclasses
 import logging
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 from tenure import _core
 from tenure._bound import Bound
 from tenure._core import CatalogLease, CatalogObject
+from tenure._grant import BaseNode, keep_open, mark_closed
 from tenure._log import say
 from tenure._runner import CallRunner
-from tenure._types import Duration
+from tenure._typing import Self
 from tenure.errors import Error, InvalidArgumentError
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
+from tenure.types import Duration
 
 __all__ = [
     "Catalog",
@@ -97,9 +96,9 @@ class CommittedChange:
 
     position: bytes
     """Position of a host that has applied the change."""
-    settled: bool
+    converged: bool
     """``True`` once all hosts have applied it, and no transaction uses a version before it."""
-    waits_for: tuple[str, ...]
+    pending_hosts: tuple[str, ...]
     """Names of the hosts for which it has not settled."""
 
 
@@ -183,8 +182,8 @@ class ChangeSteps(Bound):
         check = self._check
         if check is not None and not self._core.may_have_happened():
             check(tuple(self._steps))
-        position, settled, waits_for = self._core.commit(self._wait, check is not None)
-        self.result = CommittedChange(position, settled, tuple(waits_for))
+        position, converged, pending_hosts = self._core.commit(self._wait, check is not None)
+        self.result = CommittedChange(position, converged, tuple(pending_hosts))
         return self.result
 
 
@@ -269,12 +268,15 @@ class Catalog(Bound):
 
     def __init__(
         self,
+        node: BaseNode,
         core: _core.Catalog,
         runners: list[CallRunner],
         check: Callable[[tuple[CatalogStep, ...]], object] | None,
     ) -> None:
         self._core = core
+        self._node = node
         self._runners = runners
+        keep_open(node, self)
         self._check = check
 
     @property
@@ -297,12 +299,13 @@ class Catalog(Bound):
         """
         return self._core.lease()
 
-    def close(self, timeout: Duration = 5.0) -> None:
+    def close(self, *, timeout: Duration = 5.0) -> None:
         """Closes the catalog: nobody waits for its leases any more, which fail when they finish.
 
         Waits for a call of the host at most ``timeout``.
         """
         self._core.close(timeout)
+        mark_closed(self._node, self)
         for runner in self._runners:
             runner.close()
 
@@ -314,7 +317,7 @@ class Catalog(Bound):
 
 
 def make(
-    node: Any,
+    node: BaseNode,
     position: bytes | None,
     kinds: Iterable[str],
     apply: Callable[[CatalogBatch], object],
@@ -333,4 +336,4 @@ def make(
         for runner in runners:
             runner.close()
         raise
-    return Catalog(core, runners, check)
+    return Catalog(node, core, runners, check)

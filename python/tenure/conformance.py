@@ -1,7 +1,7 @@
 """Test suite for lock services. A host can run it against its own service.
 
 ``python -m tenure.conformance module:factory`` runs the suite. ``factory(node_id)`` returns a
-:class:`tenure.LockService` that knows its node by this name. All services that it returns must
+:class:`tenure.plug.LockService` that knows its node by this name. All services that it returns must
 share one set of locks. Tenure's own tests run the same suite against nodes in memory, durable
 nodes and members of a cluster.
 
@@ -22,10 +22,10 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from tenure._types import Event, Key
 from tenure.errors import Error, InvalidArgumentError, LockTimeout, NotHolderError
 from tenure.node import Node, Session
 from tenure.plug import Capabilities, LockService
+from tenure.types import Event, Key
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -252,7 +252,7 @@ def a_holder_renews_by_itself(p: Parties, key: str) -> None:
     """A ``renew="manual"`` grant is extended from now by ``renew``, but not after its end."""
     ttl = max(4.0, p.ttl)
     grant = p.a.acquire(key, ttl=ttl, timeout=PATIENCE, renew="manual")
-    _expect(grant.renew(3 * ttl) > ttl, "a renewal did not extend the grant")
+    _expect(grant.renew(ttl=3 * ttl) > ttl, "a renewal did not extend the grant")
     _expect(grant.remaining > ttl, "the holder does not see its renewal")
     grant.release()
     with _refused(NotHolderError, "a renewal after the release"):
@@ -454,7 +454,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "factory",
         metavar="module:factory",
-        help="a function of a node id that gives a tenure.LockService",
+        help="a function of a node id that gives a tenure.plug.LockService",
     )
     parser.add_argument(
         "--only", default="", help="run only the behaviours whose names contain this"

@@ -1,13 +1,18 @@
-"""Exceptions of Tenure. All derive from :class:`Error`; ``docs/errors.md`` lists them.
+"""Tenure's exceptions. ``docs/errors.md`` lists them with their status codes.
 
-The classes are generated from the core's table of errors, so each status has exactly one class.
-Exceptions can be pickled and copied. A program's own tests can raise them:
-``raise LockTimeout("no luck")``.
+All derive from :class:`Error`, most through one of these groups: :class:`LeaseError`,
+:class:`GateError`, :class:`ContentionError`, :class:`StateError`, :class:`UsageError`,
+:class:`StorageError`, :class:`ClusterError` and :class:`LibraryError`. Where a built-in exception
+has the same meaning, it is a base class too.
+
+Exceptions can be pickled and copied, and tests can raise them: ``raise LockTimeout("busy")``.
 """
 
 from __future__ import annotations
 
 from typing import Any, ClassVar
+
+from tenure.enums import DenialReason, LossReason
 
 
 class Error(Exception):
@@ -33,8 +38,10 @@ class Error(Exception):
     os_errno: int
     #: Fencing token or epoch concerned, or 0.
     token: int
-    #: Cause as one stable word, for a status with several causes (``DeniedError``). Else empty.
-    reason: str
+    #: Key of the lock, for a lock that was lost, is not held or timed out. Otherwise ``None``.
+    key: str | bytes | None
+    #: Why a write was rejected (``DeniedError``) or a lock was lost. Otherwise ``None``.
+    reason: DenialReason | LossReason | None
     #: Seconds until the same call can succeed, if known (``TooEarlyError``). Else 0.
     retry_after: float
 
@@ -44,13 +51,15 @@ class Error(Exception):
         *,
         os_errno: int = 0,
         token: int = 0,
-        reason: str = "",
+        key: str | bytes | None = None,
+        reason: DenialReason | LossReason | None = None,
         retry_after: float = 0.0,
     ) -> None:
         super().__init__(message)
         self.message = message
         self.os_errno = os_errno
         self.token = token
+        self.key = key
         self.reason = reason
         self.retry_after = retry_after
         if os_errno and isinstance(self, OSError):
@@ -60,20 +69,43 @@ class Error(Exception):
         return self.message or self.status
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _rebuild, (
-            type(self),
-            self.message,
-            self.os_errno,
-            self.token,
-            self.reason,
-            self.retry_after,
-        )
+        return _rebuild, (type(self), self.message, self.os_errno), self.__dict__
 
 
-def _rebuild(
-    cls: type[Error], message: str, os_errno: int, token: int, reason: str, retry_after: float
-) -> Error:
-    return cls(message, os_errno=os_errno, token=token, reason=reason, retry_after=retry_after)
+def _rebuild(cls: type[Error], message: str, os_errno: int) -> Error:
+    return cls(message, os_errno=os_errno)
+
+
+class LeaseError(Error):
+    """The caller does not hold the lock or lease, and must stop acting on it."""
+
+
+class GateError(Error):
+    """A gated write must not be acknowledged."""
+
+
+class ContentionError(Error):
+    """Another holder or operation is in the way. A retry may succeed."""
+
+
+class StateError(Error):
+    """The request conflicts with the current state of the cluster."""
+
+
+class UsageError(Error):
+    """The call is invalid, given its arguments or the state of the object."""
+
+
+class StorageError(Error):
+    """The data directory or another file cannot be used."""
+
+
+class ClusterError(Error, ConnectionError):
+    """The cluster is unreachable, has no quorum, or rejected the connection."""
+
+
+class LibraryError(Error):
+    """The library failed internally."""
 
 
 def from_status(
@@ -81,14 +113,15 @@ def from_status(
 ) -> Error:
     """Returns the exception for a status of the core. An unknown code gives :class:`Error`."""
     cls = BY_CODE.get(code, Error)
-    return cls(message, os_errno=os_errno, token=token, reason=reason, retry_after=retry_after)
+    denial = DenialReason(reason) if reason else None
+    return cls(message, os_errno=os_errno, token=token, reason=denial, retry_after=retry_after)
 
 
 # Generated from src/base/status.rs: begin
 
 
-class BusyError(Error):
-    """Somebody else holds the lock."""
+class BusyError(ContentionError):
+    """The lock is held by another owner, or a conflicting operation is in progress."""
 
     code = 1
     status = "BUSY"
@@ -97,8 +130,8 @@ class BusyError(Error):
     fatal = False
 
 
-class LockTimeout(Error, TimeoutError):
-    """The time given for waiting ran out. If the call asked for a lock, the lock is not held."""
+class OperationTimeout(Error, TimeoutError):
+    """The operation timed out. If it was a lock request, the lock is not held."""
 
     code = 2
     status = "TIMEOUT"
@@ -107,9 +140,9 @@ class LockTimeout(Error, TimeoutError):
     fatal = False
 
 
-class NotHolderError(Error):
-    """The token is not that of the current grant: never granted, released already, or given to
-    another since.
+class NotHolderError(LeaseError, RuntimeError):
+    """The token does not identify a current grant: the lock was never granted, was already
+    released, or was lost.
     """
 
     code = 3
@@ -119,8 +152,8 @@ class NotHolderError(Error):
     fatal = False
 
 
-class ExpiredError(Error):
-    """The session or the grant ran out of time."""
+class ExpiredError(LeaseError):
+    """The session or the lease has expired."""
 
     code = 4
     status = "EXPIRED"
@@ -129,8 +162,8 @@ class ExpiredError(Error):
     fatal = False
 
 
-class FencedError(Error):
-    """A larger fencing token or a higher epoch has been seen; this one is refused."""
+class FencedError(LeaseError):
+    """The fencing token or epoch is stale: a higher one has been seen."""
 
     code = 5
     status = "FENCED"
@@ -140,7 +173,7 @@ class FencedError(Error):
 
 
 class CancelledError(Error):
-    """The operation was cancelled before it had an effect."""
+    """The operation was cancelled before it took effect."""
 
     code = 6
     status = "CANCELLED"
@@ -149,8 +182,8 @@ class CancelledError(Error):
     fatal = False
 
 
-class DeniedError(Error):
-    """The gate is closed for this write. The reason is in the message and in the gate's status."""
+class DeniedError(GateError):
+    """The gate rejected the write. The message and the gate's status give the reason."""
 
     code = 7
     status = "DENIED"
@@ -159,8 +192,8 @@ class DeniedError(Error):
     fatal = False
 
 
-class UncertainError(Error):
-    """The write ran past its lease or its epoch: it may have taken effect and must not be
+class UncertainError(GateError):
+    """The write outlasted its lease or epoch. It may have taken effect and must not be
     acknowledged.
     """
 
@@ -171,8 +204,8 @@ class UncertainError(Error):
     fatal = False
 
 
-class LockDelayError(Error):
-    """The lock cannot be taken yet: its last holder lost it, and the lock-delay is not over."""
+class LockDelayError(ContentionError):
+    """The previous holder lost the lock, and its lock-delay has not elapsed."""
 
     code = 9
     status = "LOCK_DELAY"
@@ -181,8 +214,8 @@ class LockDelayError(Error):
     fatal = False
 
 
-class TooEarlyError(Error):
-    """A former holder of the office may still act. The error says for how long at most."""
+class TooEarlyError(ContentionError):
+    """The previous holder's lease may still be valid. The error gives the maximum time to wait."""
 
     code = 10
     status = "TOO_EARLY"
@@ -191,8 +224,8 @@ class TooEarlyError(Error):
     fatal = False
 
 
-class ConflictError(Error):
-    """The state has changed since the caller read it. Read again, and decide anew."""
+class ConflictError(StateError):
+    """The state was modified after the caller read it. Read it again before retrying."""
 
     code = 11
     status = "CONFLICT"
@@ -201,9 +234,9 @@ class ConflictError(Error):
     fatal = False
 
 
-class UnsafeError(Error):
-    """The change would leave too few copies of some data, nobody to serve it, or writes that
-    overlook it. The message names what depends on it.
+class UnsafeError(StateError):
+    """The change would leave data with too few replicas or without a primary, or concurrent
+    writes could miss it. The message names what is affected.
     """
 
     code = 12
@@ -213,8 +246,8 @@ class UnsafeError(Error):
     fatal = False
 
 
-class ExistsError(Error):
-    """An object of this name exists."""
+class ExistsError(StateError):
+    """An object with this name already exists."""
 
     code = 13
     status = "EXISTS"
@@ -223,8 +256,8 @@ class ExistsError(Error):
     fatal = False
 
 
-class NotFoundError(Error):
-    """There is no object of this name."""
+class NotFoundError(StateError, LookupError):
+    """No object with this name exists."""
 
     code = 14
     status = "NOT_FOUND"
@@ -233,9 +266,9 @@ class NotFoundError(Error):
     fatal = False
 
 
-class NotConvergedError(Error):
-    """The last change of the object has not reached every host, or some still use the version
-    before it. The message names them.
+class NotConvergedError(StateError):
+    """The previous change to the object has not reached every host, or some hosts still use the
+    older version. The message names the hosts.
     """
 
     code = 15
@@ -245,8 +278,8 @@ class NotConvergedError(Error):
     fatal = False
 
 
-class ReplacedError(Error):
-    """The object has changed since the transaction began. Begin it anew."""
+class ReplacedError(StateError):
+    """The object was modified after the transaction started. Restart the transaction."""
 
     code = 16
     status = "REPLACED"
@@ -255,9 +288,9 @@ class ReplacedError(Error):
     fatal = False
 
 
-class InvalidArgumentError(Error, ValueError):
-    """An argument is out of range, of the wrong form, or NULL where it may not be. The message
-    names it.
+class InvalidArgumentError(UsageError, ValueError):
+    """An argument is out of range, malformed or unexpectedly NULL. The message names the
+    argument.
     """
 
     code = 100
@@ -267,8 +300,8 @@ class InvalidArgumentError(Error, ValueError):
     fatal = False
 
 
-class MisuseError(Error):
-    """The call is not allowed in this state. The message says which state."""
+class MisuseError(UsageError, RuntimeError):
+    """The call is not allowed in the current state. The message names the state."""
 
     code = 101
     status = "MISUSE"
@@ -277,8 +310,8 @@ class MisuseError(Error):
     fatal = False
 
 
-class WouldDeadlockError(Error):
-    """The call would wait for itself, for example a blocking call inside a callback."""
+class WouldDeadlockError(UsageError, RuntimeError):
+    """The call would deadlock, for example because it blocks inside a callback."""
 
     code = 102
     status = "WOULD_DEADLOCK"
@@ -287,8 +320,8 @@ class WouldDeadlockError(Error):
     fatal = False
 
 
-class ForkedError(Error):
-    """The process forked after the object was opened; the child owns nothing."""
+class ForkedError(UsageError):
+    """The object was opened before a fork and cannot be used in the child process."""
 
     code = 103
     status = "FORKED"
@@ -297,7 +330,7 @@ class ForkedError(Error):
     fatal = True
 
 
-class ClosedError(Error):
+class ClosedError(UsageError):
     """The object has been closed."""
 
     code = 104
@@ -307,8 +340,8 @@ class ClosedError(Error):
     fatal = True
 
 
-class BufferTooSmallError(Error):
-    """The caller's buffer is too small; the size needed is in the out parameter."""
+class BufferTooSmallError(UsageError):
+    """The caller's buffer is too small. The output parameter contains the required size."""
 
     code = 105
     status = "BUFFER_TOO_SMALL"
@@ -317,8 +350,8 @@ class BufferTooSmallError(Error):
     fatal = False
 
 
-class AbiMismatchError(Error):
-    """The header and the library are of different ABI versions."""
+class AbiMismatchError(UsageError):
+    """The header and the library have different ABI versions."""
 
     code = 106
     status = "ABI_MISMATCH"
@@ -327,8 +360,8 @@ class AbiMismatchError(Error):
     fatal = True
 
 
-class BadHandleError(Error):
-    """The handle is not valid: it was never issued, was freed, or is of another type."""
+class BadHandleError(UsageError):
+    """The handle is invalid: it was never issued, has been freed, or has the wrong type."""
 
     code = 107
     status = "BAD_HANDLE"
@@ -337,8 +370,8 @@ class BadHandleError(Error):
     fatal = False
 
 
-class UnknownOptionError(Error, ValueError):
-    """No setting has this name. The message names it."""
+class UnknownOptionError(UsageError, ValueError):
+    """The setting does not exist. The message names it."""
 
     code = 108
     status = "UNKNOWN_OPTION"
@@ -347,9 +380,9 @@ class UnknownOptionError(Error, ValueError):
     fatal = False
 
 
-class UnsupportedError(Error):
-    """The node cannot offer the call or the option, for example because the host's lock service
-    does not have it. The message names it.
+class UnsupportedError(UsageError):
+    """The node does not support the operation or option, for example because the host's lock
+    service lacks it. The message names the feature.
     """
 
     code = 109
@@ -360,7 +393,9 @@ class UnsupportedError(Error):
 
 
 class ForbiddenError(Error, PermissionError):
-    """This client has no right to do it in the cluster. The message names the right."""
+    """The cluster's ACL does not allow this client to perform the operation. The message names
+    the missing permission.
+    """
 
     code = 110
     status = "FORBIDDEN"
@@ -369,8 +404,8 @@ class ForbiddenError(Error, PermissionError):
     fatal = False
 
 
-class IoError(Error, OSError):
-    """The operating system refused an input/output operation. ``os_errno`` says why."""
+class IoError(StorageError, OSError):
+    """An I/O operation failed. ``os_errno`` gives the cause."""
 
     code = 200
     status = "IO"
@@ -379,9 +414,9 @@ class IoError(Error, OSError):
     fatal = False
 
 
-class DataLostError(Error):
-    """A data directory lacks what it must hold. Nothing is created in its place. The message
-    names the file.
+class DataLostError(StorageError):
+    """Required data is missing from the data directory and is not recreated. The message names
+    the file.
     """
 
     code = 201
@@ -391,8 +426,8 @@ class DataLostError(Error):
     fatal = True
 
 
-class DataCorruptError(Error):
-    """Stored data fails its checksum or its form. The message names the file."""
+class DataCorruptError(StorageError):
+    """Stored data is malformed or fails its checksum. The message names the file."""
 
     code = 202
     status = "DATA_CORRUPT"
@@ -401,8 +436,8 @@ class DataCorruptError(Error):
     fatal = True
 
 
-class DataForeignError(Error):
-    """The data directory belongs to another node or another cluster. The message names the file."""
+class DataForeignError(StorageError):
+    """The data directory belongs to another node or cluster. The message names the file."""
 
     code = 203
     status = "DATA_FOREIGN"
@@ -411,8 +446,8 @@ class DataForeignError(Error):
     fatal = True
 
 
-class DataLockedError(Error):
-    """Another process, or another node of this process, has the data directory open."""
+class DataLockedError(StorageError):
+    """The data directory is in use by another process, or by another node in this process."""
 
     code = 204
     status = "DATA_LOCKED"
@@ -421,8 +456,8 @@ class DataLockedError(Error):
     fatal = False
 
 
-class DataVersionError(Error):
-    """The data was written by a version that this library cannot read."""
+class DataVersionError(StorageError):
+    """The data was written in a format version that this library cannot read."""
 
     code = 205
     status = "DATA_VERSION"
@@ -432,7 +467,7 @@ class DataVersionError(Error):
 
 
 class LimitError(Error):
-    """A limit is reached. The message names the limit and its value."""
+    """A limit was reached. The message names the limit and its value."""
 
     code = 206
     status = "LIMIT"
@@ -441,8 +476,8 @@ class LimitError(Error):
     fatal = False
 
 
-class UnavailableError(Error):
-    """No answer is available now; the same call may succeed later."""
+class UnavailableError(ClusterError):
+    """The service is temporarily unavailable, for example without a quorum. A retry may succeed."""
 
     code = 207
     status = "UNAVAILABLE"
@@ -451,10 +486,10 @@ class UnavailableError(Error):
     fatal = False
 
 
-class RefusedError(Error):
-    """Two processes refuse to talk to each other. Reasons are another cluster, an unknown or
-    removed node, a changed disk, a second copy of a node, a certificate for another name, or
-    an incompatible version. The message names what was wrong.
+class RefusedError(ClusterError):
+    """The connection was rejected because of a cluster mismatch, an unknown or removed node, a
+    replaced disk, a duplicate node, a certificate for another name, or an incompatible
+    version. The message gives the cause.
     """
 
     code = 208
@@ -465,8 +500,8 @@ class RefusedError(Error):
 
 
 class LockServiceError(Error):
-    """The host's lock service failed: it threw or panicked, gave an invalid answer, or broke a
-    promise. The message says which.
+    """The host's lock service threw an exception, panicked, returned an invalid response or
+    violated its contract. The message gives the cause.
     """
 
     code = 209
@@ -476,8 +511,8 @@ class LockServiceError(Error):
     fatal = False
 
 
-class PanicError(Error):
-    """A panic was caught inside the library. The object is poisoned from then on."""
+class PanicError(LibraryError):
+    """A panic was caught inside the library. The object is now poisoned."""
 
     code = 900
     status = "PANIC"
@@ -486,8 +521,8 @@ class PanicError(Error):
     fatal = True
 
 
-class InternalError(Error):
-    """The library found a contradiction in its own state. Please report it."""
+class InternalError(LibraryError):
+    """An internal invariant was violated. Please report this as a bug."""
 
     code = 901
     status = "INTERNAL"
@@ -496,9 +531,9 @@ class InternalError(Error):
     fatal = False
 
 
-class PoisonedError(Error):
-    """An earlier failure has ended this object: it denies and refuses everything but status and
-    close.
+class PoisonedError(LibraryError):
+    """An earlier failure has disabled the object. It rejects all writes and all calls except
+    status and close.
     """
 
     code = 902
@@ -510,7 +545,7 @@ class PoisonedError(Error):
 
 BY_CODE: dict[int, type[Error]] = {
     1: BusyError,
-    2: LockTimeout,
+    2: OperationTimeout,
     3: NotHolderError,
     4: ExpiredError,
     5: FencedError,
@@ -555,9 +590,12 @@ __all__ = [
     "AbiMismatchError",
     "BadHandleError",
     "BufferTooSmallError",
+    "BusyError",
     "CancelledError",
     "ClosedError",
+    "ClusterError",
     "ConflictError",
+    "ContentionError",
     "DataCorruptError",
     "DataForeignError",
     "DataLockedError",
@@ -570,29 +608,43 @@ __all__ = [
     "FencedError",
     "ForbiddenError",
     "ForkedError",
-    "BusyError",
+    "GateError",
     "InternalError",
     "InvalidArgumentError",
     "IoError",
+    "LeaseError",
+    "LibraryError",
     "LimitError",
     "LockDelayError",
     "LockServiceError",
     "LockTimeout",
     "MisuseError",
+    "NotConvergedError",
     "NotFoundError",
     "NotHolderError",
+    "OperationTimeout",
     "PanicError",
     "PoisonedError",
     "RefusedError",
     "ReplacedError",
+    "StateError",
+    "StorageError",
     "TooEarlyError",
     "UnavailableError",
     "UncertainError",
     "UnknownOptionError",
     "UnsafeError",
-    "NotConvergedError",
     "UnsupportedError",
+    "UsageError",
     "WouldDeadlockError",
 ]
 
 # Generated from src/base/status.rs: end
+
+
+class LockTimeout(OperationTimeout):
+    """The lock was not acquired within the timeout, and is not held."""
+
+    @classmethod
+    def _from(cls, error: Error, key: str | bytes) -> LockTimeout:
+        return cls(error.message, token=error.token, key=key, retry_after=error.retry_after)

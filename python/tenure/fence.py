@@ -6,15 +6,13 @@ They refuse a write under an epoch lower than one seen before.
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from tenure import _core
 from tenure._bound import Bound
 from tenure._core import EpochPass
-from tenure._types import Duration
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
+from tenure._typing import Self
+from tenure.types import Duration
 
 __all__ = ["EpochAdmission", "EpochFence", "EpochPass", "admit_epoch", "read_epoch"]
 
@@ -63,12 +61,12 @@ class EpochFence(Bound):
         """
         _core.EpochFence.create(os.fspath(path))
 
-    def enter(self, epoch: int, resource: str = "", timeout: Duration = 10.0) -> EpochPass:
+    def enter(self, epoch: int, resource: str = "", *, timeout: Duration = 10.0) -> EpochPass:
         """Lets a write begin, which ends with the block: ``with fence.enter(epoch):``.
 
         Raises ``FencedError`` with the higher epoch as ``token`` if the write must not be done.
         A new epoch is stored durably before this returns. The first write under it waits at most
-        ``timeout`` for writes under lower epochs. Then it raises ``LockTimeout``; no new write
+        ``timeout`` for writes under lower epochs. Then it raises ``OperationTimeout``; no new write
         under a lower epoch can begin, so try again.
         """
         return self._core.enter(epoch, resource, timeout)

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any
 
 from tenure import _core
 from tenure._bound import Bound
 from tenure._core import Permit, Verdict
-from tenure._types import Duration, GateMode, HeartbeatReply, Key, Leader, WriteClass
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
+from tenure._grant import BaseNode, keep_open, mark_closed
+from tenure._typing import Self
+from tenure.enums import GateMode, WriteClass
+from tenure.status import GateStatus, _gate_status
+from tenure.types import Duration, HeartbeatReply, Key, Leader
 
 __all__ = ["Gate", "Permit", "Verdict"]
 
@@ -23,8 +23,10 @@ class Gate(Bound):
     thread may use it. :meth:`write` and :meth:`check` never wait.
     """
 
-    def __init__(self, core: _core.Gate) -> None:
+    def __init__(self, node: BaseNode, core: _core.Gate) -> None:
+        self._node = node
         self._core = core
+        keep_open(node, self)
 
     @property
     def name(self) -> str:
@@ -38,13 +40,13 @@ class Gate(Bound):
         ``block-write`` refuses them. ``log-only`` and ``disabled`` are named weaker modes that
         let them pass.
         """
-        return self._core.mode
+        return GateMode(self._core.mode)
 
     @mode.setter
-    def mode(self, mode: GateMode) -> None:
+    def mode(self, mode: GateMode | str) -> None:
         self._core.set_mode(mode)
 
-    def write(self, write_class: WriteClass = "client") -> Permit:
+    def write(self, write_class: WriteClass | str = WriteClass.CLIENT) -> Permit:
         """Lets a write in: ``with gate.write() as permit:``.
 
         Acknowledge it after the block, never inside.
@@ -58,7 +60,7 @@ class Gate(Bound):
         """
         return self._core.enter(write_class)
 
-    def enter(self, write_class: WriteClass = "client") -> Permit:
+    def enter(self, write_class: WriteClass | str = WriteClass.CLIENT) -> Permit:
         """Returns a permit like :meth:`write`, for code that calls ``permit.finish()`` itself."""
         return self._core.enter(write_class)
 
@@ -84,7 +86,7 @@ class Gate(Bound):
         """
         self._core.check_epoch(epoch)
 
-    def heartbeat(self, epoch: int, ttl: Duration, nonce: int | None = None) -> HeartbeatReply:
+    def heartbeat(self, epoch: int, *, ttl: Duration, nonce: int | None = None) -> HeartbeatReply:
         """Takes a controller's heartbeat, which grants or renews the lease in ``epoch``.
 
         The lease lasts until ``ttl`` after ``nonce`` was issued. A heartbeat without a nonce
@@ -100,12 +102,12 @@ class Gate(Bound):
         """Returns a nonce for the next heartbeat. Its lease will count from this call."""
         return self._core.next_nonce()
 
-    def beat(self) -> None:
+    def ping_watchdog(self) -> None:
         """Reports that the host is alive, for the setting ``beat_timeout_ms``.
 
         Call it from code that stops when the host hangs, such as its main loop.
         """
-        self._core.beat()
+        self._core.ping_watchdog()
 
     def observe(self, epoch: int, holder: str) -> None:
         """Tells the gate that the node ``holder`` holds the office in ``epoch``.
@@ -121,7 +123,7 @@ class Gate(Bound):
         """
         self._core.reset()
 
-    def hold(self, key: Key, ttl: Duration = 10.0, metadata: Key = b"") -> None:
+    def hold(self, key: Key, *, ttl: Duration = 10.0, metadata: Key = b"") -> None:
         """Campaigns for the office ``key``: a lock of the node's own session.
 
         The gate is open while the node holds that lock. Its epoch is the lock's token. Returns
@@ -142,10 +144,10 @@ class Gate(Bound):
         fields = self._core.leader()
         return None if fields is None else Leader(*fields)
 
-    def drain(self, timeout: Duration = 10.0) -> None:
+    def drain(self, *, timeout: Duration = 10.0) -> None:
         """Refuses new writes and waits until no write is in flight.
 
-        Raises ``LockTimeout`` if writes are still in flight after ``timeout``. The gate then
+        Raises ``OperationTimeout`` if writes are still in flight after ``timeout``. The gate then
         goes on draining: call ``drain`` again or :meth:`cancel_drain`. The same holds after
         Ctrl-C.
         """
@@ -158,27 +160,27 @@ class Gate(Bound):
         """
         self._core.cancel_drain()
 
-    def grace(self, timeout: Duration = 10.0) -> None:
+    def grace(self, *, timeout: Duration = 10.0) -> None:
         """Waits until every write that is in flight now has ended, while new writes are let in.
 
         Call it after a change that new writes take notice of, such as a key range that is closed
         to them: then no write that overlooked the change is left. Writes of the classes
         ``replication`` and ``bootstrap`` are not waited for.
 
-        Raises ``LockTimeout`` if such a write is still in flight after ``timeout``, and
+        Raises ``OperationTimeout`` if such a write is still in flight after ``timeout``, and
         ``UnsafeError`` in the modes ``disabled`` and ``log-only``, which do not count their writes.
         """
         self._core.grace(timeout)
 
-    def resign(self, timeout: Duration = 10.0) -> None:
+    def resign(self, *, timeout: Duration = 10.0) -> None:
         """Drains the gate, then gives the office of :meth:`hold` back.
 
-        Raises ``LockTimeout`` if writes are still in flight after ``timeout``. The office is
+        Raises ``OperationTimeout`` if writes are still in flight after ``timeout``. The office is
         kept then.
         """
         self._core.resign(timeout)
 
-    def resign_to(self, node: str, timeout: Duration = 10.0) -> None:
+    def resign_to(self, node: str, *, timeout: Duration = 10.0) -> None:
         """Resigns like :meth:`resign`, but hands the office to ``node``.
 
         The node must campaign for the same office. Raises ``UnavailableError`` if no candidate
@@ -187,17 +189,17 @@ class Gate(Bound):
         """
         self._core.resign_to(node, timeout)
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> GateStatus:
         """Returns the gate's status.
 
         It has the phase, epoch, time left, reason, counts of refusals and named weaker modes.
         """
-        answer: dict[str, Any] = json.loads(self._core.status())
-        return answer
+        return _gate_status(json.loads(self._core.status()))
 
     def close(self) -> None:
         """Closes the gate for good. A new gate may use its name."""
         self._core.close()
+        mark_closed(self._node, self)
 
     def __enter__(self) -> Self:
         return self

@@ -6,6 +6,7 @@ import contextlib
 import json
 import logging
 import os
+import sys
 import warnings
 from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime, timedelta
@@ -14,45 +15,45 @@ from typing import TYPE_CHECKING, Any, overload
 from tenure import _core
 from tenure._core import releasing
 from tenure._election import LocksAndElections
-from tenure._grant import BaseNode, LossTracker
+from tenure._grant import BaseNode, LossTracker, keep_open, mark_closed
+from tenure._help import GATE_SETTINGS, NODE_SETTINGS, SHARD_OPTIONS, with_options
 from tenure._inbox import inbox
 from tenure._log import say
-from tenure._once import JobTick, moment, tick_ms
+from tenure._once import moment, tick_ms
+from tenure._options import GateOptions, NodeOptions
+from tenure._paging import PAGE_SIZE, Listing
 from tenure._settings import members, milliseconds, settings
-from tenure._types import (
+from tenure._typing import Self, Unpack
+from tenure.enums import EventKind, GateMode
+from tenure.errors import ClosedError, Error, ForkedError, LockTimeout, OperationTimeout
+from tenure.gate import Gate
+from tenure.granter import Granter, IssuedLease
+from tenure.status import NodeStatus, _node_status
+from tenure.types import (
     DEFAULT_TTL,
-    ClientUsage,
     Duration,
     Event,
-    GateMode,
-    GateOffice,
-    GossipKeyChange,
+    Holder,
+    JobTick,
     Key,
     LockInfo,
-    Member,
     OpsResponse,
     Peer,
     PeerChange,
-    Switchover,
-    lock_info,
 )
-from tenure._watch import PeerWatch, Watch, peer_change
-from tenure.catalog import Catalog, CatalogBatch, CatalogStep
-from tenure.catalog import make as open_catalog
-from tenure.errors import ClosedError, Error, ForkedError, MisuseError
-from tenure.gate import Gate
-from tenure.granter import Granter, Promise
-from tenure.orchestrator import Orchestrator, make
-from tenure.plug import LockService, Runner
-from tenure.shards import ShardHost, Shards
-from tenure.shards import make as open_shards
-from tenure.statements import StatementResult, Statements
+from tenure.watch import PeerWatch, Watch, peer_change
 
 if TYPE_CHECKING:
-    from typing_extensions import Self, Unpack
+    import tenure.admin
+    import tenure.catalog
+    import tenure.orchestrator
+    import tenure.plug
+    import tenure.shards
+else:
+    # The package loads these submodules on first access, also for `typing.get_type_hints`.
+    tenure = sys.modules["tenure"]
 
-    from tenure._options import GateOptions, NodeOptions
-    from tenure.shards import ShardOptions
+__all__ = ["Node", "Session", "connect"]
 
 
 class PeerCalls:
@@ -63,7 +64,7 @@ class PeerCalls:
         self._call = call
         core.ring(inbox().attach(self))
 
-    def ring(self) -> None:
+    def _ring(self) -> None:
         """Calls the function for all changes that have arrived."""
         with contextlib.suppress(ClosedError):
             while (fields := self._core.next(0)) is not None:
@@ -76,8 +77,8 @@ class PeerCalls:
 class Session(LocksAndElections):
     """A further session of a node. Its locks are held in its own name and end with the session.
 
-    A context manager that closes the session. A session that is collected as garbage is closed
-    too; its grants keep it alive.
+    A context manager that closes the session. Garbage collection closes a session only if it
+    holds no locks.
     """
 
     _node: Node
@@ -85,6 +86,7 @@ class Session(LocksAndElections):
     def __init__(self, node: Node, core: _core.Session) -> None:
         self._node = node
         self._core = core
+        self._grants = {}
         self._closed = False
 
     @property
@@ -106,6 +108,8 @@ class Session(LocksAndElections):
         with contextlib.suppress(ClosedError):
             self._core.close()
         self._closed = True
+        self._unpin_grants()
+        mark_closed(self._node, self)
 
     def __enter__(self) -> Self:
         return self
@@ -127,11 +131,14 @@ class Session(LocksAndElections):
         return f"<tenure.Session {self.name!r}>"
 
 
+@with_options(NODE_SETTINGS)
 class Node(LocksAndElections, BaseNode):
     """A node of this process. A context manager that closes the node.
 
-    Without arguments the node lives in memory. With ``data_dir`` it is durable. With ``listen``
-    and either ``peers`` or ``seeds`` it is also a member of a cluster::
+    Without arguments the node lives in memory, and its locks are private to this process. It
+    warns if ``TENURE_CONNECT`` is set, because :func:`connect` was probably intended. With
+    ``data_dir`` it is durable. With ``listen`` and either ``peers`` or ``seeds`` it is also a
+    member of a cluster::
 
         Node(node_id="a", data_dir="/var/lib/db", listen="10.0.0.1:7000",
              peers={"a": "10.0.0.1:7000", "b": "10.0.0.2:7000", "c": "10.0.0.3:7000"})
@@ -143,12 +150,13 @@ class Node(LocksAndElections, BaseNode):
     ``_ms`` may be given without the ending; it then takes seconds or a ``timedelta``.
     ``gate.mode`` is spelt ``gate_mode``.
 
-    With ``lock_service`` (a :class:`tenure.LockService`) the node works over a lock service that
-    the host already runs, see ``docs/plug-ins.md``.
+    With ``lock_service`` (a :class:`tenure.plug.LockService`) the node works over a lock service
+    that the host already runs, see ``docs/plug-ins.md``.
 
     Any thread may use the node. After a fork its methods raise ``ForkedError`` in the child,
     which can open nodes of its own. A node that is still open when the interpreter exits is
-    closed, which frees its locks.
+    closed, which frees its locks. Garbage collection closes a node only if it holds no locks and
+    no object obtained from it is still in use.
 
     Raises ``UnknownOptionError`` or ``InvalidArgumentError`` naming the setting, or ``IoError``.
     For a data directory that cannot be used it raises ``DataLostError``, ``DataCorruptError``,
@@ -158,12 +166,22 @@ class Node(LocksAndElections, BaseNode):
     _node: Node
 
     def __init__(
-        self, *, lock_service: LockService | None = None, **options: Unpack[NodeOptions]
+        self, *, lock_service: tenure.plug.LockService | None = None, **options: Unpack[NodeOptions]
     ) -> None:
         self._closed = True
         self._process = os.getpid()
         wanted = settings(options)
-        self._runner = None if lock_service is None else Runner(lock_service)
+        is_private = lock_service is None and not any(
+            map(wanted.get, ("connect", "data_dir", "etcd"))
+        )
+        if is_private and os.environ.get("TENURE_CONNECT"):
+            warnings.warn(
+                "TENURE_CONNECT is set, but tenure.Node() is an in-memory node whose locks are "
+                "private to this process; use tenure.connect() to share locks",
+                RuntimeWarning,
+                stacklevel=2,
+            )
+        self._runner = None if lock_service is None else tenure.plug.Runner(lock_service)
         _core.set_log_level(logging.getLogger("tenure").getEffectiveLevel())
         number = inbox().number()
         try:
@@ -178,6 +196,8 @@ class Node(LocksAndElections, BaseNode):
         self._core = self._open.session()
         self._node = self
         self._losses = LossTracker()
+        self._grants = {}
+        self._services = set()
         self._listeners: list[Callable[[Event], object]] = []
         self._peer_calls: list[PeerCalls] = []
         self._closed = False
@@ -200,103 +220,19 @@ class Node(LocksAndElections, BaseNode):
         """``True`` once ``close()`` was called."""
         return self._closed
 
-    def wait_ready(self, timeout: Duration = 30.0) -> None:
+    @property
+    def admin(self) -> tenure.admin.Admin:
+        """Administrative operations: membership, ACL, switchover and SQL statements."""
+        return tenure.admin.Admin(self)
+
+    def wait_ready(self, *, timeout: Duration = 30.0) -> None:
         """Waits until the node can be used. Only members and clients of a cluster have to wait.
 
-        They need a majority of the cluster and an open session. Raises ``LockTimeout`` if that
+        They need a majority of the cluster and an open session. Raises ``OperationTimeout`` if that
         took longer than ``timeout``, ``ForbiddenError`` for a client without rights, and
         ``PoisonedError`` if the cluster has refused this node; the message says why.
         """
         self._open.wait_ready(timeout)
-
-    def members(self) -> list[Member]:
-        """Returns the members of the cluster as this node knows them.
-
-        Raises ``MisuseError`` if the node does not belong to a cluster.
-        """
-        return [Member(**row) for row in json.loads(self._open.members())]
-
-    def transfer_leader(self, to: str | None = None) -> None:
-        """Hands the cluster's leadership to the member ``to`` and waits until that is done.
-
-        Without ``to`` the new leader is the member whose log is most complete. Raises
-        ``InvalidArgumentError`` if there is no such voter, ``UnavailableError`` if no leader
-        could be asked in time.
-        """
-        self._open.transfer_leader(to)
-
-    def gates(self) -> list[GateOffice]:
-        """Returns the offices for which gates of any node campaign, sorted by name.
-
-        Raises ``MisuseError`` over a lock service.
-        """
-        rows = json.loads(self._open.gates())
-        return [
-            GateOffice(
-                remaining=row.pop("remaining_ms") / 1000,
-                candidates=tuple(row.pop("candidates")),
-                **row,
-            )
-            for row in rows
-        ]
-
-    def switchover(self, gate: Key, to: str | None = None, timeout: Duration = 30.0) -> Switchover:
-        """Has the holder of a gate's office hand it over, and waits until that is done.
-
-        ``gate`` is the name of the office, or of its gate. The office goes to the node ``to``, or
-        to the next candidate. The holder drains its gate first, so that nobody waits for the end
-        of a lease, and is a candidate again afterwards. It has ``timeout`` for all of it; an order
-        that it has not begun by then is void.
-
-        Nothing was done after ``InvalidArgumentError`` (no gate holds such an office, or ``to``
-        does not wait for it), ``UnsafeError`` (nobody waits for it), ``BusyError`` (another order
-        is under way), ``MisuseError`` (the office of a group of shards) and ``ForbiddenError`` (a
-        client that may not ``operate``). ``CancelledError`` has the reason for which the holder
-        kept the office, and ``LockTimeout`` means that the holder has not answered.
-        """
-        office, holder, epoch, refused = self._open.switchover(gate, to, timeout)
-        return Switchover(office.decode(errors="replace"), holder, epoch, refused)
-
-    def remove_member(self, name: str) -> None:
-        """Removes a member from the cluster for good. Its data directory is refused from then on.
-
-        To replace a member, remove it and let a node with an empty data directory join. Raises
-        the exceptions of ``transfer_leader``.
-        """
-        self._open.remove_member(name)
-
-    def join_token_create(self, node_id: str, ttl: Duration = 3600.0) -> str:
-        """Creates a token that lets the node ``node_id`` join the cluster once, within ``ttl``.
-
-        The new node gets the token as its setting ``join_token``. ``ttl`` is 1 s to 7 days.
-        """
-        return self._open.join_token_create(node_id, ttl)
-
-    def rights(self) -> str:
-        """Returns the rights and shares of the cluster's clients as ``set_rights`` has set them.
-
-        The text is empty while none are set. Raises ``ForbiddenError`` for a client that may
-        neither ``read`` all names nor ``operate``.
-        """
-        return self._open.rights()
-
-    def set_rights(self, text: str) -> None:
-        """Replaces the rights of the cluster's clients and their shares of its limits.
-
-        Each line is ``CLIENT NAMES VERB...`` or ``CLIENT share PERCENT%``, see
-        ``docs/security.md``. An empty text removes all rights and shares. Raises
-        ``InvalidArgumentError`` naming the line at fault, or if a client would take ``operate``
-        from itself, and ``ForbiddenError`` for a client that may not ``operate``.
-        """
-        self._open.set_rights(text)
-
-    def client_usage(self) -> list[ClientUsage]:
-        """Returns the numbers of sessions and locks of each client, sorted by name.
-
-        Members' own sessions are listed under the members' names. Raises the exceptions of
-        ``rights``.
-        """
-        return [ClientUsage(**row) for row in json.loads(self._open.client_usage())]
 
     def peers(self) -> list[Peer]:
         """Returns the other processes of the cluster that take part in gossip.
@@ -323,7 +259,7 @@ class Node(LocksAndElections, BaseNode):
         """
         core = self._open.watch_peers()
         if on_change is None:
-            return PeerWatch(core)
+            return PeerWatch(self, core)
         calls = PeerCalls(core, on_change)
         self._peer_calls.append(calls)
 
@@ -334,20 +270,7 @@ class Node(LocksAndElections, BaseNode):
 
         return stop
 
-    def gossip_key(self, what: GossipKeyChange, key: int = 0) -> int:
-        """Changes the keys that seal the datagrams of gossip. Returns the number of the key.
-
-        The cluster makes and rotates its keys by itself: this is for a key that may have become
-        known. ``install`` adds a new key, ``use`` seals with ``key`` from now on, ``remove``
-        removes it, and ``rotate`` does all of this for a new one, within a day.
-
-        Raises ``InvalidArgumentError`` if there is no such key, ``UnsafeError`` if the key to
-        remove is in use, ``LimitError`` if there are 4 already, and ``ForbiddenError`` for a
-        client that may not ``operate``.
-        """
-        return self._open.gossip_key(what, key)
-
-    def session(self, name: str, ttl: Duration = DEFAULT_TTL) -> Session:
+    def session(self, name: str, *, ttl: Duration = DEFAULT_TTL) -> Session:
         """Opens a further session. The node renews it like its own.
 
         ``name`` has 1 to 64 characters, like a node id. A client with a certificate can only use
@@ -355,27 +278,34 @@ class Node(LocksAndElections, BaseNode):
         """
         return Session(self, self._open.open_session(name, ttl))
 
-    def locks(self, prefix: Key = b"", limit: int = 1000) -> list[LockInfo]:
-        """Returns the locks whose names start with ``prefix``.
+    def locks(self, prefix: Key = b"") -> Listing[LockInfo]:
+        """Returns an iterator over all locks whose keys start with ``prefix``, sorted by key.
 
-        They are sorted by name, at most ``limit``.
+        Locks are fetched in pages, so the listing is not a snapshot. It includes every lock that
+        is held throughout the iteration, and no key appears twice.
         """
-        return [lock_info(row) for row in self._open.locks(prefix, limit)]
+        return Listing(lambda last: self._locks_after(prefix, last))
 
-    def granter(self, lock: Key, ttl: Duration = 10.0, timeout: Duration | None = None) -> Granter:
+    def _locks_after(self, prefix: Key, last: LockInfo | None) -> list[LockInfo]:
+        rows = self._open.locks(prefix, None if last is None else last.key, PAGE_SIZE)
+        return [LockInfo(key, tuple(Holder(*h) for h in holders)) for key, holders in rows]
+
+    def granter(
+        self, key: Key, *, ttl: Duration = 10.0, timeout: Duration | None = None
+    ) -> Granter:
         """Makes this node the granter of offices: ``with node.granter("controller") as granter:``.
 
-        The granter holds ``lock``. Waits for that lock at most ``timeout``; ``None`` waits
+        The granter holds the lock ``key``. Waits for that lock at most ``timeout``; ``None`` waits
         without a limit. Raises ``LockTimeout``, or ``BusyError`` for a timeout of 0.
         """
-        return Granter(self._open.granter(lock, ttl, timeout))
+        try:
+            return Granter(self, self._open.granter(key, ttl, timeout))
+        except OperationTimeout as error:
+            raise LockTimeout._from(error, key) from None
 
-    def promises(self, prefix: Key = b"", limit: int = 1000) -> list[Promise]:
-        """Returns what granters have promised about the offices whose names start with ``prefix``.
-
-        The promises are sorted by name, at most ``limit``.
-        """
-        return [Promise(*row) for row in self._open.promises(prefix, limit)]
+    def issued_leases(self, prefix: Key = b"") -> list[IssuedLease]:
+        """Returns all leases issued by granters whose keys start with ``prefix``, sorted by key."""
+        return [IssuedLease(*row) for row in self._open.issued_leases(prefix)]
 
     def once(self, job: Key, tick: datetime | float) -> JobTick | None:
         """Claims a tick of a job: of all callers in the cluster one gets it, the others ``None``.
@@ -395,14 +325,14 @@ class Node(LocksAndElections, BaseNode):
         name = job.encode() if isinstance(job, str) else job
         return JobTick(name, moment(at), token, self.node_id) if token else None
 
-    def job_ticks(self, prefix: Key = b"", limit: int = 1000) -> list[JobTick]:
+    def job_ticks(self, prefix: Key = b"") -> list[JobTick]:
         """Returns the last claimed tick of each job whose name starts with ``prefix``.
 
-        They are sorted by name, at most ``limit``.
+        They are sorted by name.
         """
         return [
             JobTick(job, moment(at), token, node, age_ms / 1000)
-            for job, at, token, node, age_ms in self._open.job_ticks(prefix, limit)
+            for job, at, token, node, age_ms in self._open.job_ticks(prefix)
         ]
 
     def watch_prefix(self, prefix: Key = b"") -> Watch:
@@ -410,10 +340,10 @@ class Node(LocksAndElections, BaseNode):
 
         The first states are the locks that are held now. After them comes every change.
         """
-        return Watch(self._open.watch_locks(prefix, True))
+        return Watch(self, self._open.watch_locks(prefix, True))
 
     def take_over(
-        self, name: str, secret: bytes, ttl: Duration = DEFAULT_TTL, keep: bool = True
+        self, name: str, secret: bytes, *, ttl: Duration = DEFAULT_TTL, keep: bool = True
     ) -> Session:
         """Opens a session that replaces another one, for example that of a crashed process.
 
@@ -425,17 +355,25 @@ class Node(LocksAndElections, BaseNode):
         Raises ``ExpiredError`` if the old session has ended, ``LimitError`` if it holds more
         than 4096 locks.
         """
-        return Session(self, self._open.take_over(name, secret, ttl, keep))
+        session = Session(self, self._open.take_over(name, secret, ttl, keep))
+        if keep:
+            # It holds locks that have no grant objects yet.
+            keep_open(self, session)
+        return session
 
+    @with_options(GATE_SETTINGS)
     def gate(
-        self, name: str = "writes", mode: GateMode | None = None, **options: Unpack[GateOptions]
+        self,
+        name: str = "writes",
+        mode: GateMode | str | None = None,
+        **options: Unpack[GateOptions],
     ) -> Gate:
         """Opens a write gate: ``node.gate("writes", leash=0.5)``.
 
         ``options`` are the ``gate.*`` settings without the prefix. Raises ``MisuseError`` if a
         gate of this name is open.
         """
-        return Gate(self._open.gate(name, settings({"mode": mode, **options}, "gate.")))
+        return Gate(self, self._open.gate(name, settings({"mode": mode, **options}, "gate.")))
 
     def orchestrator(
         self,
@@ -446,7 +384,7 @@ class Node(LocksAndElections, BaseNode):
         ramp_up: Duration = 30.0,
         lock_only: bool = False,
         wall_offset: Duration = 0.0,
-    ) -> Orchestrator:
+    ) -> tenure.orchestrator.Orchestrator:
         """Creates the node's orchestrator, see :mod:`tenure.orchestrator`.
 
         - ``labels``, ``version``: properties of this node that schedules may require.
@@ -468,27 +406,33 @@ class Node(LocksAndElections, BaseNode):
             "lock_only": lock_only,
             "wall_offset_ms": offset_ms,
         }
-        return make(self, labels, ramp_up_ms=milliseconds("ramp_up", ramp_up), **options)
+        return tenure.orchestrator.make(
+            self, labels, ramp_up_ms=milliseconds("ramp_up", ramp_up), **options
+        )
 
-    def shards(self, host: ShardHost | None = None, **options: Unpack[ShardOptions]) -> Shards:
+    @with_options(SHARD_OPTIONS)
+    def shards(
+        self,
+        host: tenure.shards.ShardHost | None = None,
+        **options: Unpack[tenure.shards.ShardOptions],
+    ) -> tenure.shards.Shards:
         """Opens the shards of this node, see :mod:`tenure.shards`.
 
         With a ``host`` the node can be a member of groups, and the library calls the host to
         replicate, to lead and to move shards. Without one it gives orders and asks questions.
-        ``options`` are those of :class:`tenure.shards.ShardOptions`.
 
         Raises ``MisuseError`` if the node has a host already, and over a lock service.
         """
-        return open_shards(self, host, **options)
+        return tenure.shards.make(self, host, **options)
 
     def catalog(
         self,
         *,
         kinds: Iterable[str],
-        apply: Callable[[CatalogBatch], object],
+        apply: Callable[[tenure.catalog.CatalogBatch], object],
         position: bytes | None = None,
-        check: Callable[[tuple[CatalogStep, ...]], object] | None = None,
-    ) -> Catalog:
+        check: Callable[[tuple[tenure.catalog.CatalogStep, ...]], object] | None = None,
+    ) -> tenure.catalog.Catalog:
         """Makes this process a host of the cluster's catalog, see :mod:`tenure.catalog`.
 
         - ``kinds``: kinds of objects that the host knows, such as ``collection``: the letters a to
@@ -505,15 +449,14 @@ class Node(LocksAndElections, BaseNode):
         are objects of kinds that the host does not know, and ``MisuseError`` if the node has a
         catalog already.
         """
-        return open_catalog(self, position, kinds, apply, check)
+        return tenure.catalog.make(self, position, kinds, apply, check)
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> NodeStatus:
         """Returns the node's form, state, counts and gates, and the named weaker modes that are on.
 
         Works in every state of the node, also after it was closed.
         """
-        answer: dict[str, Any] = json.loads(self._open.status())
-        return answer
+        return _node_status(json.loads(self._open.status()))
 
     def ops(
         self, target: str, method: str = "GET", headers: Mapping[str, str] | None = None
@@ -527,21 +470,6 @@ class Node(LocksAndElections, BaseNode):
         lines = "\n".join(f"{name}: {value}" for name, value in (headers or {}).items())
         status, answered, body = self._open.ops(method, target, lines)
         return OpsResponse(status, dict(answered), body)
-
-    def execute(self, statement: str) -> StatementResult:
-        """Executes a statement for operators, such as ``SHOW LOCKS``. See ``docs/statements.md``.
-
-        Each call stands for itself: a block needs :meth:`statements`, and ``BEGIN`` raises
-        :class:`~tenure.MisuseError` here. Raises as :meth:`tenure.statements.Statements.execute`.
-        """
-        result = self.statements().execute(statement)
-        if result.tag == "BEGIN":
-            raise MisuseError("a block needs node.statements(), which keeps it until COMMIT")
-        return result
-
-    def statements(self) -> Statements:
-        """Returns an object that executes statements and keeps what ``SET`` has changed."""
-        return Statements(self._open.statements())
 
     def on_event(self, callback: Callable[[Event], object]) -> Callable[[], None]:
         """Calls ``callback(event)`` for every event from now on. Returns a function that ends this.
@@ -557,11 +485,11 @@ class Node(LocksAndElections, BaseNode):
 
         return stop
 
-    def close(self, timeout: Duration = 5.0) -> None:
+    def close(self, *, timeout: Duration = 5.0) -> None:
         """Closes the node: its orchestrator first, then its gates and its sessions.
 
         The node's locks are released and its threads end. Closing twice is no error. Waits at
-        most ``timeout`` and raises ``LockTimeout`` if the end of the sessions was not recorded
+        most ``timeout`` and raises ``OperationTimeout`` if the end of the sessions was not recorded
         by then; the sessions then expire by themselves. No callback runs after ``close()`` has
         returned.
         """
@@ -575,6 +503,9 @@ class Node(LocksAndElections, BaseNode):
             return
         finally:
             self._closed = True
+            self._unpin_grants()
+            for service in self._services.copy():
+                mark_closed(self, service)
         if self._runner is not None:
             self._runner.close()
         if inbox().delivering():
@@ -612,7 +543,7 @@ class Node(LocksAndElections, BaseNode):
 
     def _deliver(self, fields: dict[str, Any]) -> None:
         event = Event(**fields)
-        if event.kind == "lost" and event.token is not None:
+        if event.kind is EventKind.LOST and event.token is not None:
             self._losses.report(event.token, event.reason or "expired")
         for listener in self._listeners.copy():
             try:
@@ -621,6 +552,7 @@ class Node(LocksAndElections, BaseNode):
                 say(logging.ERROR, "an event callback failed", error=error)
 
 
+@with_options(NODE_SETTINGS)
 def connect(addresses: str | Iterable[str] | None = None, **options: Unpack[NodeOptions]) -> Node:
     """Opens a client of a cluster: a node that is no member but has all methods of one.
 

@@ -3,7 +3,7 @@
 Each tick of a schedule is started once in the whole cluster.
 
 >>> import tenure
->>> with tenure.Simulation(start="2026-01-01T00:00:00+00:00") as sim:
+>>> with tenure.orchestrator.Simulation(start="2026-01-01T00:00:00+00:00") as sim:
 ...     orch = sim.orchestrator()
 ...
 ...     @orch.task("compaction")
@@ -20,33 +20,42 @@ Each tick of a schedule is started once in the whole cluster.
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import inspect
 import json
 import logging
+import sys
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, TypeVar, Union, cast
+from typing import Any, TypeVar, Union, cast
 
 from tenure import _core
 from tenure._bound import Bound
-from tenure._grant import BaseNode
+from tenure._grant import BaseNode, keep_open, mark_closed
+from tenure._help import SCHEDULE_FIELDS, with_options
 from tenure._inbox import inbox
 from tenure._log import say
-from tenure._schedule import EPOCH, instant
+from tenure._paging import PAGE_SIZE, Listing
+from tenure._schedule import EPOCH, ScheduleFields, instant
 from tenure._schedule import fields as schedule_fields
 from tenure._threads import start
+from tenure._typing import Self, Unpack
+from tenure.enums import StopReason
 from tenure.errors import WouldDeadlockError
-from tenure.plug import Runner
+from tenure.plug import LockService, Runner
+from tenure.status import OrchestratorStatus
+from tenure.types import Duration
 
-if TYPE_CHECKING:
-    from typing_extensions import Self, Unpack
-
-    from tenure._schedule import ScheduleFields
-    from tenure._types import Duration
-    from tenure.plug import LockService
+__all__ = [
+    "Orchestrator",
+    "Precondition",
+    "ScheduleFields",
+    "Simulation",
+    "Task",
+    "TaskHandler",
+    "Topology",
+]
 
 TaskHandler = Callable[["Task"], Any]
 """Handler of a task. It may be a coroutine function.
@@ -54,7 +63,7 @@ TaskHandler = Callable[["Task"], Any]
 The task fails if the handler raises an exception. The return value is ignored.
 """
 
-RunGate = Callable[[str, str], Union[str, None]]
+Precondition = Callable[[str, str], Union[str, None]]
 """Gate for runs. It is called with the id of a schedule and the target of the run.
 
 It returns ``None`` if the run may begin on this node now, else the reason why not.
@@ -66,7 +75,7 @@ Topology = Callable[[str], Mapping[str, "list[str]"]]
 Each shard comes with the names of the nodes that have it.
 """
 
-Gated = TypeVar("Gated", bound=RunGate)
+Gated = TypeVar("Gated", bound=Precondition)
 Handled = TypeVar("Handled", bound=TaskHandler)
 
 
@@ -174,12 +183,10 @@ class Task(Bound):
         return self._core.stop() != ""
 
     @property
-    def stop_reason(self) -> str:
-        """Reason why the handler has to stop. Empty while it may go on.
-
-        ``cancelled``, ``timed_out``, ``window_closed``, ``lost``, ``closing`` or ``halted``.
-        """
-        return self._core.stop()
+    def stop_reason(self) -> StopReason | None:
+        """Why the handler must stop. ``None`` while it may continue."""
+        reason = self._core.stop()
+        return StopReason(reason) if reason else None
 
     def wait_cancelled(self, timeout: Duration) -> bool:
         """Waits until the handler has to stop, at most ``timeout``.
@@ -208,7 +215,8 @@ class Task(Bound):
         return self._core.pace(byte_count)
 
     def __repr__(self) -> str:
-        return f"<tenure.Task {self.kind!r} of {self.idempotency_key!r}, attempt {self.attempt}>"
+        details = f"{self.kind!r} of {self.idempotency_key!r}, attempt {self.attempt}"
+        return f"<tenure.orchestrator.Task {details}>"
 
 
 def _do(orchestrator: Orchestrator, handler: TaskHandler, core: _core.Task) -> None:
@@ -219,6 +227,8 @@ def _do(orchestrator: Orchestrator, handler: TaskHandler, core: _core.Task) -> N
     try:
         result = handler(Task(core))
         if inspect.iscoroutine(result):
+            import asyncio  # noqa: PLC0415  # Slow to import, and few handlers need it.
+
             asyncio.run(result)
     except BaseException as error:
         # Even a sys.exit() in the handler fails only this task.
@@ -263,7 +273,7 @@ class _Host:
         start(self._call, self._name, question)
 
 
-def _ask_gate(gate: RunGate, question: _core.Question) -> None:
+def _ask_gate(gate: Precondition, question: _core.Question) -> None:
     try:
         said = gate(question.schedule, question.target)
         if said is not None and not isinstance(said, str):
@@ -293,7 +303,11 @@ class Orchestrator(Bound):
     Any thread may use it.
     """
 
-    def __init__(self, core: _core.Orchestrator, sim: _core.Simulation | None = None) -> None:
+    def __init__(
+        self, node: BaseNode | None, core: _core.Orchestrator, sim: _core.Simulation | None = None
+    ) -> None:
+        self._node = node
+        self._lock_source: object = None
         self._core = core
         self._sim = sim
         self._handlers: dict[str, TaskHandler] = {}
@@ -313,25 +327,26 @@ class Orchestrator(Bound):
             self._handlers[kind] = handler
             if self._sim is None:
                 self._core.register(kind)
+                if self._node is not None:
+                    keep_open(self._node, self)
             else:
                 self._sim.handle(kind)
             return handler
 
         return register
 
-    def add_gate(self, gate: Gated) -> Gated:
-        """Adds a gate for runs on this node. May be used as a decorator.
+    def add_precondition(self, precondition: Gated) -> Gated:
+        """Adds a precondition for runs on this node. May be used as a decorator.
 
-        ``gate(schedule_id, target)`` is called on a thread of its own before each attempt that
-        begins on this node. It returns ``None`` if the run may begin, else the reason why not.
-        The run is then postponed, and the gate is asked again 5 s later. ``run()`` and
-        ``runs()`` show the reason as the run's ``reason``. A gate that raises an exception or
-        takes longer than 5 s holds the run back too.
+        ``precondition(schedule_id, target)`` is called on its own thread before each attempt on
+        this node. It returns ``None`` to let the run start, or the reason for postponing it. It is
+        then called again after 5 s, and ``run()`` and ``runs()`` report the ``reason``. Raising an
+        exception or taking longer than 5 s also postpones the run.
         """
-        host = _Host(functools.partial(_ask_gate, gate), "tenure-gate")
-        self._core.add_gate(inbox().attach(host))
+        host = _Host(functools.partial(_ask_gate, precondition), "tenure-check")
+        self._core.add_precondition(inbox().attach(host))
         self._gates.append(host)
-        return gate
+        return precondition
 
     def set_topology(self, topology: Topology | None) -> None:
         """Sets the function that names the shards, for schedules of scope ``each_shard``.
@@ -352,6 +367,7 @@ class Orchestrator(Bound):
         self._core.set_topology(None if host is None else inbox().attach(host))
         self._topology = host
 
+    @with_options(SCHEDULE_FIELDS)
     def schedule(
         self,
         schedule_id: str,
@@ -368,10 +384,7 @@ class Orchestrator(Bound):
         - ``tasks``: a kind of task, or a list of kinds and of dicts such as
           ``{"kind": "b", "after": [{"task": "a"}]}``.
         - ``expected``: the revision to replace. 0 if there must be no such schedule yet.
-        - ``fields``: the fields of ``docs/orchestrator.md``. ``scope`` is required. Durations
-          are given without ``_ms``: ``every``, ``lease``, ``grace``, ``jitter``,
-          ``max_runtime``, ``start_deadline``. A window is ``("22:00", "04:00")`` or
-          ``("22:00", "04:00", ["sat"])``.
+        - ``fields``: the options below; ``docs/orchestrator.md`` has the details.
 
         Raises ``InvalidArgumentError`` naming the field, ``FencedError`` if ``expected`` is not
         the current revision.
@@ -403,9 +416,13 @@ class Orchestrator(Bound):
         """
         return cast("dict[str, Any] | None", self._read("schedule", schedule_id, 0))
 
-    def schedules(self, after: str = "", limit: int = 1000) -> list[dict[str, Any]]:
-        """Returns the schedules whose ids come after ``after``, sorted by id, at most ``limit``."""
-        return cast("list[dict[str, Any]]", self._read("schedules", after, limit))
+    def schedules(self) -> Listing[dict[str, Any]]:
+        """Returns an iterator over all schedules, sorted by ID. They are fetched in pages."""
+        return Listing(self._schedules_after)
+
+    def _schedules_after(self, last: dict[str, Any] | None) -> list[dict[str, Any]]:
+        after = "" if last is None else last["definition"]["id"]
+        return cast("list[dict[str, Any]]", self._read("schedules", after, PAGE_SIZE))
 
     def remove(self, schedule_id: str, expected: int | None = None) -> None:
         """Removes a schedule and its history. Its runs are cancelled."""
@@ -477,11 +494,13 @@ class Orchestrator(Bound):
     def set_distributed_lock(self, lock: LockService | BaseNode | None) -> None:
         """Sets the lock that is taken around each run on this node.
 
-        ``lock`` is a :class:`tenure.LockService`, a node whose own locks are used, or ``None``.
-        A run that does not get the lock is skipped, and its history names the holder. Each tick
-        is still started once in the cluster, except by an orchestrator made with ``lock_only``.
+        ``lock`` is a :class:`tenure.plug.LockService`, a node whose own locks are used, or
+        ``None``. A run that does not get the lock is skipped, and its history names the holder.
+        Each tick is still started once in the cluster, except by an orchestrator made with
+        ``lock_only``.
         """
         runner, self._runner = self._runner, None
+        self._lock_source = lock  # Keeps a node alive.
         if lock is None or isinstance(lock, BaseNode):
             self._core.set_lock(None, None if lock is None else lock._open.session())
         else:
@@ -504,9 +523,9 @@ class Orchestrator(Bound):
         """
         return cast("dict[str, Any] | None", self._read("run", "", run))
 
-    def runs(self, limit: int = 1000) -> list[dict[str, Any]]:
-        """Returns the runs that have not ended."""
-        return cast("list[dict[str, Any]]", self._read("runs", "", limit))
+    def runs(self) -> list[dict[str, Any]]:
+        """Returns all active runs."""
+        return cast("list[dict[str, Any]]", self._read("runs", "", sys.maxsize))
 
     def next_fires(
         self, schedule_id: str, count: int = 10, after: datetime | None = None
@@ -534,9 +553,9 @@ class Orchestrator(Bound):
         """Returns a run in the form of a ThemisDB job. ``None`` if it is not known."""
         return cast("dict[str, Any] | None", self._ask("themis_job", "", run))
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> OrchestratorStatus:
         """Returns workers, budgets, counts, start lags, and the node that assigns the runs."""
-        return cast("dict[str, Any]", self._ask("status", "", 0))
+        return cast("OrchestratorStatus", self._ask("status", "", 0))
 
     @property
     def handlers(self) -> list[str]:
@@ -548,10 +567,10 @@ class Orchestrator(Bound):
         """Digest of all starts and ends of runs, in order."""
         return self._core.journal()
 
-    def close(self, timeout: Duration = 5.0) -> None:
+    def close(self, *, timeout: Duration = 5.0) -> None:
         """Stops taking runs, tells the handlers to stop, and waits for them at most ``timeout``.
 
-        Raises ``LockTimeout`` if some handlers did not stop in time. In a handler it raises
+        Raises ``OperationTimeout`` if some handlers did not stop in time. In a handler it raises
         ``WouldDeadlockError`` at once and closes nothing, because it would wait for itself.
         """
         inside = _INSIDE.get()
@@ -561,6 +580,8 @@ class Orchestrator(Bound):
                 "it from another thread"
             )
         self._core.close(timeout)
+        if self._node is not None:
+            mark_closed(self._node, self)
         if self._runner is not None:
             self._runner.close()
 
@@ -595,7 +616,7 @@ class Simulation(Bound):
 
     def __init__(self, start: datetime | str, seed: int = 0) -> None:
         self._core = _core.Simulation(instant("start", start), seed)
-        self._orchestrator = Orchestrator(self._core.orchestrator(), self._core)
+        self._orchestrator = Orchestrator(None, self._core.orchestrator(), self._core)
 
     def orchestrator(self) -> Orchestrator:
         """Returns the orchestrator of the simulated node."""
@@ -631,6 +652,6 @@ def make(node: BaseNode, labels: Mapping[str, str] | None, **options: Any) -> Or
     """Creates the orchestrator of a node, for ``Node.orchestrator``."""
     number = inbox().number()
     text = json.dumps({"labels": dict(labels or {}), **options})
-    orchestrator = Orchestrator(node._open.orchestrator(text, number))
+    orchestrator = Orchestrator(node, node._open.orchestrator(text, number))
     inbox().know(number, orchestrator)
     return orchestrator

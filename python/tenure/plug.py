@@ -14,8 +14,8 @@ from typing import Any, Protocol, Union, runtime_checkable
 from tenure import _core
 from tenure._log import say
 from tenure._runner import CallRunner
-from tenure._types import Duration
 from tenure.errors import Error, LockServiceError, UnavailableError, UnsupportedError
+from tenure.types import Duration
 
 __all__ = ["Capabilities", "LockHolder", "LockService"]
 
@@ -123,7 +123,7 @@ class Runner(CallRunner):
         caps = getattr(service, "capabilities", None) or Capabilities()
         if not isinstance(caps, Capabilities):
             raise TypeError(
-                f"lock_service: capabilities are {type(caps).__name__}, not tenure.Capabilities"
+                f"lock_service: capabilities are {type(caps).__name__}, not Capabilities"
             )
         for verb, claimed in (("renew", caps.renew), ("acquire", caps.wait)):
             if claimed and not callable(getattr(service, verb, None)):

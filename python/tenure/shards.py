@@ -4,7 +4,7 @@ The program keeps the data and replicates them, as a :class:`ShardHost`. The lib
 group has a shard and which node leads a group, and moves shards while they are written::
 
     shards = node.shards(host, address="10.0.0.1:6379")
-    with shards.enter(tenure.key_slot(key)) as permit:
+    with shards.enter(tenure.shards.key_slot(key)) as permit:
         write(key, value, permit.epoch)
 
 ``docs/shards.md`` is the guide.
@@ -18,22 +18,21 @@ import json
 import logging
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypedDict
+from typing import Any, Literal, NamedTuple, Protocol, TypedDict
 
 from tenure import _core
 from tenure._bound import Bound
+from tenure._core import Permit
+from tenure._grant import BaseNode, keep_open, mark_closed
 from tenure._log import say
 from tenure._runner import CallRunner
 from tenure._schedule import EPOCH
 from tenure._settings import milliseconds, unique_fields
 from tenure._threads import now
-from tenure._types import Duration, Key, WriteClass
-from tenure.errors import Error, LockServiceError, LockTimeout, UnavailableError
-
-if TYPE_CHECKING:
-    from typing_extensions import Self, Unpack
-
-    from tenure._core import Permit
+from tenure._typing import Self, Unpack
+from tenure.enums import WriteClass
+from tenure.errors import Error, LockServiceError, OperationTimeout, UnavailableError
+from tenure.types import Duration, Key
 
 __all__ = [
     "CopyProgress",
@@ -69,58 +68,30 @@ _DURATIONS = frozenset(
 
 
 class ShardOptions(TypedDict, total=False):
-    """Options of a node that keeps shards: keyword arguments of ``node.shards()``."""
+    """Keyword arguments of :meth:`tenure.Node.shards`, which describes them."""
 
     address: str
-    """Address at which clients of the program reach it. Other nodes replicate from there too."""
     labels: Mapping[str, str]
-    """Labels. Members of a group are put into different values of ``zone``."""
     weight: int
-    """Share of the load that the node can take, in thousandths of an ordinary node."""
     room: int
-    """Most groups of which the node can be a member. 0 for any number."""
     groups: list[str]
-    """Groups whose data the program has from before.
-
-    They are deleted if the node is no longer a member.
-    """
     office_ttl: Duration
-    """Time for which the office of a leader outlives its last renewal. Default 2 s."""
     copies: int
-    """Copies that run at a time, as the source and as the target."""
     lag_bytes: int
-    """Bytes by which a copy may lag when the writes of its shards are held back."""
     pause: Duration
-    """Longest time for which the first attempt to hand shards over holds their writes back."""
     pause_max: Duration
-    """Longest time for which any attempt does."""
     abort_after: Duration
-    """Time without progress after which a move is undone."""
     unreachable: Duration
-    """Time for which the target of a move may not answer."""
     lag: Duration
-    """Time for which writes wait for a member that does not confirm them."""
     lead: Duration
-    """Longest time that the program may take to prepare for leading."""
     replace_after: Duration
-    """Time after which a member that is gone is replaced by another node. Default 5 min."""
     balance: Duration
-    """Interval at which load is measured and spread. Default 30 s."""
     balance_weights: Mapping[str, float]
-    """Parts of a shard's load: ``bytes``, ``requests``, ``cpu`` and ``count``."""
     balance_begin: float
-    """Difference between the highest and the lowest load above which load is spread.
-
-    It is a part of the mean load. Default 0.2.
-    """
     balance_end: float
-    """Difference at which it rests again. Default 0.1."""
     balance_moves: int
-    """Most moves at a time from a node, and to a node."""
     balance_rest: int
-    """Intervals for which a shard, a member or a leader rests after it has moved."""
     balance_cpu: float
-    """Use of its processors above which a node gets no more load, 0 to 1. Default 0.8."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -348,7 +319,7 @@ class HostRunner(CallRunner):
         except Error as error:
             plug.failed(number, error.code, str(error))
         except TimeoutError as error:
-            plug.failed(number, LockTimeout.code, f"{method}: {error or 'not yet'}")
+            plug.failed(number, OperationTimeout.code, f"{method}: {error or 'not yet'}")
         except OSError as error:
             plug.failed(number, UnavailableError.code, f"{method}: {error!r}")
         except BaseException as error:
@@ -381,9 +352,12 @@ class Shards(Bound):
     Any thread may use it. :meth:`enter` and :meth:`check` never wait.
     """
 
-    def __init__(self, core: _core.Shards, runner: HostRunner | None) -> None:
+    def __init__(self, node: BaseNode, core: _core.Shards, runner: HostRunner | None) -> None:
+        self._node = node
         self._core = core
         self._runner = runner
+        if runner is not None:
+            keep_open(node, self)
 
     def enter(self, shard: int, *others: int) -> Permit:
         """Lets a write to a shard in: ``with shards.enter(shard) as permit:``.
@@ -393,12 +367,14 @@ class Shards(Bound):
         every member of :meth:`acks` has the write, and store ``permit.epoch`` with it.
 
         Raises ``DeniedError`` if the write is not let in. Its ``reason`` is ``away`` if another
-        group has the shard (see :meth:`where`), ``frozen`` while the shard is handed over (wait for
-        the host's ``unpark``), ``unknown_shard``, or that of a closed gate.
+        group has the shard (see :meth:`locate`), ``frozen`` while the shard is handed over (wait
+        for the host's ``unpark``), ``unknown_shard``, or that of a closed gate.
         """
         return self._core.enter(shard, list(others))
 
-    def enter_group(self, group: str, write_class: WriteClass = "deferrable") -> Permit:
+    def enter_group(
+        self, group: str, write_class: WriteClass | str = WriteClass.DEFERRABLE
+    ) -> Permit:
         """Lets a write of the program itself in, such as a copy that arrives.
 
         Meant for data of shards that the group does not own. Raises ``InvalidArgumentError`` if
@@ -423,17 +399,17 @@ class Shards(Bound):
         """
         return self._core.acks(group)
 
-    def may_copy(self, move: int, epoch: int) -> None:
+    def may_copy(self, migration: int, epoch: int) -> None:
         """Checks that a batch of a copy may be written here, at its target.
 
         Call it under a lock that covers the write of the batch too, and the host's ``drop_shards``.
         The arguments are those of the source's :class:`ShardCopy`. Raises ``FencedError`` if the
-        batch is refused for good, and ``LockTimeout`` if this node has not seen the move yet: try
-        again.
+        batch is refused for good, and ``OperationTimeout`` if this node has not seen the move yet:
+        try again.
         """
-        self._core.may_copy(move, epoch)
+        self._core.may_copy(migration, epoch)
 
-    def where(self, shard: int | Key) -> ShardLocation:
+    def locate(self, shard: int | Key) -> ShardLocation:
         """Returns the place to which requests for a shard go.
 
         A key stands for its slot, see :func:`key_slot`. Raises ``UnavailableError`` while no group
@@ -482,8 +458,8 @@ class Shards(Bound):
         closed_ms = self._core.closed_ms(group)
         return EPOCH + timedelta(milliseconds=closed_ms) if closed_ms else None
 
-    def order(self, **order: Any) -> int:
-        """Carries out an order: ``shards.order(move="0-4095", to="g4")``.
+    def execute(self, **command: Any) -> int:
+        """Carries out an order: ``shards.execute(move="0-4095", to="g4")``.
 
         ``docs/shards.md`` lists the orders. Returns the number of the move that has begun, for
         :meth:`wait`; 0 if there is nothing to wait for.
@@ -492,61 +468,61 @@ class Shards(Bound):
         the move that is in the way, ``ConflictError`` if a row has changed since the order's
         ``rev``, and ``InvalidArgumentError``.
         """
-        return self._core.order(_plain(order, frozenset(("pause",))))
+        return self._core.order(_plain(command, frozenset(("pause",))))
 
-    def plan(self, **order: Any) -> dict[str, list[Any]]:
+    def plan(self, **command: Any) -> dict[str, list[Any]]:
         """Tries an order without carrying it out: ``shards.plan(leave=["n1"])["forbidden"]``.
 
         The answer has all that forbids the order (``forbidden``), the orders that the rebalancer
         would give after it (``orders``), and explanations (``notes``). Without an order it has what
         the rebalancer would order now.
         """
-        text = _plain(order, frozenset(("pause",))) if order else ""
+        text = _plain(command, frozenset(("pause",))) if command else ""
         found: dict[str, list[Any]] = json.loads(self._core.ask("plan", text, 0))
         return found
 
     def define(self, shards: int = SLOTS) -> None:
         """Sets the number of shards, once for all."""
-        self.order(define=shards)
+        self.execute(define=shards)
 
-    def wait(self, move: int, timeout: Duration | None = None) -> None:
+    def wait(self, migration: int, *, timeout: Duration | None = None) -> None:
         """Waits until a move has ended, as this node sees it.
 
-        Raises ``CancelledError`` with the reason if it was undone, and ``LockTimeout`` with its
-        step if it has not ended within ``timeout``.
+        Raises ``CancelledError`` with the reason if it was undone, and ``OperationTimeout`` with
+        its step if it has not ended within ``timeout``.
         """
-        self._core.wait(move, timeout)
+        self._core.wait(migration, timeout)
 
-    def drain(self, node: str, timeout: Duration | None = 60.0) -> None:
-        """Takes a node out of service until :meth:`undrain`, and waits until it leads no group.
+    def evacuate(self, node: str, *, timeout: Duration | None = 60.0) -> None:
+        """Takes a node out of service until :meth:`restore`, and waits until it leads no group.
 
-        The node stays a member of its groups. Raises ``LockTimeout`` with the groups that are left
-        and the reasons; the node goes on draining then.
+        The node stays a member of its groups. Raises ``OperationTimeout`` with the groups that are
+        left and the reasons; the node goes on draining then.
         """
-        self.order(drain=node)
-        self.wait_node(node, timeout)
+        self.execute(drain=node)
+        self.wait_node(node, timeout=timeout)
 
-    def undrain(self, node: str) -> None:
-        """Takes a node back into service after :meth:`drain`."""
-        self.order(undrain=node)
+    def restore(self, node: str) -> None:
+        """Takes a node back into service after :meth:`evacuate`."""
+        self.execute(undrain=node)
 
-    def leave(self, nodes: str | Iterable[str], timeout: Duration | None = None) -> None:
+    def decommission(self, nodes: str | Iterable[str], *, timeout: Duration | None = None) -> None:
         """Takes nodes out for good, and waits until their memberships have moved to others.
 
         Nodes that are dead can leave too. Raises ``UnsafeError`` with the groups if too few nodes
-        would be left: nothing begins then. Raises ``LockTimeout`` with what is left; the nodes go
-        on leaving then.
+        would be left: nothing begins then. Raises ``OperationTimeout`` with what is left; the nodes
+        go on leaving then.
         """
         names = [nodes] if isinstance(nodes, str) else list(nodes)
-        self.order(leave=names)
+        self.execute(leave=names)
         end = None if timeout is None else now() + milliseconds("timeout", timeout) / 1e3
         for name in names:
-            self.wait_node(name, None if end is None else max(0.0, end - now()))
+            self.wait_node(name, timeout=None if end is None else max(0.0, end - now()))
 
-    def wait_node(self, node: str, timeout: Duration | None = None) -> None:
+    def wait_node(self, node: str, *, timeout: Duration | None = None) -> None:
         """Waits until a node that is drained leads no group, or one that leaves has gone.
 
-        Raises ``LockTimeout`` with the groups that are left and the reasons.
+        Raises ``OperationTimeout`` with the groups that are left and the reasons.
         """
         self._core.wait_node(node, timeout)
 
@@ -562,24 +538,25 @@ class Shards(Bound):
         """Returns the nodes with their states and groups."""
         return self._ask("nodes")
 
-    def moves(self) -> dict[str, list[dict[str, Any]]]:
+    def migrations(self) -> dict[str, list[dict[str, Any]]]:
         """Returns the moves that are ``open``, and the latest ones that have ``ended``."""
         found: dict[str, list[dict[str, Any]]] = json.loads(self._core.ask("moves", "", 0))
         return found
 
-    def why(self, name: str = "", move: int = 0) -> list[dict[str, Any]]:
+    def explain(self, name: str = "", migration: int = 0) -> list[dict[str, Any]]:
         """Returns the reasons why something does not go on, each with what it is ``about``.
 
         ``name`` is a group or a node. Without arguments all reasons are returned.
         """
-        return self._ask("why", name, move)
+        return self._ask("why", name, migration)
 
-    def close(self, timeout: Duration = 5.0) -> None:
+    def close(self, *, timeout: Duration = 5.0) -> None:
         """Closes the gates of all groups, and gives their offices back after the last write.
 
         Waits for calls of the host at most ``timeout``.
         """
         self._core.close(timeout)
+        mark_closed(self._node, self)
         if self._runner is not None:
             self._runner.close()
 
@@ -594,7 +571,7 @@ class Shards(Bound):
         return found
 
 
-def make(node: Any, host: object | None, **options: Unpack[ShardOptions]) -> Shards:
+def make(node: BaseNode, host: object | None, **options: Unpack[ShardOptions]) -> Shards:
     """Opens the shards of a node, for ``Node.shards``."""
     runner = None if host is None else HostRunner(host)
     try:
@@ -605,7 +582,7 @@ def make(node: Any, host: object | None, **options: Unpack[ShardOptions]) -> Sha
         if runner is not None:
             runner.close()
         raise
-    return Shards(core, runner)
+    return Shards(node, core, runner)
 
 
 def key_slot(key: Key) -> int:

@@ -134,7 +134,7 @@ class Backend:
             self._client = tenure.connect(settings["connect"], **others)
         except tenure.Error as error:
             self._refuse(error)
-        self._statements = self._client.statements()
+        self._statements = self._client.admin.statements()
         self._parameters = dict.fromkeys(_PARAMETERS, "")
 
     def rows(self, table: str, prefix: str = "") -> list[dict[str, Any]]:
@@ -148,7 +148,7 @@ class Backend:
         """Executes a statement, and returns its rows as JSON."""
         return [json.dumps(row, default=str) for row in self._run(statement).dicts()]
 
-    def _run(self, statement: str) -> tenure.StatementResult:
+    def _run(self, statement: str) -> tenure.statements.StatementResult:
         try:
             self._take_parameters()
             return self._statements.execute(statement)

@@ -8,10 +8,11 @@ from __future__ import annotations
 import dataclasses
 import json
 from datetime import datetime, timedelta, timezone
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-if TYPE_CHECKING:
-    from tenure import _core
+from tenure import _core
+
+__all__ = ["StatementResult", "Statements"]
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 
@@ -39,7 +40,8 @@ class StatementResult:
 class Statements:
     """Executes statements, and keeps what ``SET`` has changed. Any thread may use it."""
 
-    def __init__(self, open_: _core.Statements) -> None:
+    def __init__(self, node: object, open_: _core.Statements) -> None:
+        self._node = node  # Keeps the node alive.
         self._open = open_
 
     def execute(self, statement: str) -> StatementResult:

@@ -1,141 +1,139 @@
-//! The table of statuses: every result that a call can have. cbindgen turns [`Status`] into the
-//! C enum; `make fix` generates the Python classes and `docs/errors.md` from
-//! [`Status::spec`], and fails when a checked-in copy differs.
+//! Status codes. cbindgen generates the C constants from [`Status`], and `make fix` generates the
+//! Python exceptions and `docs/errors.md` from [`Status::spec`]. A test fails if they are stale.
 //!
-//! The numbers never change: new ones are appended. A retired number stays here as a comment and
-//! is never given to another meaning.
+//! Codes are append-only. A retired code stays here as a comment and is never reused.
 
-/// Result of a call. Bands: 0 success, 1-99 expected outcomes, 100-199 the caller's mistake,
-/// 200-299 the environment, 900-999 a defect in the library. A caller that meets an unknown code
-/// (from a newer library) acts on its band and on `tenure_status_is()`.
+/// Result of a call. Ranges: 0 success, 1-99 expected outcomes, 100-199 usage errors, 200-299
+/// environment errors, 900-999 library bugs. Handle an unknown code (from a newer library) by its
+/// range and by `tenure_status_is()`.
 #[repr(i32)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Status {
-    /// The call did what it was asked to do.
+    /// The call succeeded.
     Ok = 0,
 
-    /// Somebody else holds the lock.
+    /// The lock is held by another owner, or a conflicting operation is in progress.
     Busy = 1,
-    /// The time given for waiting ran out. If the call asked for a lock, the lock is not held.
+    /// The operation timed out. If it was a lock request, the lock is not held.
     Timeout = 2,
-    /// The token is not that of the current grant: never granted, released already, or given to
-    /// another since.
+    /// The token does not identify a current grant: the lock was never granted, was already
+    /// released, or was lost.
     NotHolder = 3,
-    /// The session or the grant ran out of time.
+    /// The session or the lease has expired.
     Expired = 4,
-    /// A larger fencing token or a higher epoch has been seen; this one is refused.
+    /// The fencing token or epoch is stale: a higher one has been seen.
     Fenced = 5,
-    /// The operation was cancelled before it had an effect.
+    /// The operation was cancelled before it took effect.
     Cancelled = 6,
-    /// The gate is closed for this write. The reason is in the message and in the gate's status.
+    /// The gate rejected the write. The message and the gate's status give the reason.
     Denied = 7,
-    /// The write ran past its lease or its epoch: it may have taken effect and must not be
+    /// The write outlasted its lease or epoch. It may have taken effect and must not be
     /// acknowledged.
     Uncertain = 8,
-    /// The lock cannot be taken yet: its last holder lost it, and the lock-delay is not over.
+    /// The previous holder lost the lock, and its lock-delay has not elapsed.
     LockDelay = 9,
-    /// A former holder of the office may still act. The error says for how long at most.
+    /// The previous holder's lease may still be valid. The error gives the maximum time to wait.
     TooEarly = 10,
-    /// The state has changed since the caller read it. Read again, and decide anew.
+    /// The state was modified after the caller read it. Read it again before retrying.
     Conflict = 11,
-    /// The change would leave too few copies of some data, nobody to serve it, or writes that
-    /// overlook it. The message names what depends on it.
+    /// The change would leave data with too few replicas or without a primary, or concurrent writes
+    /// could miss it. The message names what is affected.
     Unsafe = 12,
-    /// An object of this name exists.
+    /// An object with this name already exists.
     Exists = 13,
-    /// There is no object of this name.
+    /// No object with this name exists.
     NotFound = 14,
-    /// The last change of the object has not reached every host, or some still use the version
-    /// before it. The message names them.
+    /// The previous change to the object has not reached every host, or some hosts still use the
+    /// older version. The message names the hosts.
     NotConverged = 15,
-    /// The object has changed since the transaction began. Begin it anew.
+    /// The object was modified after the transaction started. Restart the transaction.
     Replaced = 16,
 
-    /// An argument is out of range, of the wrong form, or NULL where it may not be. The message
-    /// names it.
+    /// An argument is out of range, malformed or unexpectedly NULL. The message names the argument.
     InvalidArgument = 100,
-    /// The call is not allowed in this state. The message says which state.
+    /// The call is not allowed in the current state. The message names the state.
     Misuse = 101,
-    /// The call would wait for itself, for example a blocking call inside a callback.
+    /// The call would deadlock, for example because it blocks inside a callback.
     WouldDeadlock = 102,
-    /// The process forked after the object was opened; the child owns nothing.
+    /// The object was opened before a fork and cannot be used in the child process.
     Forked = 103,
     /// The object has been closed.
     Closed = 104,
-    /// The caller's buffer is too small; the size needed is in the out parameter.
+    /// The caller's buffer is too small. The output parameter contains the required size.
     BufferTooSmall = 105,
-    /// The header and the library are of different ABI versions.
+    /// The header and the library have different ABI versions.
     AbiMismatch = 106,
-    /// The handle is not valid: it was never issued, was freed, or is of another type.
+    /// The handle is invalid: it was never issued, has been freed, or has the wrong type.
     BadHandle = 107,
-    /// No setting has this name. The message names it.
+    /// The setting does not exist. The message names it.
     UnknownOption = 108,
-    /// The node cannot offer the call or the option, for example because the host's lock service
-    /// does not have it. The message names it.
+    /// The node does not support the operation or option, for example because the host's lock
+    /// service lacks it. The message names the feature.
     Unsupported = 109,
-    /// This client has no right to do it in the cluster. The message names the right.
+    /// The cluster's ACL does not allow this client to perform the operation. The message names the
+    /// missing permission.
     Forbidden = 110,
 
-    /// The operating system refused an input/output operation. `os_errno` says why.
+    /// An I/O operation failed. `os_errno` gives the cause.
     Io = 200,
-    /// A data directory lacks what it must hold. Nothing is created in its place. The message names
-    /// the file.
+    /// Required data is missing from the data directory and is not recreated. The message names the
+    /// file.
     DataLost = 201,
-    /// Stored data fails its checksum or its form. The message names the file.
+    /// Stored data is malformed or fails its checksum. The message names the file.
     DataCorrupt = 202,
-    /// The data directory belongs to another node or another cluster. The message names the file.
+    /// The data directory belongs to another node or cluster. The message names the file.
     DataForeign = 203,
-    /// Another process, or another node of this process, has the data directory open.
+    /// The data directory is in use by another process, or by another node in this process.
     DataLocked = 204,
-    /// The data was written by a version that this library cannot read.
+    /// The data was written in a format version that this library cannot read.
     DataVersion = 205,
-    /// A limit is reached. The message names the limit and its value.
+    /// A limit was reached. The message names the limit and its value.
     Limit = 206,
-    /// No answer is available now; the same call may succeed later.
+    /// The service is temporarily unavailable, for example without a quorum. A retry may succeed.
     Unavailable = 207,
-    /// Two processes refuse to talk to each other. Reasons are another cluster, an unknown or
-    /// removed node, a changed disk, a second copy of a node, a certificate for another name, or
-    /// an incompatible version. The message names what was wrong.
+    /// The connection was rejected because of a cluster mismatch, an unknown or removed node, a
+    /// replaced disk, a duplicate node, a certificate for another name, or an incompatible version.
+    /// The message gives the cause.
     Refused = 208,
-    /// The host's lock service failed: it threw or panicked, gave an invalid answer, or broke a
-    /// promise. The message says which.
+    /// The host's lock service threw an exception, panicked, returned an invalid response or
+    /// violated its contract. The message gives the cause.
     ServiceFailed = 209,
 
-    /// A panic was caught inside the library. The object is poisoned from then on.
+    /// A panic was caught inside the library. The object is now poisoned.
     Panic = 900,
-    /// The library found a contradiction in its own state. Please report it.
+    /// An internal invariant was violated. Please report this as a bug.
     Internal = 901,
-    /// An earlier failure has ended this object: it denies and refuses everything but status and
-    /// close.
+    /// An earlier failure has disabled the object. It rejects all writes and all calls except
+    /// status and close.
     Poisoned = 902,
 }
 
-/// The same call, with the same arguments, may succeed later.
+/// Retrying the call with the same arguments may succeed.
 pub const RETRIABLE: u32 = 1;
 /// The operation may have taken effect although it did not report success.
 pub const MAYBE_APPLIED: u32 = 2;
-/// The object cannot be used any more.
+/// The object can no longer be used.
 pub const FATAL: u32 = 4;
 
-/// Properties of one status: its row in the table.
+/// Properties of a status.
 #[derive(Clone, Copy, Debug)]
 pub struct StatusSpec {
     /// Name without prefix, as in `TENURE_<NAME>`.
     pub name: &'static str,
     /// The Python exception class; empty for success.
     pub class: &'static str,
-    /// The built-in Python class that it derives from as well; empty for none.
-    pub builtin: &'static str,
+    /// Comma-separated base classes of the Python exception; empty for success.
+    pub bases: &'static str,
     /// [`RETRIABLE`], [`MAYBE_APPLIED`], [`FATAL`].
     pub flags: u32,
-    /// One sentence for a person.
+    /// Default error message.
     pub text: &'static str,
 }
 
 macro_rules! spec {
-    ($name:literal, $class:literal, $builtin:literal, $flags:expr, $text:literal) => {
-        StatusSpec { name: $name, class: $class, builtin: $builtin, flags: $flags, text: $text }
+    ($name:literal, $class:literal, $bases:literal, $flags:expr, $text:literal) => {
+        StatusSpec { name: $name, class: $class, bases: $bases, flags: $flags, text: $text }
     };
 }
 
@@ -185,242 +183,262 @@ impl Status {
         Status::Poisoned,
     ];
 
-    /// The table's row for this status.
+    /// Returns the properties of this status.
     pub const fn spec(self) -> StatusSpec {
         match self {
             Status::Ok => spec!("OK", "", "", 0, "success"),
             Status::Busy => {
-                spec!("BUSY", "BusyError", "", RETRIABLE, "somebody else holds the lock")
+                spec!("BUSY", "BusyError", "ContentionError", RETRIABLE, "the resource is busy")
             }
             Status::Timeout => spec!(
                 "TIMEOUT",
-                "LockTimeout",
-                "TimeoutError",
+                "OperationTimeout",
+                "Error, TimeoutError",
                 RETRIABLE,
-                "the time given for waiting ran out"
+                "the operation timed out"
             ),
             Status::NotHolder => spec!(
                 "NOT_HOLDER",
                 "NotHolderError",
-                "",
+                "LeaseError, RuntimeError",
                 0,
-                "the token is not that of the current grant"
+                "the lock is not held under this token"
             ),
-            Status::Expired => {
-                spec!("EXPIRED", "ExpiredError", "", 0, "the session or the grant ran out of time")
-            }
+            Status::Expired => spec!(
+                "EXPIRED",
+                "ExpiredError",
+                "LeaseError",
+                0,
+                "the session or lease has expired"
+            ),
             Status::Fenced => spec!(
                 "FENCED",
                 "FencedError",
-                "",
+                "LeaseError",
                 0,
-                "a larger token or a higher epoch has been seen"
+                "the fencing token or epoch is stale"
             ),
-            Status::Cancelled => {
-                spec!("CANCELLED", "CancelledError", "", RETRIABLE, "the operation was cancelled")
+            Status::Cancelled => spec!(
+                "CANCELLED",
+                "CancelledError",
+                "Error",
+                RETRIABLE,
+                "the operation was cancelled"
+            ),
+            Status::Denied => {
+                spec!("DENIED", "DeniedError", "GateError", RETRIABLE, "the gate is closed")
             }
-            Status::Denied => spec!("DENIED", "DeniedError", "", RETRIABLE, "the gate is closed"),
-            Status::Uncertain => {
-                spec!(
-                    "UNCERTAIN",
-                    "UncertainError",
-                    "",
-                    MAYBE_APPLIED,
-                    "the write ran past its lease and must not be acknowledged"
-                )
-            }
+            Status::Uncertain => spec!(
+                "UNCERTAIN",
+                "UncertainError",
+                "GateError",
+                MAYBE_APPLIED,
+                "the write outlasted its lease and must not be acknowledged"
+            ),
             Status::LockDelay => spec!(
                 "LOCK_DELAY",
                 "LockDelayError",
-                "",
+                "ContentionError",
                 RETRIABLE,
-                "the lock is in its delay after an involuntary loss"
+                "the lock-delay has not elapsed"
             ),
             Status::TooEarly => spec!(
                 "TOO_EARLY",
                 "TooEarlyError",
-                "",
+                "ContentionError",
                 RETRIABLE,
-                "a former holder of the office may still act"
+                "the previous lease may still be valid"
             ),
             Status::Conflict => spec!(
                 "CONFLICT",
                 "ConflictError",
-                "",
+                "StateError",
                 RETRIABLE,
-                "the state has changed since it was read"
+                "the state was modified concurrently"
             ),
             Status::Unsafe => spec!(
                 "UNSAFE",
                 "UnsafeError",
-                "",
+                "StateError",
                 0,
-                "too few copies or nobody to serve would be left"
+                "the change would endanger durability or availability"
             ),
             Status::Exists => {
-                spec!("EXISTS", "ExistsError", "", 0, "an object of this name exists")
+                spec!("EXISTS", "ExistsError", "StateError", 0, "the object already exists")
             }
-            Status::NotFound => {
-                spec!("NOT_FOUND", "NotFoundError", "", 0, "there is no object of this name")
-            }
+            Status::NotFound => spec!(
+                "NOT_FOUND",
+                "NotFoundError",
+                "StateError, LookupError",
+                0,
+                "the object does not exist"
+            ),
             Status::NotConverged => spec!(
                 "NOT_CONVERGED",
                 "NotConvergedError",
-                "",
+                "StateError",
                 RETRIABLE,
-                "the last change of the object has not reached every host"
+                "the previous change has not reached every host"
             ),
             Status::Replaced => spec!(
                 "REPLACED",
                 "ReplacedError",
-                "",
+                "StateError",
                 RETRIABLE,
-                "the object has changed since the transaction began"
+                "the object was modified during the transaction"
             ),
             Status::InvalidArgument => spec!(
                 "INVALID_ARGUMENT",
                 "InvalidArgumentError",
-                "ValueError",
+                "UsageError, ValueError",
                 0,
-                "an argument is not acceptable"
+                "invalid argument"
             ),
-            Status::Misuse => {
-                spec!("MISUSE", "MisuseError", "", 0, "the call is not allowed in this state")
-            }
+            Status::Misuse => spec!(
+                "MISUSE",
+                "MisuseError",
+                "UsageError, RuntimeError",
+                0,
+                "the call is not allowed in the current state"
+            ),
             Status::WouldDeadlock => spec!(
                 "WOULD_DEADLOCK",
                 "WouldDeadlockError",
-                "",
+                "UsageError, RuntimeError",
                 0,
-                "the call would wait for itself"
+                "the call would deadlock"
             ),
             Status::Forked => spec!(
                 "FORKED",
                 "ForkedError",
-                "",
+                "UsageError",
                 FATAL,
-                "the process forked after the object was opened"
+                "the object belongs to the parent process"
             ),
             Status::Closed => {
-                spec!("CLOSED", "ClosedError", "", FATAL, "the object has been closed")
+                spec!("CLOSED", "ClosedError", "UsageError", FATAL, "the object is closed")
             }
-            Status::BufferTooSmall => {
-                spec!("BUFFER_TOO_SMALL", "BufferTooSmallError", "", 0, "the buffer is too small")
-            }
+            Status::BufferTooSmall => spec!(
+                "BUFFER_TOO_SMALL",
+                "BufferTooSmallError",
+                "UsageError",
+                0,
+                "the buffer is too small"
+            ),
             Status::AbiMismatch => spec!(
                 "ABI_MISMATCH",
                 "AbiMismatchError",
-                "",
+                "UsageError",
                 FATAL,
-                "header and library are of different ABI versions"
+                "the header and the library have different ABI versions"
             ),
             Status::BadHandle => {
-                spec!("BAD_HANDLE", "BadHandleError", "", 0, "the handle names nothing")
+                spec!("BAD_HANDLE", "BadHandleError", "UsageError", 0, "invalid handle")
             }
             Status::UnknownOption => spec!(
                 "UNKNOWN_OPTION",
                 "UnknownOptionError",
-                "ValueError",
+                "UsageError, ValueError",
                 0,
-                "no setting has this name"
+                "unknown setting"
             ),
             Status::Unsupported => spec!(
                 "UNSUPPORTED",
                 "UnsupportedError",
-                "",
+                "UsageError",
                 0,
-                "what this node runs on does not offer it"
+                "the operation is not supported by this node"
             ),
             Status::Forbidden => spec!(
                 "FORBIDDEN",
                 "ForbiddenError",
-                "PermissionError",
+                "Error, PermissionError",
                 0,
-                "this client has no right to do it"
+                "permission denied"
             ),
             Status::Io => {
-                spec!("IO", "IoError", "OSError", MAYBE_APPLIED, "an input/output operation failed")
+                spec!("IO", "IoError", "StorageError, OSError", MAYBE_APPLIED, "I/O error")
             }
             Status::DataLost => spec!(
                 "DATA_LOST",
                 "DataLostError",
-                "",
+                "StorageError",
                 FATAL,
-                "the data directory lacks what it must hold"
+                "a required file is missing from the data directory"
             ),
-            Status::DataCorrupt => {
-                spec!("DATA_CORRUPT", "DataCorruptError", "", FATAL, "stored data is damaged")
-            }
-            Status::DataForeign => {
-                spec!(
-                    "DATA_FOREIGN",
-                    "DataForeignError",
-                    "",
-                    FATAL,
-                    "the data directory belongs to another node or cluster"
-                )
-            }
+            Status::DataCorrupt => spec!(
+                "DATA_CORRUPT",
+                "DataCorruptError",
+                "StorageError",
+                FATAL,
+                "stored data is corrupt"
+            ),
+            Status::DataForeign => spec!(
+                "DATA_FOREIGN",
+                "DataForeignError",
+                "StorageError",
+                FATAL,
+                "the data directory belongs to another node or cluster"
+            ),
             Status::DataLocked => spec!(
                 "DATA_LOCKED",
                 "DataLockedError",
-                "",
+                "StorageError",
                 RETRIABLE,
-                "the data directory is open elsewhere"
+                "the data directory is in use"
             ),
             Status::DataVersion => spec!(
                 "DATA_VERSION",
                 "DataVersionError",
-                "",
+                "StorageError",
                 FATAL,
-                "the data is of a version that cannot be read"
+                "the data format version is not supported"
             ),
-            Status::Limit => spec!("LIMIT", "LimitError", "", RETRIABLE, "a limit is reached"),
+            Status::Limit => {
+                spec!("LIMIT", "LimitError", "Error", RETRIABLE, "a limit was reached")
+            }
             Status::Unavailable => spec!(
                 "UNAVAILABLE",
                 "UnavailableError",
-                "",
+                "ClusterError",
                 RETRIABLE | MAYBE_APPLIED,
-                "no answer can be had now"
+                "the service is temporarily unavailable"
             ),
             Status::Refused => spec!(
                 "REFUSED",
                 "RefusedError",
-                "",
+                "ClusterError",
                 FATAL,
-                "two processes will not talk to each other"
+                "the connection was rejected"
             ),
             Status::ServiceFailed => spec!(
                 "SERVICE_FAILED",
                 "LockServiceError",
-                "",
+                "Error",
                 MAYBE_APPLIED,
                 "the host's lock service failed"
             ),
             Status::Panic => spec!(
                 "PANIC",
                 "PanicError",
-                "",
+                "LibraryError",
                 FATAL | MAYBE_APPLIED,
-                "a panic was caught inside the library"
+                "the library panicked"
             ),
-            Status::Internal => spec!(
-                "INTERNAL",
-                "InternalError",
-                "",
-                MAYBE_APPLIED,
-                "the library contradicts itself"
-            ),
+            Status::Internal => {
+                spec!("INTERNAL", "InternalError", "LibraryError", MAYBE_APPLIED, "internal error")
+            }
             Status::Poisoned => spec!(
                 "POISONED",
                 "PoisonedError",
-                "",
+                "LibraryError",
                 FATAL | MAYBE_APPLIED,
-                "an earlier failure has ended this object"
+                "the object was disabled by an earlier failure"
             ),
         }
     }
 
-    /// The status with this number, if the table has it.
+    /// Returns the status with this code, or `None` if the code is unknown.
     pub fn from_code(code: i32) -> Option<Status> {
         Status::ALL.iter().copied().find(|s| *s as i32 == code)
     }

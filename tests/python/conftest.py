@@ -145,5 +145,5 @@ def member(tmp_path: Path) -> Iterator[tuple[tenure.Node, str]]:
     address = free_address()
     settings = {"data_dir": tmp_path / "a", "listen": address, "peers": {"a": address}}
     with tenure.Node(node_id="a", request_timeout=LIMIT, **settings) as node:
-        node.wait_ready(LIMIT)
+        node.wait_ready(timeout=LIMIT)
         yield node, address

@@ -100,19 +100,24 @@ fn count(argument: &str, value: &Bound<'_, PyAny>) -> PyResult<u32> {
     value.extract().map_err(|_| invalid(value.py(), argument, "is not in 0..=4294967295"))
 }
 
-/// Options of a lock. `more` holds the keyword arguments besides the ttl.
-pub fn lock_options(ttl: &Bound<'_, PyAny>, more: &Bound<'_, PyDict>) -> PyResult<LockOptions> {
+/// Parses lock options. `more` holds the keyword arguments other than the TTL. `owner` identifies
+/// the calling thread or task, and is used only for a re-entrant lock.
+pub fn lock_options(
+    ttl: &Bound<'_, PyAny>,
+    more: &Bound<'_, PyDict>,
+    owner: u64,
+) -> PyResult<LockOptions> {
     let py = ttl.py();
     let mut options = LockOptions { ttl: duration("ttl", ttl)?, ..LockOptions::default() };
     if more.is_empty() {
         return Ok(options);
     }
     let mut mode = String::from("exclusive");
-    let (mut permits, mut limit) = (None, None);
+    let (mut units, mut limit) = (None, None);
     for (name, value) in more.iter() {
         match utf8("keyword", &name)? {
             "mode" => mode = utf8("mode", &value)?.to_owned(),
-            "permits" => permits = Some(count("permits", &value)?),
+            "units" => units = Some(count("units", &value)?),
             "limit" => limit = Some(count("limit", &value)?),
             "renew" => {
                 options.renew = match utf8("renew", &value)? {
@@ -128,22 +133,21 @@ pub fn lock_options(ttl: &Bound<'_, PyAny>, more: &Bound<'_, PyDict>) -> PyResul
                 };
             }
             "lock_delay" => options.lock_delay = duration("lock_delay", &value)?,
-            "reentrant" => options.owner = u64::from(value.is_truthy()?),
+            "reentrant" if value.is_truthy()? => options.owner = owner,
+            "reentrant" => {}
             "metadata" => options.metadata = bytes("metadata", &value)?.to_vec(),
             other => {
                 return Err(PyTypeError::new_err(format!("unexpected keyword argument {other:?}")));
             }
         }
     }
-    options.mode = match (mode.as_str(), permits, limit) {
-        ("semaphore", permits, Some(limit)) => {
-            LockMode::Permits { count: permits.unwrap_or(1), limit }
-        }
-        ("semaphore", _, None) => return Err(invalid(py, "limit", "a semaphore states its limit")),
+    options.mode = match (mode.as_str(), units, limit) {
+        ("semaphore", units, Some(limit)) => LockMode::Permits { count: units.unwrap_or(1), limit },
+        ("semaphore", _, None) => return Err(invalid(py, "limit", "required for a semaphore")),
         ("exclusive", None, None) => LockMode::Exclusive,
         ("shared", None, None) => LockMode::Shared,
         ("exclusive" | "shared", ..) => {
-            return Err(invalid(py, "mode", "permits and limit belong to mode=\"semaphore\""));
+            return Err(invalid(py, "mode", "units and limit require mode=\"semaphore\""));
         }
         (other, ..) => {
             return Err(invalid(

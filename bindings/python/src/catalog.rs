@@ -57,11 +57,11 @@ impl SchemaHost for PythonSchemaHost {
     }
 }
 
-/// The fields of `tenure.CatalogEffect`, in its order.
+/// The fields of `CatalogEffect`, in its order.
 type EffectFields<'py> =
     (&'static str, u64, String, String, Option<String>, u64, u64, Option<Bound<'py, PyBytes>>);
 
-/// Number of a call, the fields of `tenure.CatalogBatch`, and whether another thread is needed.
+/// Number of a call, the fields of `CatalogBatch`, and whether another thread is needed.
 type BatchFields<'py> = (u64, Bound<'py, PyBytes>, bool, Vec<EffectFields<'py>>, bool);
 
 fn effect_fields(py: Python<'_>, effect: CatalogEffect) -> EffectFields<'_> {
@@ -120,7 +120,7 @@ impl CatalogPlug {
     }
 }
 
-/// The fields of `tenure.CatalogStep`, in its order.
+/// The fields of `CatalogStep`, in its order.
 type StepFields<'py> =
     (&'static str, String, String, Option<Bound<'py, PyBytes>>, Option<String>, Option<String>);
 
@@ -331,7 +331,7 @@ impl CatalogChange {
         self.call(py, |c| Ok(c.may_have_happened()))
     }
 
-    /// Commits the steps: the fields of `tenure.CommittedChange`. `checked`: the host of this process
+    /// Commits the steps: the fields of `CommittedChange`. `checked`: the host of this process
     /// has checked them.
     fn commit<'py>(
         &self,

@@ -5,10 +5,10 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyDict, PyTuple, PyType};
+use pyo3::{IntoPyObjectExt, intern};
 use tenure::base::{Key, Token};
 use tenure::node::Session;
 
@@ -37,7 +37,7 @@ impl Drop for UnclaimedGrants {
     }
 }
 
-/// Gives objects of the class `Grant` their tokens. From then on their finalisers release the locks.
+/// Assigns tokens to `Grant` objects, which own the locks from then on.
 pub fn give(grants: &Bound<'_, PyAny>, first: u64) -> PyResult<()> {
     for (grant, token) in grants.try_iter()?.zip(first..) {
         grant?.setattr(intern!(grants.py(), "_token"), token)?;
@@ -82,26 +82,23 @@ impl Claim {
 /// even if the handler of a signal raises an exception before the method's first step.
 #[pyfunction]
 pub fn releasing<'py>(method: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
-    decorate(method, false)
+    let decorated = ReleasingMethod { method: method.clone().unbind(), pops: false };
+    method.py().import("functools")?.call_method1("update_wrapper", (decorated, method))
 }
 
-/// As [`releasing`], for a context manager that keeps what it holds in its attribute `_held`.
+/// Builds the `__exit__` method of a reusable lock. `pop(self)` removes and returns the grant of
+/// the innermost `with` block, and must have no effect if it raises. The grant is released even if
+/// a signal handler interrupts `pop`.
 #[pyfunction]
-pub fn releasing_held<'py>(method: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
-    decorate(method, true)
+pub fn exit_method<'py>(pop: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+    ReleasingMethod { method: pop.clone().unbind(), pops: true }.into_bound_py_any(pop.py())
 }
 
-fn decorate<'py>(method: &Bound<'py, PyAny>, in_held: bool) -> PyResult<Bound<'py, PyAny>> {
-    let py = method.py();
-    let decorated = ReleasingMethod { method: method.clone().unbind(), in_held };
-    py.import("functools")?.call_method1("update_wrapper", (decorated, method))
-}
-
-/// Method that [`releasing`] has decorated.
+/// A method created by [`releasing`] or [`exit_method`].
 #[pyclass(frozen, dict, weakref, module = "tenure._core")]
 pub struct ReleasingMethod {
     method: Py<PyAny>,
-    in_held: bool,
+    pops: bool,
 }
 
 #[pymethods]
@@ -125,21 +122,37 @@ impl ReleasingMethod {
         named: Option<&Bound<'py, PyDict>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let py = arguments.py();
-        let held = intern!(py, "_held");
-        let holder = arguments.get_item(0)?;
-        let ended = if self.in_held { holder.getattr(held)? } else { holder.clone() };
-        self.method.bind(py).call(arguments, named).inspect_err(|error| {
-            // Without a traceback the method has not begun: its arguments are wrong.
-            if ended.is_none() || error.traceback(py).is_none() || is_own(py, error) {
-                return;
-            }
-            // Nobody could be told of a second error.
-            drop(release(&ended));
-            if self.in_held && holder.getattr(held).is_ok_and(|left| left.is(&ended)) {
-                drop(holder.setattr(held, py.None()));
+        let (method, holder) = (self.method.bind(py), arguments.get_item(0)?);
+        if self.pops {
+            return pop_and_exit(method, &holder, &arguments.get_slice(1, arguments.len()));
+        }
+        method.call(arguments, named).inspect_err(|error| {
+            // Without a traceback the method never started, because its arguments are invalid.
+            if error.traceback(py).is_some() && !is_own(py, error) {
+                // There is no way to report a second error.
+                drop(release(&holder));
             }
         })
     }
+}
+
+/// Number of times that an interrupted `pop` is retried. More signals may interrupt the retries.
+const POP_RETRIES: usize = 8;
+
+fn pop_and_exit<'py>(
+    pop: &Bound<'py, PyAny>,
+    lock: &Bound<'py, PyAny>,
+    exc_info: &Bound<'py, PyTuple>,
+) -> PyResult<Bound<'py, PyAny>> {
+    let py = pop.py();
+    let grant = pop.call1((lock,)).inspect_err(|error| {
+        if !is_own(py, error)
+            && let Some(grant) = (0..POP_RETRIES).find_map(|_| pop.call1((lock,)).ok())
+        {
+            drop(release(&grant));
+        }
+    })?;
+    grant.call_method1(intern!(py, "__exit__"), exc_info)
 }
 
 /// Returns whether an exception is one of `tenure.errors`. After these the method has done its part.
@@ -168,9 +181,5 @@ fn release(holder: &Bound<'_, PyAny>) -> PyResult<()> {
         holder.setattr("_released", true)?;
         owner.getattr("_core")?.call_method1("release_later", (holder.getattr("_key")?, token))?;
     }
-    let lost = holder.getattr("_lost")?;
-    if !lost.is_none() {
-        lost.call_method0("_given_back")?;
-    }
-    Ok(())
+    holder.call_method0("_given_back").map(drop)
 }

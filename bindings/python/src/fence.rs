@@ -90,7 +90,7 @@ impl EpochFence {
 }
 
 /// A write under way at a resource. A context manager: the end of the block ends the write.
-#[pyclass(frozen, module = "tenure")]
+#[pyclass(frozen, module = "tenure.fence")]
 pub struct EpochPass {
     epoch: u64,
     inner: Mutex<Option<fence::FencePass>>,

@@ -124,7 +124,7 @@ impl Gate {
     }
 
     /// Reports that the host is alive.
-    fn beat(&self, py: Python<'_>) -> PyResult<()> {
+    fn ping_watchdog(&self, py: Python<'_>) -> PyResult<()> {
         self.0.object.get(py)?.beat();
         Ok(())
     }

@@ -12,9 +12,9 @@ use crate::fork_safe::NodeBound;
 #[pyclass(frozen, module = "tenure._core")]
 pub struct Granter(pub NodeBound<node::Granter>);
 
-/// The fields of `tenure.Order`, in its order.
+/// The fields of `tenure.granter.LeaseGrant`, in its order.
 type OrderFields = (u64, f64, Option<u64>, String, f64);
-/// The fields of `tenure.Promise`, in its order.
+/// The fields of `tenure.granter.IssuedLease`, in its order.
 pub type PromiseFields = (Vec<u8>, u64, String, f64, bool, u64);
 
 pub fn promise_fields(p: node::Promise) -> PromiseFields {
@@ -37,7 +37,7 @@ impl Granter {
     }
 
     /// Returns whether the granter holds its lock.
-    fn in_office(&self, py: Python<'_>) -> PyResult<bool> {
+    fn is_leader(&self, py: Python<'_>) -> PyResult<bool> {
         self.0.call(py, |g| Ok(g.in_office()))
     }
 
@@ -45,42 +45,41 @@ impl Granter {
     fn promote(
         &self,
         py: Python<'_>,
-        office: &Bound<'_, PyAny>,
+        key: &Bound<'_, PyAny>,
         holder: &str,
         epoch: Option<u64>,
     ) -> PyResult<u64> {
-        let office = args::bytes("office", office)?;
-        self.0.call(py, |g| g.promote(office, holder, epoch))
+        let key = args::bytes("key", key)?;
+        self.0.call(py, |g| g.promote(key, holder, epoch))
     }
 
-    /// Promises the holder another ttl; returns the fields of `tenure.Order`.
+    /// Promises the holder another ttl; returns the fields of `tenure.granter.LeaseGrant`.
     fn heartbeat(
         &self,
         py: Python<'_>,
-        office: &Bound<'_, PyAny>,
+        key: &Bound<'_, PyAny>,
         ttl: &Bound<'_, PyAny>,
         nonce: Option<u64>,
     ) -> PyResult<OrderFields> {
-        let (office, ttl): (_, Duration) =
-            (args::bytes("office", office)?, args::duration("ttl", ttl)?);
-        let o = self.0.call(py, |g| g.heartbeat(office, ttl, nonce))?;
+        let (key, ttl): (_, Duration) = (args::bytes("key", key)?, args::duration("ttl", ttl)?);
+        let o = self.0.call(py, |g| g.heartbeat(key, ttl, nonce))?;
         Ok((o.epoch, o.ttl.as_secs_f64(), o.nonce, o.holder, o.promised.as_secs_f64()))
     }
 
     /// Records that the holder has stepped down.
-    fn acknowledge(&self, py: Python<'_>, office: &Bound<'_, PyAny>, epoch: u64) -> PyResult<()> {
-        let office = args::bytes("office", office)?;
-        self.0.call(py, |g| g.acknowledge(office, epoch))
+    fn acknowledge(&self, py: Python<'_>, key: &Bound<'_, PyAny>, epoch: u64) -> PyResult<()> {
+        let key = args::bytes("key", key)?;
+        self.0.call(py, |g| g.acknowledge(key, epoch))
     }
 
     /// The promise that is recorded for an office.
-    fn promise(
+    fn issued_lease(
         &self,
         py: Python<'_>,
-        office: &Bound<'_, PyAny>,
+        key: &Bound<'_, PyAny>,
     ) -> PyResult<Option<PromiseFields>> {
-        let office = args::bytes("office", office)?;
-        Ok(self.0.call(py, |g| g.promise(office))?.map(promise_fields))
+        let key = args::bytes("key", key)?;
+        Ok(self.0.call(py, |g| g.promise(key))?.map(promise_fields))
     }
 
     /// Releases the granter's lock.

@@ -45,7 +45,7 @@ mod _core {
         Catalog, CatalogChange, CatalogLease, CatalogObject, CatalogPlug, CheckPlug,
     };
     #[pymodule_export]
-    use super::claim::{Claim, releasing, releasing_held};
+    use super::claim::{Claim, exit_method, releasing};
     #[pymodule_export]
     use super::fence::{EpochFence, EpochPass, admit_epoch, read_epoch};
     #[pymodule_export]
@@ -63,7 +63,7 @@ mod _core {
     #[pymodule_export]
     use super::recovery::{inspect_member, recover_member};
     #[pymodule_export]
-    use super::session::Session;
+    use super::session::{Session, check_lock_options};
     #[pymodule_export]
     use super::shards::{ShardPlug, Shards};
     #[pymodule_export]

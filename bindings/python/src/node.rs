@@ -145,7 +145,7 @@ impl Node {
     }
 
     /// The offices for which gates campaign, as JSON.
-    fn gates(&self, py: Python<'_>) -> PyResult<String> {
+    fn gate_leases(&self, py: Python<'_>) -> PyResult<String> {
         let offices = self.call(py, |n| n.gate_offices())?;
         to_json(py, &offices)
     }
@@ -186,12 +186,12 @@ impl Node {
     }
 
     /// The rights of the cluster's clients.
-    fn rights(&self, py: Python<'_>) -> PyResult<String> {
+    fn acl(&self, py: Python<'_>) -> PyResult<String> {
         self.call(py, |n| n.rights())
     }
 
     /// Replaces the rights of the cluster's clients.
-    fn set_rights(&self, py: Python<'_>, text: String) -> PyResult<()> {
+    fn set_acl(&self, py: Python<'_>, text: String) -> PyResult<()> {
         self.call(py, |n| n.set_rights(&text))
     }
 
@@ -258,21 +258,24 @@ impl Node {
         ttl: &Bound<'_, PyAny>,
         timeout: &Bound<'_, PyAny>,
     ) -> PyResult<Granter> {
-        let (lock, ttl) = (args::bytes("lock", lock)?, args::duration("ttl", ttl)?);
+        let (lock, ttl) = (args::bytes("key", lock)?, args::duration("ttl", ttl)?);
         let timeout = args::timeout(timeout)?;
         let granter = self.call(py, |n| n.granter(lock, ttl, timeout))?;
         Ok(Granter(NodeBound::new(granter, self.inner.get(py)?.clone())))
     }
 
-    /// Lists what granters have promised.
-    fn promises(
+    /// Lists the leases that granters have issued.
+    fn issued_leases(
         &self,
         py: Python<'_>,
         prefix: &Bound<'_, PyAny>,
-        limit: usize,
     ) -> PyResult<Vec<PromiseFields>> {
         let prefix = args::bytes("prefix", prefix)?;
-        Ok(self.call(py, |n| n.promises(prefix, limit))?.into_iter().map(promise_fields).collect())
+        Ok(self
+            .call(py, |n| n.promises(prefix, usize::MAX))?
+            .into_iter()
+            .map(promise_fields)
+            .collect())
     }
 
     /// Claims a tick of a job; returns the token, or 0 if the tick was claimed before.
@@ -286,28 +289,25 @@ impl Node {
     }
 
     /// Lists the last claimed ticks of jobs.
-    fn job_ticks(
-        &self,
-        py: Python<'_>,
-        prefix: &Bound<'_, PyAny>,
-        limit: usize,
-    ) -> PyResult<Vec<JobTickFields>> {
+    fn job_ticks(&self, py: Python<'_>, prefix: &Bound<'_, PyAny>) -> PyResult<Vec<JobTickFields>> {
         let prefix = args::bytes("prefix", prefix)?;
         let fields = |tick: node::JobTick| {
             (tick.job.as_bytes().to_vec(), tick.tick_ms, tick.token.0, tick.node, tick.age_ms)
         };
-        Ok(self.call(py, |n| n.job_ticks(prefix, limit))?.into_iter().map(fields).collect())
+        Ok(self.call(py, |n| n.job_ticks(prefix, usize::MAX))?.into_iter().map(fields).collect())
     }
 
-    /// Locks whose names start with `prefix`: pairs of a name and its holders' fields.
+    /// Returns one page of the locks whose keys start with `prefix`, as keys and holder fields.
     fn locks<'py>(
         &self,
         py: Python<'py>,
         prefix: &Bound<'py, PyAny>,
+        after: Option<&Bound<'py, PyAny>>,
         limit: usize,
     ) -> PyResult<Vec<(Bound<'py, PyBytes>, Vec<HolderFields<'py>>)>> {
         let prefix = args::bytes("prefix", prefix)?;
-        let found = self.call(py, |n| n.locks(prefix, limit))?;
+        let after = after.map(args::key).transpose()?;
+        let found = self.call(py, |n| n.locks_after(prefix, after.as_ref(), limit))?;
         let row = |info: node::LockInfo| {
             let holders = info.holders.into_iter().map(|h| holder_fields(py, h)).collect();
             (PyBytes::new(py, info.key.as_bytes()), holders)
@@ -340,15 +340,15 @@ impl Node {
     }
 
     /// Changes the keys of gossip; returns the number of the key.
-    fn gossip_key(&self, py: Python<'_>, what: &str, key: u32) -> PyResult<u32> {
-        let change = match what {
+    fn gossip_key(&self, py: Python<'_>, action: &str, key: u32) -> PyResult<u32> {
+        let change = match action {
             "install" => GossipKeyChange::Install,
             "use" => GossipKeyChange::Use(key),
             "remove" => GossipKeyChange::Remove(key),
             "rotate" => GossipKeyChange::Rotate,
             _ => {
-                let text = format_args!("{what:?} is none of install, use, remove, rotate");
-                return Err(invalid(py, "what", text));
+                let text = format_args!("expected install, use, remove or rotate, not {action:?}");
+                return Err(invalid(py, "action", text));
             }
         };
         self.call(py, |n| n.gossip_key(change))
@@ -462,7 +462,7 @@ pub fn event_fields<'py>(py: Python<'py>, event: &Event) -> PyResult<Bound<'py, 
         }
         Event::Gate { name, event } => crate::gate::event_fields(&fields, name, event)?,
         Event::ShardMove { id, event, note } => {
-            fields.set_item("kind", format!("shard_move_{event}"))?;
+            fields.set_item("kind", format!("shard_migration_{event}"))?;
             fields.set_item("token", id)?;
             fields.set_item("reason", note)?;
         }

@@ -114,7 +114,7 @@ impl Orchestrator {
     }
 
     /// Adds a gate for runs. Its questions arrive in the inbox under this tag.
-    fn add_gate(&self, py: Python<'_>, tag: u64) -> PyResult<()> {
+    fn add_precondition(&self, py: Python<'_>, tag: u64) -> PyResult<()> {
         let ask = move |schedule: &Schedule, target: &str| match ask_host(tag, &schedule.id, target)
         {
             Some(HostAnswer::Gate(said)) => said,

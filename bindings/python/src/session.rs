@@ -90,6 +90,7 @@ impl Session {
         keys: Vec<Key>,
         options: &LockOptions,
         timeout: Option<Duration>,
+        grant: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<u64> {
         self.opened(py)?;
         let session = self.inner.get(py)?;
@@ -100,6 +101,14 @@ impl Session {
         });
         let started = Instant::now();
         let op = self.submit(py, &keys, options, timeout, done)?;
+        if let Some(grant) = grant {
+            // `Lock.cancel` sets `_cancelled` and then reads `_request`. Doing the opposite here
+            // ensures that at least one side cancels the request.
+            grant.setattr(intern!(py, "_request"), op.0)?;
+            if grant.getattr(intern!(py, "_cancelled"))?.is_truthy()? {
+                session.cancel(op);
+            }
+        }
         let timeout = timeout.map(|t| if t.is_zero() { t } else { t.max(session.shortest_wait()) });
         let mut look = SIGNAL_CHECK;
         loop {
@@ -142,10 +151,11 @@ impl Session {
         key: Key,
         options: &LockOptions,
         timeout: Option<Duration>,
+        grant: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<u64> {
         if self.waits {
             // One request, which Ctrl-C can end.
-            return self.wait(py, vec![key], options, timeout);
+            return self.wait(py, vec![key], options, timeout, grant);
         }
         // Most locks are free, and then no other thread is needed.
         let refused = self.call(py, |s| match s.try_acquire_token(key.as_bytes(), options) {
@@ -156,7 +166,7 @@ impl Session {
         match refused {
             Ok(token) => Ok(token),
             Err(e) if timeout == Some(Duration::ZERO) => Err(self.not_acquired(py, &[key], e)),
-            Err(_) => self.wait(py, vec![key], options, timeout),
+            Err(_) => self.wait(py, vec![key], options, timeout, grant),
         }
     }
 
@@ -195,10 +205,11 @@ impl Session {
         key: &Bound<'_, PyAny>,
         ttl: &Bound<'_, PyAny>,
         options: &Bound<'_, PyDict>,
+        owner: u64,
         grant: &Bound<'_, PyAny>,
     ) -> PyResult<bool> {
         let name = args::bytes("key", key)?;
-        let options = args::lock_options(ttl, options)?;
+        let options = args::lock_options(ttl, options, owner)?;
         let token = self.call(py, |s| match s.try_acquire_token(name, &options) {
             Ok(token) => Ok(token.0),
             Err(e) if matches!(e.status(), Status::Busy | Status::LockDelay) => Ok(0),
@@ -221,32 +232,35 @@ impl Session {
     /// Waits for a lock, and gives the grant its token.
     fn acquire(
         &self,
-        py: Python<'_>,
         key: &Bound<'_, PyAny>,
         ttl: &Bound<'_, PyAny>,
         timeout: &Bound<'_, PyAny>,
         options: &Bound<'_, PyDict>,
+        owner: u64,
         grant: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
+        let py = ttl.py();
         let key = args::key(key)?;
-        let (options, timeout) = (args::lock_options(ttl, options)?, args::timeout(timeout)?);
-        let token = self.acquire_token(py, key, &options, timeout)?;
+        let (options, timeout) =
+            (args::lock_options(ttl, options, owner)?, args::timeout(timeout)?);
+        let token = self.acquire_token(py, key, &options, timeout, Some(grant))?;
         grant.setattr(intern!(py, "_token"), token)
     }
 
     /// Takes several locks in one step, and gives the grants their tokens.
     fn acquire_all(
         &self,
-        py: Python<'_>,
         keys: &Bound<'_, PyAny>,
         ttl: &Bound<'_, PyAny>,
         timeout: &Bound<'_, PyAny>,
         options: &Bound<'_, PyDict>,
+        owner: u64,
         grants: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
+        let py = ttl.py();
         let (keys, options, timeout) =
-            (args::keys(keys)?, args::lock_options(ttl, options)?, args::timeout(timeout)?);
-        give(grants, self.wait(py, keys, &options, timeout)?)
+            (args::keys(keys)?, args::lock_options(ttl, options, owner)?, args::timeout(timeout)?);
+        give(grants, self.wait(py, keys, &options, timeout, None)?)
     }
 
     /// The exception for locks that were not free in time. Asks nobody.
@@ -268,23 +282,22 @@ impl Session {
     /// number with which the request can be cancelled.
     fn submit_acquire(
         &self,
-        py: Python<'_>,
         tag: u64,
         keys: &Bound<'_, PyAny>,
         ttl: &Bound<'_, PyAny>,
         timeout: &Bound<'_, PyAny>,
         options: &Bound<'_, PyDict>,
+        owner: u64,
     ) -> PyResult<u64> {
+        let py = ttl.py();
         let (keys, options, timeout) =
-            (args::keys(keys)?, args::lock_options(ttl, options)?, args::timeout(timeout)?);
-        let (owner, names) = (self.inner.get(py)?.clone(), keys.clone());
+            (args::keys(keys)?, args::lock_options(ttl, options, owner)?, args::timeout(timeout)?);
+        let (session, names) = (self.inner.get(py)?.clone(), keys.clone());
         let done: TokenCallback = Box::new(move |result| {
             let answer = match result {
-                Ok(first) => OperationOutcome::Granted(UnclaimedGrants {
-                    session: owner,
-                    keys: names,
-                    first,
-                }),
+                Ok(first) => {
+                    OperationOutcome::Granted(UnclaimedGrants { session, keys: names, first })
+                }
                 Err(e) => OperationOutcome::Failed(e),
             };
             inbox::push(InboxItem::Done { tag, answer });
@@ -314,26 +327,32 @@ impl Session {
         self.call(py, |s| Ok(s.cancel(node::AcquireId(op))))
     }
 
-    /// Releases the lock of a grant, and notes that in the grant. After [`Status::Unavailable`] the
-    /// release goes on by itself.
+    /// Releases a grant and marks it as released. Returns false, without any effect, if it was
+    /// already marked. After [`Status::Unavailable`] the release is retried in the background.
     fn release(
         &self,
         py: Python<'_>,
         key: &Bound<'_, PyAny>,
         token: u64,
         grant: &Bound<'_, PyAny>,
-    ) -> PyResult<()> {
-        let name = args::bytes("key", key)?;
+    ) -> PyResult<bool> {
+        let (name, flag) = (args::bytes("key", key)?, intern!(py, "_released"));
+        if grant.getattr(flag)?.is_truthy()? {
+            return Ok(false);
+        }
+        // Set the flag before other threads can run. Nested re-entrant grants share a token, so a
+        // concurrent second release would undo the outer acquisition.
+        grant.setattr(flag, true)?;
         let mut is_released = false;
         let result = self.call(py, |s| {
             let result = s.release(name, Token(token));
             is_released = !matches!(&result, Err(e) if e.status() != Status::Unavailable);
             result
         });
-        if is_released {
-            grant.setattr(intern!(py, "_released"), true)?;
+        if !is_released {
+            grant.setattr(flag, false)?;
         }
-        result
+        result.map(|()| true)
     }
 
     /// Releases a lock without waiting and without an answer. Does nothing in a forked child.
@@ -378,17 +397,17 @@ impl Session {
         &self,
         py: Python<'_>,
         key: &Bound<'_, PyAny>,
-        why: &Bound<'_, PyAny>,
+        reason: &Bound<'_, PyAny>,
         force_after: &Bound<'_, PyAny>,
         token: Option<u64>,
     ) -> PyResult<u64> {
-        let (name, why) = (args::bytes("key", key)?, args::utf8("why", why)?);
+        let (name, reason) = (args::bytes("key", key)?, args::utf8("reason", reason)?);
         let force_after = if force_after.is_none() {
             None
         } else {
             Some(args::duration("force_after", force_after)?)
         };
-        self.call(py, |s| s.revoke(name, token.map(Token), why, force_after))
+        self.call(py, |s| s.revoke(name, token.map(Token), reason, force_after))
     }
 
     /// Replaces the metadata of a grant.
@@ -403,24 +422,24 @@ impl Session {
         self.call(py, |s| s.annotate(name, Token(token), metadata))
     }
 
-    /// Returns the seconds that are left of a grant; an error when they are fewer than `left`.
-    fn ensure(
+    /// Returns the seconds that are left of a grant; an error if they are below `minimum`.
+    fn require_ttl(
         &self,
         py: Python<'_>,
         key: &Bound<'_, PyAny>,
         token: u64,
-        left: &Bound<'_, PyAny>,
+        minimum: &Bound<'_, PyAny>,
     ) -> PyResult<f64> {
-        let (name, left) = (args::bytes("key", key)?, args::duration("left", left)?);
+        let (name, left) = (args::bytes("key", key)?, args::duration("minimum", minimum)?);
         self.call(py, |s| s.ensure(name, Token(token), left).map(|left| left.as_secs_f64()))
     }
 
     /// Reason for which a grant was lost; `None` while it is held.
-    fn loss(&self, token: u64) -> Option<&'static str> {
+    fn loss_reason(&self, token: u64) -> Option<&'static str> {
         self.inner.loss(Token(token)).map(node::LossReason::as_str)
     }
 
-    /// Holders and waiters of a lock, as the fields of `tenure.Holder` and `tenure.Waiter`, and
+    /// Holders and waiters of a lock, as the fields of `tenure.Holder` and `Waiter`, and
     /// the seconds that are left of its lock-delay.
     fn contenders<'py>(
         &self,
@@ -502,7 +521,18 @@ impl Session {
     }
 }
 
-/// The fields of `tenure.Waiter`, in its order.
+/// Validates the arguments of a lock without acquiring it.
+#[pyfunction]
+pub fn check_lock_options(
+    key: &Bound<'_, PyAny>,
+    ttl: &Bound<'_, PyAny>,
+    options: &Bound<'_, PyDict>,
+) -> PyResult<()> {
+    args::key(key)?;
+    args::lock_options(ttl, options, 0).map(drop)
+}
+
+/// The fields of `Waiter`, in its order.
 pub type WaiterFields<'py> = (String, u64, f64, &'static str, u32, u32, Bound<'py, PyBytes>);
 
 fn mode_fields(mode: LockMode) -> (&'static str, u32, u32) {

@@ -71,7 +71,7 @@ impl PythonShardHost {
     }
 }
 
-/// The fields of `tenure.ShardCopy`.
+/// The fields of `ShardCopy`.
 fn copy_fields(copy: &ShardCopy) -> Value {
     json!({
         "id": copy.id, "shards": run_pairs(&copy.runs), "source": copy.from, "epoch": copy.epoch.0,
@@ -283,7 +283,7 @@ impl Shards {
         self.inner.call(py, |s| s.ask(what, name, number))
     }
 
-    /// Place to which requests for a shard go: the fields of `tenure.ShardLocation`.
+    /// Place to which requests for a shard go: the fields of `ShardLocation`.
     fn location(&self, py: Python<'_>, shard: u32) -> PyResult<(String, String, String, u64)> {
         let found = self.inner.call(py, |s| s.location(shard))?;
         Ok((found.group, found.node, found.address, found.epoch))
@@ -330,7 +330,7 @@ impl Shards {
         self.inner.call(py, |s| s.begin_read(level)).map(|read| read.began_us)
     }
 
-    /// Decides whether this member may answer a read: the fields of `tenure.ReadDecision`.
+    /// Decides whether this member may answer a read: the fields of `ReadDecision`.
     fn may_read(
         &self,
         py: Python<'_>,

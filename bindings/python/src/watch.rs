@@ -62,7 +62,7 @@ impl Watch {
     }
 }
 
-/// The fields of `tenure.Watched`: the holder is `None` when the lock is free.
+/// The fields of `LockState`: the holder is `None` when the lock is free.
 type WatchEventFields<'py> =
     (Bound<'py, PyBytes>, Option<(String, u64, u64, Bound<'py, PyBytes>, u32)>);
 
@@ -105,7 +105,7 @@ impl PeerWatch {
     }
 }
 
-/// The fields of `tenure.PeerChange`.
+/// The fields of `PeerChange`.
 type PeerChangeFields = (String, Option<&'static str>, &'static str, u64);
 
 #[pymethods]

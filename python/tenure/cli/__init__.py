@@ -254,10 +254,10 @@ def _parser() -> argparse.ArgumentParser:
     events.arguments(
         add("events", events.events, "show what has happened in a cluster", remote, settings)
     )
-    cluster.rights_arguments(
+    cluster.acl_arguments(
         add(
-            "rights",
-            cluster.rights,
+            "acl",
+            cluster.acl,
             "print what each client may do and its share, or replace that",
             remote,
             settings,
@@ -309,7 +309,7 @@ def _text(error: Exception) -> str:
 
 def _exit_status(error: Exception) -> int:
     if isinstance(
-        error, (Usage, tenure.UnknownOptionError, tenure.InvalidArgumentError, UnicodeError)
+        error, (Usage, tenure.errors.UnknownOptionError, tenure.InvalidArgumentError, UnicodeError)
     ):
         return EX_USAGE
     return EX_UNAVAILABLE if isinstance(error, tenure.UnavailableError) else 1

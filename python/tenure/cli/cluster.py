@@ -1,4 +1,4 @@
-"""``tenure status``, ``locks``, ``members``, ``transfer`` and ``rights``: inspect and change a
+"""``tenure status``, ``locks``, ``members``, ``transfer`` and ``acl``: inspect and change a
 cluster.
 """
 
@@ -10,14 +10,25 @@ import json
 import sys
 import threading
 from collections.abc import Callable
+from itertools import islice
 from typing import Any, TypeVar
 
 import tenure
-from tenure.cli.common import EX_UNAVAILABLE, connect, did_you_mean, name_of, seconds, text_of
+from tenure.cli.common import (
+    EX_UNAVAILABLE,
+    Usage,
+    connect,
+    did_you_mean,
+    name_of,
+    seconds,
+    text_of,
+)
 from tenure.cli.output import Output, printable
 
 T = TypeVar("T")
 
+_SUGGESTION_CANDIDATES = 1000
+"""Number of keys that are searched for a similar spelling."""
 _ANSWER = 1.0
 """Default time for a member to answer, in seconds."""
 _ALL_ALLOWED = (
@@ -54,9 +65,7 @@ def locks_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "prefix", nargs="?", type=name_of, default=b"", help="only names that start with it"
     )
-    parser.add_argument(
-        "--limit", type=int, default=1000, help="at most so many names (default: 1000)"
-    )
+    parser.add_argument("--limit", type=int, help="list at most this many locks (default: all)")
     parser.add_argument(
         "--waiters",
         action="store_true",
@@ -102,7 +111,7 @@ def transfer_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("to", metavar="NAME", help="the member that is to lead")
 
 
-def rights_arguments(parser: argparse.ArgumentParser) -> None:
+def acl_arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the command's arguments."""
     change = parser.add_mutually_exclusive_group()
     change.add_argument(
@@ -138,7 +147,7 @@ def status(given: argparse.Namespace, out: Output) -> int:
         ]
         modes = client.status()["weaker_modes"]
         # Without a majority nobody can tell, and the rest is shown all the same.
-        usage = client.client_usage() if given.clients and seen.majority else []
+        usage = client.admin.client_usage() if given.clients and seen.majority else []
     releases = {m["name"]: m["version"] for m in told["members"] if m["version"]}
     oldest = told["oldest_release"]
     clients = [{"client": u.name, "sessions": u.sessions, "locks": u.locks} for u in usage]
@@ -175,18 +184,22 @@ def status(given: argparse.Namespace, out: Output) -> int:
 
 def locks(given: argparse.Namespace, out: Output) -> int:
     """Lists locks, or takes one away from its holder."""
+    if given.limit is not None and given.limit < 0:
+        raise Usage(f"--limit: expected at least 0, not {given.limit}")
     with connect(given) as client:
         if given.force_release is not None:
             key = given.force_release
             if not client.force_release(key):
-                held = [printable(lock.key) for lock in client.locks("", given.limit)]
+                held = [
+                    printable(lock.key) for lock in islice(client.locks(), _SUGGESTION_CANDIDATES)
+                ]
                 hint = did_you_mean(printable(key), held)
-                raise tenure.NotFoundError(f"nobody holds the lock {printable(key)}{hint}")
+                raise tenure.errors.NotFoundError(f"nobody holds the lock {printable(key)}{hint}")
             text = f"{printable(key)}: taken away from its holder"
             out.value({"key": key, "released": True}, text)
             return 0
         rows = []
-        for lock in client.locks(given.prefix, given.limit):
+        for lock in islice(client.locks(given.prefix), given.limit):
             rows += [_holder(lock.key, holder) for holder in lock.holders] or [
                 {"key": lock.key, "holder": None}
             ]
@@ -215,13 +228,13 @@ def members(given: argparse.Namespace, out: Output) -> int:
     """Lists the members, removes one, or issues a join token."""
     with connect(given) as client:
         if given.join_token is not None:
-            token = client.join_token_create(given.join_token, given.ttl)
+            token = client.admin.join_token_create(given.join_token, ttl=given.ttl)
             out.value({"node": given.join_token, "token": token, "ttl": given.ttl}, token)
         elif given.remove is not None:
             _with_progress(
                 out,
                 f"removing {printable(given.remove)}",
-                lambda: client.remove_member(given.remove),
+                lambda: client.admin.remove_member(given.remove),
             )
             out.value({"removed": given.remove}, f"{printable(given.remove)} is no member any more")
         else:
@@ -235,13 +248,15 @@ def transfer(given: argparse.Namespace, out: Output) -> int:
     """Hands the leadership to another member."""
     with connect(given) as client:
         _with_progress(
-            out, f"handing over to {printable(given.to)}", lambda: client.transfer_leader(given.to)
+            out,
+            f"handing over to {printable(given.to)}",
+            lambda: client.admin.transfer_leader(given.to),
         )
         out.value({"leader": given.to}, f"{printable(given.to)} leads")
     return 0
 
 
-def rights(given: argparse.Namespace, out: Output) -> int:
+def acl(given: argparse.Namespace, out: Output) -> int:
     """Prints the rights and shares of clients, or replaces them."""
     if given.replace is not None:
         text = sys.stdin.read() if given.replace == "-" else text_of(given.replace)
@@ -250,16 +265,16 @@ def rights(given: argparse.Namespace, out: Output) -> int:
                 f"{given.replace}: is empty; --remove lets every client do everything"
             )
         with connect(given) as client:
-            client.set_rights(text)
+            client.admin.set_acl(text)
         out.value(text, "the rights are replaced")
         return 0
     if given.remove:
         with connect(given) as client:
-            client.set_rights("")
+            client.admin.set_acl("")
         out.value(None, _ALL_ALLOWED)
         return 0
     with connect(given) as client:
-        text = client.rights()
+        text = client.admin.acl()
     if text or out.as_json:
         out.value(text or None, text.rstrip("\n"))
     else:

@@ -65,7 +65,7 @@ def connect(given: argparse.Namespace, **defaults: Any) -> Iterator[tenure.Node]
     finally:
         # A client that gets no answer leaves its session to expire. The command has not failed
         # because of that.
-        with contextlib.suppress(tenure.LockTimeout):
+        with contextlib.suppress(tenure.OperationTimeout):
             client.close()
 
 

@@ -7,12 +7,19 @@ import os
 import platform
 import tempfile
 import time
+import warnings
 from collections.abc import Callable
 from pathlib import Path
 
 import tenure
 from tenure.cli.common import connect
 from tenure.cli.output import Output
+
+
+def _private_node() -> tenure.Node:
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "TENURE_CONNECT is set")
+        return tenure.Node()
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -41,7 +48,7 @@ def version(_given: argparse.Namespace, out: Output) -> int:
 
 
 def _lock() -> str:
-    with tenure.Node() as node:
+    with _private_node() as node:
         started = time.perf_counter()
         rounds = 1000
         for _ in range(rounds):
@@ -53,12 +60,12 @@ def _lock() -> str:
 
 def _gate() -> str:
     # A pause of this process must not look like a fault of the gate.
-    with tenure.Node() as node, node.gate("doctor", leash=10.0) as gate:
+    with _private_node() as node, node.gate("doctor", leash=10.0) as gate:
         if gate.check():
-            raise tenure.InternalError("a gate without a lease is open")
+            raise tenure.errors.InternalError("a gate without a lease is open")
         reply = gate.heartbeat(1, ttl=10.0, nonce=gate.next_nonce())
         if not reply.accepted:
-            raise tenure.InternalError(f"the heartbeat was refused: {reply.reason}")
+            raise tenure.errors.InternalError(f"the heartbeat was refused: {reply.reason}")
         started = time.perf_counter()
         rounds = 1000
         for _ in range(rounds):
@@ -67,7 +74,7 @@ def _gate() -> str:
         took = time.perf_counter() - started
         gate.drain(timeout=1.0)
         if gate.check():
-            raise tenure.InternalError("a drained gate is open")
+            raise tenure.errors.InternalError("a drained gate is open")
     return f"a gate: opened, drained; {took / rounds * 1e6:.1f} us a guarded block"
 
 
@@ -95,7 +102,7 @@ def _disk(data_dir: str) -> str:
 def _cluster(given: argparse.Namespace) -> str:
     """Acquires and releases a lock in the cluster that ``--connect`` names."""
     with connect(given) as client:
-        members = client.members()
+        members = client.admin.members()
         key = f"tenure.doctor.{os.getpid()}"
         times = []
         for _ in range(20):

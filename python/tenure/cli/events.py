@@ -61,7 +61,7 @@ def events(given: argparse.Namespace, out: Output) -> int:
             last, trouble, limit = found["last"], found["error"], None
             if news is None:
                 return 0 if trouble is None else EX_UNAVAILABLE
-            news.next(_LOOK)
+            news.next(timeout=_LOOK)
 
 
 def _is_new(row: dict[str, Any], told: dict[tuple[str | None, str], int]) -> bool:

@@ -41,10 +41,10 @@ def switchover_arguments(parser: argparse.ArgumentParser) -> None:
 def gates(given: argparse.Namespace, out: Output) -> int:
     """Lists the offices for which gates campaign."""
     with connect(given) as client:
-        found = client.gates()
+        found = client.admin.gate_leases()
     rows = [
         {
-            **dataclasses.asdict(row),
+            **_json_fields(row),
             "candidates": row.candidates if out.as_json else len(row.candidates),
         }
         for row in found
@@ -58,11 +58,11 @@ def switchover(given: argparse.Namespace, out: Output) -> int:
     with connect(given) as client:
         if given.gate.startswith(_GROUP):
             return _lead(client, given, out)
-        done = client.switchover(given.gate, given.to, given.timeout)
-    value = {**dataclasses.asdict(done), "gate": given.gate}
+        done = client.admin.switchover(given.gate, given.to, timeout=given.timeout)
+    value = {**_json_fields(done), "gate": given.gate}
     text = (
-        f"{printable(done.holder)} holds {printable(done.office)}, epoch {done.epoch}; writes were "
-        f"refused for {done.refused * 1000:.1f} ms"
+        f"{printable(done.holder)} holds {printable(done.key)}, epoch {done.epoch}; writes were "
+        f"refused for {done.downtime * 1000:.1f} ms"
     )
     out.value(value, text)
     return 0
@@ -75,12 +75,12 @@ def _lead(client: tenure.Node, given: argparse.Namespace, out: Output) -> int:
     waiting = [waiter.node for waiter in found.waiters]
     to = given.to or next(iter(waiting), None)
     if to is None:
-        raise tenure.UnsafeError(f"nobody waits for {given.gate}")
+        raise tenure.errors.UnsafeError(f"nobody waits for {given.gate}")
     with client.shards() as shards:
-        shards.order(lead=to, group=group)
+        shards.execute(lead=to, group=group)
     while not any(holder.node == to for holder in found.holders):
         if time.monotonic() > end:
-            raise tenure.LockTimeout(
+            raise tenure.OperationTimeout(
                 f"{to} does not lead {group} yet: see `tenure shards why {group}`"
             )
         time.sleep(_LOOK)
@@ -89,3 +89,8 @@ def _lead(client: tenure.Node, given: argparse.Namespace, out: Output) -> int:
     value = {"gate": given.gate, "office": given.gate, "holder": to, "epoch": epoch}
     out.value(value, f"{printable(to)} leads {printable(group)}, epoch {epoch}")
     return 0
+
+
+def _json_fields(record: tenure.types.GateLease | tenure.types.Switchover) -> dict[str, object]:
+    fields = dataclasses.asdict(record)
+    return {"office" if name == "key" else name: value for name, value in fields.items()}

@@ -13,10 +13,10 @@ import sys
 import time
 
 import tenure
-from tenure._types import DEFAULT_TTL
 from tenure.cli.common import EX_TEMPFAIL, Usage, connect, name_of, seconds
 from tenure.cli.output import Output, printable
 from tenure.cli.signals import Signals
+from tenure.types import DEFAULT_TTL
 
 _LOOK = 0.05
 """Interval between two checks of the program and the lock, in seconds."""
@@ -163,17 +163,17 @@ def _acquire(
         if given.metadata is not None
         else f"{os.uname().nodename} pid {os.getpid()}: {program[0]}"
     )
-    options: tenure.LockOptions = {
+    options: tenure.types.LockOptions = {
         "mode": "shared" if given.shared else "exclusive",
         "metadata": name_of(note)[:1024],
     }
-    grant = node.try_acquire(name_of(given.key), given.ttl, **options)
+    grant = node.try_acquire(name_of(given.key), ttl=given.ttl, **options)
     if grant is not None or given.nonblock or given.timeout == 0:
         return grant
     if given.verbose:
         out.progress(f"tenure: waiting for {printable(given.key)}{_by(node, given.key)}")
     try:
-        return node.acquire(name_of(given.key), given.ttl, given.timeout, **options)
+        return node.acquire(name_of(given.key), ttl=given.ttl, timeout=given.timeout, **options)
     except tenure.LockTimeout:
         return None
 

@@ -101,8 +101,8 @@ def run(given: argparse.Namespace, out: Output) -> int:
         finally:
             manager.stopping()
             _leave(node)
-            with contextlib.suppress(tenure.LockTimeout):
-                node.close(given.close_timeout)
+            with contextlib.suppress(tenure.OperationTimeout):
+                node.close(timeout=given.close_timeout)
             out.value({"event": "closed", "node": node.node_id}, f"member {node.node_id}: closed")
 
 
@@ -137,10 +137,15 @@ def _wanted(given: argparse.Namespace) -> Iterator[dict[str, Any]]:
 def _leave(node: tenure.Node) -> None:
     """Hands the leadership over before the member ends, so that the cluster needs no election."""
     status = node.status()
-    cluster = status["cluster"] or {}
-    if cluster.get("role") == "leader" and len(cluster["members"]) > 1 and not status["poisoned"]:
+    cluster = status["cluster"]
+    if (
+        cluster
+        and cluster["role"] == "leader"
+        and len(cluster["members"]) > 1
+        and not status["poisoned"]
+    ):
         with contextlib.suppress(tenure.Error):
-            node.transfer_leader()
+            node.admin.transfer_leader()
 
 
 def _watch(node: tenure.Node, stop: threading.Event, out: Output, manager: ServiceManager) -> int:
@@ -154,6 +159,8 @@ def _watch(node: tenure.Node, stop: threading.Event, out: Output, manager: Servi
             return 1
         manager.alive(status["clock"]["checks"])
         cluster = status["cluster"]
+        if cluster is None:
+            raise Usage("a member needs --peers or --seeds")
         if cluster["leader"]:
             manager.ready()
             led = time.monotonic()

@@ -183,7 +183,7 @@ def _zone_of_host() -> str:
     raise Usage(f"{named} does not tell the name of the time zone: say it by --zone")
 
 
-def _become(program: list[str], job: str, claimed: tenure.JobTick) -> int:
+def _become(program: list[str], job: str, claimed: tenure.types.JobTick) -> int:
     """Runs the program in the place of this process. Returns only if that fails."""
     environment = {
         **os.environ,

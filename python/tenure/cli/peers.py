@@ -54,7 +54,7 @@ def peers(given: argparse.Namespace, out: Output) -> int:
 def gossip_key(given: argparse.Namespace, out: Output) -> int:
     """Changes the keys of gossip."""
     with connect(given) as client:
-        key = client.gossip_key(given.what, given.key)
+        key = client.admin.gossip_key(given.what, given.key)
     done = {"rotate": "follows", "install": "is known", "use": "is in use", "remove": "is gone"}
     out.value({"key": key}, f"key {key} {done[given.what]}")
     return 0

@@ -13,12 +13,11 @@ import tenure
 from tenure.cli.common import Usage, connect, did_you_mean, seconds
 from tenure.cli.output import Output, printable
 
-Act = Callable[[argparse.Namespace, tenure.Orchestrator, Output], int]
+Act = Callable[[argparse.Namespace, tenure.orchestrator.Orchestrator, Output], int]
 
 _LOOK = 0.2
 """Interval between two checks of a run, in seconds."""
 _GOING = ("due", "running", "cancelling")
-_PAGE = 500
 _SCHEDULE_COLUMNS = ("id", "fires", "tasks", "scope", "enabled", "paused", "next")
 _RUN_COLUMNS = ("run", "tick", "target", "state", "attempt", "node", "started", "ended", "reason")
 
@@ -88,27 +87,26 @@ def run(given: argparse.Namespace, out: Output) -> int:
         return does(given, orch, out)
 
 
-def _list(_given: argparse.Namespace, orch: tenure.Orchestrator, out: Output) -> int:
+def _list(_given: argparse.Namespace, orch: tenure.orchestrator.Orchestrator, out: Output) -> int:
     rows: list[dict[str, Any]] = []
-    while page := orch.schedules(rows[-1]["id"] if rows else "", _PAGE):
-        for entry in page:
-            definition = entry["definition"]
-            rows.append(
-                {
-                    "id": definition["id"],
-                    "fires": _fires(definition),
-                    "tasks": ",".join(task["kind"] for task in definition["tasks"]),
-                    "scope": _scope(definition["scope"]),
-                    "enabled": definition["enabled"],
-                    "paused": bool(entry["paused"]),
-                    "next": _first(orch, definition["id"]),
-                }
-            )
+    for entry in orch.schedules():
+        definition = entry["definition"]
+        rows.append(
+            {
+                "id": definition["id"],
+                "fires": _fires(definition),
+                "tasks": ",".join(task["kind"] for task in definition["tasks"]),
+                "scope": _scope(definition["scope"]),
+                "enabled": definition["enabled"],
+                "paused": bool(entry["paused"]),
+                "next": _first(orch, definition["id"]),
+            }
+        )
     out.table(rows, _SCHEDULE_COLUMNS, "no schedules")
     return 0
 
 
-def _show(given: argparse.Namespace, orch: tenure.Orchestrator, out: Output) -> int:
+def _show(given: argparse.Namespace, orch: tenure.orchestrator.Orchestrator, out: Output) -> int:
     entry = _existing(given, orch)
     if out.as_json:
         out.value(entry, "")
@@ -127,7 +125,7 @@ def _show(given: argparse.Namespace, orch: tenure.Orchestrator, out: Output) -> 
     return 0
 
 
-def _pause(given: argparse.Namespace, orch: tenure.Orchestrator, out: Output) -> int:
+def _pause(given: argparse.Namespace, orch: tenure.orchestrator.Orchestrator, out: Output) -> int:
     until = (
         None
         if given.duration is None
@@ -141,13 +139,13 @@ def _pause(given: argparse.Namespace, orch: tenure.Orchestrator, out: Output) ->
     return 0
 
 
-def _resume(given: argparse.Namespace, orch: tenure.Orchestrator, out: Output) -> int:
+def _resume(given: argparse.Namespace, orch: tenure.orchestrator.Orchestrator, out: Output) -> int:
     orch.unpause(given.schedule)
     out.value({"resumed": given.schedule}, f"{printable(given.schedule)}: goes on")
     return 0
 
 
-def _reset(given: argparse.Namespace, orch: tenure.Orchestrator, out: Output) -> int:
+def _reset(given: argparse.Namespace, orch: tenure.orchestrator.Orchestrator, out: Output) -> int:
     orch.reset(given.schedule)
     out.value(
         {"reset": given.schedule},
@@ -156,7 +154,7 @@ def _reset(given: argparse.Namespace, orch: tenure.Orchestrator, out: Output) ->
     return 0
 
 
-def _run_now(given: argparse.Namespace, orch: tenure.Orchestrator, out: Output) -> int:
+def _run_now(given: argparse.Namespace, orch: tenure.orchestrator.Orchestrator, out: Output) -> int:
     number = orch.run_now(
         given.schedule, key=given.key, target=given.target, force=given.force, params=given.params
     )
@@ -186,7 +184,7 @@ def _run_now(given: argparse.Namespace, orch: tenure.Orchestrator, out: Output) 
     return 0 if found["state"] == "succeeded" else 1
 
 
-def _history(given: argparse.Namespace, orch: tenure.Orchestrator, out: Output) -> int:
+def _history(given: argparse.Namespace, orch: tenure.orchestrator.Orchestrator, out: Output) -> int:
     _existing(given, orch)
     out.table(
         orch.history(given.schedule, given.count) or [], _RUN_COLUMNS, "nothing has ended yet"
@@ -194,23 +192,23 @@ def _history(given: argparse.Namespace, orch: tenure.Orchestrator, out: Output) 
     return 0
 
 
-def _next(given: argparse.Namespace, orch: tenure.Orchestrator, out: Output) -> int:
+def _next(given: argparse.Namespace, orch: tenure.orchestrator.Orchestrator, out: Output) -> int:
     _existing(given, orch)
     for fire in orch.next_fires(given.schedule, given.count):
         out.value(fire, fire.isoformat())
     return 0
 
 
-def _existing(given: argparse.Namespace, orch: tenure.Orchestrator) -> dict[str, Any]:
+def _existing(given: argparse.Namespace, orch: tenure.orchestrator.Orchestrator) -> dict[str, Any]:
     entry = orch.get(given.schedule)
     if entry is None:
-        ids = [known["definition"]["id"] for known in orch.schedules("", _PAGE)]
+        ids = [known["definition"]["id"] for known in orch.schedules()]
         hint = did_you_mean(given.schedule, ids)
         raise Usage(f"there is no schedule {printable(given.schedule)}{hint}")
     return entry
 
 
-def _first(orch: tenure.Orchestrator, schedule: str) -> datetime | None:
+def _first(orch: tenure.orchestrator.Orchestrator, schedule: str) -> datetime | None:
     with contextlib.suppress(tenure.InvalidArgumentError):
         return next(iter(orch.next_fires(schedule, 1)), None)
     return None

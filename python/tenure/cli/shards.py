@@ -18,7 +18,7 @@ from tenure._settings import unique_fields
 from tenure.cli.common import Usage, connect, did_you_mean, seconds
 from tenure.cli.output import Output, printable
 
-Act = Callable[[argparse.Namespace, tenure.Shards, Output], int]
+Act = Callable[[argparse.Namespace, tenure.shards.Shards, Output], int]
 
 _WIDTH = 100
 """Most columns of a table."""
@@ -165,9 +165,9 @@ def run(given: argparse.Namespace, out: Output) -> int:
         return does(given, shards, out)
 
 
-def _list(_given: argparse.Namespace, shards: tenure.Shards, out: Output) -> int:
+def _list(_given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
     ranges, groups, nodes = shards.ranges(), shards.groups(), shards.nodes()
-    moves, why = shards.moves()["open"], shards.why()
+    moves, why = shards.migrations()["open"], shards.explain()
     if out.as_json:
         found = {"ranges": ranges, "groups": groups, "nodes": nodes, "moves": moves, "why": why}
         out.value(found, "")
@@ -236,12 +236,12 @@ def _fitted(rows: Iterable[dict[str, Any]], columns: Sequence[str]) -> list[dict
     ]
 
 
-def _why(given: argparse.Namespace, shards: tenure.Shards, out: Output) -> int:
+def _why(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
     known = {found["name"] for found in [*shards.groups(), *shards.nodes()]}
     if given.name and given.name not in known:
         hint = did_you_mean(given.name, known)
         raise Usage(f"there is no group and no node {printable(given.name)}{hint}")
-    reasons = shards.why(given.name)
+    reasons = shards.explain(given.name)
     for reason in reasons:
         out.value(reason, printable(f"{reason['about']}: {reason['reason']}"))
     if not reasons and not out.as_json:
@@ -249,44 +249,44 @@ def _why(given: argparse.Namespace, shards: tenure.Shards, out: Output) -> int:
     return 0
 
 
-def _define(given: argparse.Namespace, shards: tenure.Shards, out: Output) -> int:
+def _define(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
     shards.define(given.number)
     out.value({"shards": given.number}, f"there are {given.number} shards")
     return 0
 
 
-def _group(given: argparse.Namespace, shards: tenure.Shards, out: Output) -> int:
+def _group(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
     order: dict[str, Any] = {"members": given.members.split(","), "durable": not given.not_durable}
     for name in ("shards", "size", "min_in_sync"):
         value = getattr(given, name)
         if value is not None:
             order[name] = value
-    shards.order(group=given.name, **order)
+    shards.execute(group=given.name, **order)
     out.value({"group": given.name}, f"{printable(given.name)}: its members elect a leader")
     return 0
 
 
-def _abort(given: argparse.Namespace, shards: tenure.Shards, out: Output) -> int:
-    shards.order(abort=given.move)
+def _abort(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
+    shards.execute(abort=given.move)
     out.value({"aborted": given.move}, f"move {given.move} is undone")
     return 0
 
 
-def _balance(given: argparse.Namespace, shards: tenure.Shards, out: Output) -> int:
-    shards.order(balance=given.how)
+def _balance(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
+    shards.execute(balance=given.how)
     out.value({"balance": given.how}, f"balance: {given.how}")
     return 0
 
 
-def _assign(given: argparse.Namespace, shards: tenure.Shards, out: Output) -> int:
-    shards.order(assign=given.shards, to=given.group)
+def _assign(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
+    shards.execute(assign=given.shards, to=given.group)
     text = f"{printable(given.group)} has them"
     out.value({"assigned": given.shards, "group": given.group}, text)
     return 0
 
 
-def _confirm(_given: argparse.Namespace, shards: tenure.Shards, out: Output) -> int:
-    shards.order(confirm=True)
+def _confirm(_given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
+    shards.execute(confirm=True)
     out.value({"confirmed": True}, "the groups elect their leaders")
     return 0
 
@@ -301,7 +301,7 @@ def _parsed(text: str) -> dict[str, Any]:
     return order
 
 
-def _plan(given: argparse.Namespace, shards: tenure.Shards, out: Output) -> int:
+def _plan(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
     plan = shards.plan(**_parsed(given.order))
     lines = [f"forbidden: {why}" for why in plan["forbidden"]]
     lines += [f"order: {json.dumps(order)}" for order in plan["orders"]]
@@ -312,40 +312,40 @@ def _plan(given: argparse.Namespace, shards: tenure.Shards, out: Output) -> int:
     return 1 if plan["forbidden"] else 0
 
 
-def _order(given: argparse.Namespace, shards: tenure.Shards, out: Output) -> int:
-    move = shards.order(**_parsed(given.order))
+def _order(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
+    move = shards.execute(**_parsed(given.order))
     out.value({"move": move or None}, f"move {move} has begun" if move else "done")
     return 0
 
 
-def move(given: argparse.Namespace, shards: tenure.Shards, out: Output) -> int:
+def move(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
     """Moves shards to a group."""
-    number = shards.order(move=given.shards, to=given.group)
+    number = shards.execute(move=given.shards, to=given.group)
     out.value({"move": number or None}, f"move {number} has begun" if number else "it has them")
     if given.wait and number:
-        _wait(out, given.timeout, lambda left: shards.wait(number, left))
+        _wait(out, given.timeout, lambda left: shards.wait(number, timeout=left))
         out.value({"move": number, "end": "done"}, f"move {number} is done")
     return 0
 
 
-def drain(given: argparse.Namespace, shards: tenure.Shards, out: Output) -> int:
+def drain(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
     """Takes a node out of service."""
-    shards.order(drain=given.node)
+    shards.execute(drain=given.node)
     _settle(given.node, given.timeout, shards, out)
     out.value({"drained": given.node}, f"{printable(given.node)} leads no group")
     return 0
 
 
-def undrain(given: argparse.Namespace, shards: tenure.Shards, out: Output) -> int:
+def undrain(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
     """Takes a node back into service."""
-    shards.undrain(given.node)
+    shards.restore(given.node)
     out.value({"undrained": given.node}, f"{printable(given.node)} is in service")
     return 0
 
 
-def leave(given: argparse.Namespace, shards: tenure.Shards, out: Output) -> int:
+def leave(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
     """Takes nodes out for good."""
-    shards.order(leave=given.nodes)
+    shards.execute(leave=given.nodes)
     end = None if given.timeout is None else time.monotonic() + given.timeout
     for node in given.nodes:
         _settle(node, None if end is None else max(0.0, end - time.monotonic()), shards, out)
@@ -353,9 +353,9 @@ def leave(given: argparse.Namespace, shards: tenure.Shards, out: Output) -> int:
     return 0
 
 
-def _settle(node: str, timeout: float | None, shards: tenure.Shards, out: Output) -> None:
+def _settle(node: str, timeout: float | None, shards: tenure.shards.Shards, out: Output) -> None:
     """Waits until a node that drains or leaves has nothing left to do."""
-    _wait(out, timeout, lambda left: shards.wait_node(node, left))
+    _wait(out, timeout, lambda left: shards.wait_node(node, timeout=left))
 
 
 def _wait(out: Output, timeout: float | None, wait: Callable[[float], None]) -> None:
@@ -366,7 +366,7 @@ def _wait(out: Output, timeout: float | None, wait: Callable[[float], None]) -> 
             left = 1.0 if end is None else end - time.monotonic()
             try:
                 return wait(min(max(left, 0.0), 1.0))
-            except tenure.LockTimeout as late:
+            except tenure.OperationTimeout as late:
                 if end is not None and left <= 1.0:
                     raise
                 out.progress(f"tenure: {printable(str(late))}")
@@ -374,7 +374,7 @@ def _wait(out: Output, timeout: float | None, wait: Callable[[float], None]) -> 
         out.progress_done()
 
 
-def roll(given: argparse.Namespace, shards: tenure.Shards, out: Output) -> int:
+def roll(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
     """Runs a program for one node after the other, each out of service meanwhile."""
     program = given.program[1:] if given.program[:1] == ["--"] else given.program
     if not any("{node}" in word for word in program):
@@ -410,16 +410,16 @@ def _drained(node: str) -> str:
     return f"{node} stays drained: look after it, then `tenure undrain {node}`"
 
 
-def _groups_of(node: str, shards: tenure.Shards) -> list[dict[str, Any]]:
+def _groups_of(node: str, shards: tenure.shards.Shards) -> list[dict[str, Any]]:
     return [g for g in shards.groups() if any(m["node"] == node for m in g["members"])]
 
 
-def _check(node: str, shards: tenure.Shards) -> None:
+def _check(node: str, shards: tenure.shards.Shards) -> None:
     """Raises an exception unless the groups of a node can do without it."""
     for group in _groups_of(node, shards):
         for member in group["members"]:
             if not (member["in_sync"] and member["alive"]):
-                raise tenure.UnsafeError(
+                raise tenure.errors.UnsafeError(
                     f"{member['node']} is not in sync in group {group['name']}, so {node} cannot "
                     f"be spared: `tenure shards why {group['name']}` says more"
                 )
@@ -429,11 +429,11 @@ def _roll_one(
     node: str,
     command: list[str],
     given: argparse.Namespace,
-    shards: tenure.Shards,
+    shards: tenure.shards.Shards,
     out: Output,
 ) -> int:
     groups = {group["name"] for group in _groups_of(node, shards)}
-    shards.order(drain=node)
+    shards.execute(drain=node)
     _settle(node, given.timeout, shards, out)
     out.value({"node": node, "step": "drained"}, f"{printable(node)}: leads no group")
     # With --json only JSON goes to standard output.
@@ -452,7 +452,7 @@ def _roll_one(
         if not behind:
             since = since or time.monotonic()
         elif time.monotonic() > end:
-            raise tenure.LockTimeout(
+            raise tenure.OperationTimeout(
                 f"{node} is not back in sync after {given.timeout:g} s in {', '.join(behind)}"
             )
         else:
@@ -461,6 +461,6 @@ def _roll_one(
         out.progress(f"tenure: {printable(node)}: {printable(text)}")
         time.sleep(_LOOK)
     out.progress_done()
-    shards.undrain(node)
+    shards.restore(node)
     out.value({"node": node, "step": "undrained"}, f"{printable(node)}: in service")
     return 0

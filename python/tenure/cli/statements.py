@@ -43,7 +43,7 @@ def run(given: argparse.Namespace, out: Output) -> int:
         lines = [" ".join(given.statements)]  # one statement, without quotes
     in_block = False
     with connect(given) as client:
-        statements = client.statements()
+        statements = client.admin.statements()
         for line in lines:
             try:
                 result = interruptible(client, statements, line)
@@ -83,7 +83,7 @@ def name_late_hosts(
     late = ""
     while not late and not concurrent.futures.wait([answer], timeout=PATIENCE).done:
         with contextlib.suppress(tenure.Error):
-            changes = client.execute("SHOW CHANGES").dicts()
+            changes = client.admin.execute("SHOW CHANGES").dicts()
             late = next((row["waits_for"] for row in changes if row["waits_for"]), "")
     if late and not answer.done():
         print(f"tenure: waits for {printable(late)} to follow a change", file=sys.stderr)

@@ -12,6 +12,19 @@ use tenure::base::status::{FATAL, MAYBE_APPLIED, RETRIABLE, Status};
 
 const BEGIN: &str = "# Generated from src/base/status.rs: begin";
 const END: &str = "# Generated from src/base/status.rs: end";
+/// Exception classes that do not correspond to a status of their own.
+const HANDWRITTEN_CLASSES: [&str; 10] = [
+    "ClusterError",
+    "ContentionError",
+    "Error",
+    "GateError",
+    "LeaseError",
+    "LibraryError",
+    "LockTimeout",
+    "StateError",
+    "StorageError",
+    "UsageError",
+];
 
 fn path(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(name)
@@ -65,9 +78,9 @@ fn band(status: Status) -> &'static str {
     match status as i32 {
         0 => "Success",
         1..=99 => "Expected outcomes",
-        100..=199 => "The caller's mistake",
-        200..=299 => "The environment",
-        900..=999 => "A defect in the library",
+        100..=199 => "Usage errors",
+        200..=299 => "Environment errors",
+        900..=999 => "Library bugs",
         other => panic!("{other} is in no band"),
     }
 }
@@ -79,11 +92,7 @@ fn python_classes() -> String {
     let mut names = String::new();
     for s in Status::ALL.iter().filter(|s| **s != Status::Ok) {
         let spec = s.spec();
-        let bases = if spec.builtin.is_empty() {
-            "Error".to_owned()
-        } else {
-            format!("Error, {}", spec.builtin)
-        };
+        let bases = spec.bases;
         let one_line = doc(*s).replace('`', "``");
         let doc_lines = if one_line.len() + 10 <= 100 {
             format!("    \"\"\"{one_line}\"\"\"\n")
@@ -108,7 +117,7 @@ fn python_classes() -> String {
         .iter()
         .map(|s| s.spec().class)
         .filter(|c| !c.is_empty())
-        .chain(["Error"])
+        .chain(HANDWRITTEN_CLASSES)
         .collect();
     classes.sort_unstable();
     for class in classes {
@@ -133,26 +142,27 @@ fn docs_errors_lists_the_table() {
     let mut out = String::from(
         "# Errors\n\n\
          Generated from `src/base/status.rs`; `make fix` rewrites it.\n\n\
-         Every failure has a number, a name, a message that says what was wrong with which argument, file,\n\
-         key or limit, and where they apply the operating system's `errno` and the fencing token or epoch\n\
-         concerned. Numbers are append-only: a retired one is never given to another meaning. A program\n\
-         that meets a number it does not know acts on its band and its flags.\n\n\
-         - **retriable**: the same call, with the same arguments, may succeed later.\n\
+         Every error has a code, a name and a message that identifies the argument, file, key or limit\n\
+         concerned. Where applicable it also carries the operating system's `errno` and a fencing token or\n\
+         epoch. Codes are append-only and never reused. Handle an unknown code by its range and its flags.\n\n\
+         - **retriable**: retrying the call with the same arguments may succeed.\n\
          - **maybe applied**: the operation may have taken effect although it did not report success.\n\
-         - **fatal**: the object cannot be used any more.\n\n\
-         In C the constant is `TENURE_<NAME>` and `tenure_status_is(status, flag)` answers for the flags.\n\
+         - **fatal**: the object can no longer be used.\n\n\
+         In C the constant is `TENURE_<NAME>` and `tenure_status_is(status, flag)` tests a flag.\n\
          In C++ a `tenure::Result` has `error()`, with `code()`, `name()`, `message()`, `retriable()`,\n\
          `maybe_applied()` and `fatal()`; `std::cerr << result.error()` prints it. `value()` throws it as a\n\
          `tenure::Exception`, or aborts where exceptions are off. In Python every class derives from\n\
-         `tenure.Error`, with `code`, `status`, `retriable`, `maybe_applied`, `fatal`, `os_errno` and\n\
-         `token`.\n",
+         `tenure.Error`, with `code`, `status`, `retriable`, `maybe_applied`, `fatal`, `os_errno`, `token`,\n\
+         `key` and `reason`. The classes are in `tenure.errors`, and the common ones also in `tenure`.\n\
+         A lock request that times out raises `LockTimeout`, a subclass of `OperationTimeout`.\n\
+         `ClusterError` is a `ConnectionError`.\n",
     );
     let mut heading = "";
     for s in Status::ALL {
         let spec = s.spec();
         if band(*s) != heading {
             heading = band(*s);
-            write!(out, "\n## {heading}\n\n| number | name | Python | flags | meaning |\n|---|---|---|---|---|\n").unwrap();
+            write!(out, "\n## {heading}\n\n| code | name | Python | flags | meaning |\n|---|---|---|---|---|\n").unwrap();
         }
         let flags: Vec<_> =
             [(RETRIABLE, "retriable"), (MAYBE_APPLIED, "maybe applied"), (FATAL, "fatal")]
@@ -160,10 +170,9 @@ fn docs_errors_lists_the_table() {
                 .filter(|(flag, _)| s.is(*flag))
                 .map(|(_, name)| name)
                 .collect();
-        let class = match (spec.class, spec.builtin) {
+        let class = match (spec.class, spec.bases) {
             ("", _) => String::new(),
-            (class, "") => format!("`{class}`"),
-            (class, builtin) => format!("`{class}` (a `{builtin}`)"),
+            (class, bases) => format!("`{class}({bases})`"),
         };
         writeln!(
             out,
@@ -249,8 +258,8 @@ fn the_python_options_are_those_of_the_table() {
                 import os\n\
                 from collections.abc import Iterable, Mapping\n\
                 from typing import Literal, TypedDict, Union\n\n\
-                from tenure._types import Duration\n\n\
-                Path = Union[str, \"os.PathLike[str]\"]\n\
+                from tenure.types import Duration\n\n\
+                Path = Union[str, os.PathLike[str]]\n\
                 Addresses = Union[str, Iterable[str], Mapping[str, str]]\n\
                 \"\"\"``\"host:port,...\"``, several of them, or, for ``peers``, those of named members.\"\"\"\n";
     let node = python_options(

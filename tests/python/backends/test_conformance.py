@@ -40,7 +40,7 @@ def durable(directories):
 
 def close_member(node):
     # The last members have no majority, so the end of their sessions cannot be recorded.
-    with contextlib.suppress(tenure.LockTimeout):
+    with contextlib.suppress(tenure.OperationTimeout):
         node.close(timeout=0.5)
 
 
@@ -58,7 +58,7 @@ def members(directories):
         for node in nodes:
             stack.callback(close_member, node)
         for node in nodes:
-            node.wait_ready(LIMIT)
+            node.wait_ready(timeout=LIMIT)
         yield Parties(*nodes, ttl=scaled(3.0))
 
 
@@ -68,14 +68,14 @@ def clients(directories):
     with members(directories) as cluster, contextlib.ExitStack() as stack:
         opened = []
         for member in cluster.all:
-            at = next(m.address for m in member.members() if m.name == member.node_id)
+            at = next(m.address for m in member.admin.members() if m.name == member.node_id)
             opened.append(
                 stack.enter_context(
                     tenure.connect(at, node_id=f"client-{member.node_id}", request_timeout=LIMIT)
                 )
             )
         for client in opened:
-            client.wait_ready(LIMIT)
+            client.wait_ready(timeout=LIMIT)
         yield Parties(*opened, ttl=scaled(3.0))
 
 
@@ -131,7 +131,7 @@ def etcd(directories):
             stack.enter_context(tenure.Node(etcd=address, node_id=name, request_timeout=LIMIT))
             for name in ("a", "b", "c")
         ]
-        caps = tenure.Capabilities(
+        caps = tenure.plug.Capabilities(
             fencing=True, renew=True, wait=True, fair=True, linearizable_reads=True
         )
         yield Parties(*nodes, caps, ttl=scaled(2.0))

@@ -171,7 +171,7 @@ def test_closing_a_node_waits_for_no_stuck_call(stuck):
     node = tenure.Node(lock_service=stuck, request_timeout=LIMIT)
     grant = node.acquire("k")
     stuck.where = ("release", b"k")
-    with pytest.raises(tenure.LockTimeout):
+    with pytest.raises(tenure.OperationTimeout):
         node.close(timeout=0.2)
     assert not grant.held
     stuck.go.set()
@@ -191,7 +191,7 @@ def test_closing_a_node_waits_for_no_stuck_call(stuck):
 )
 def test_what_the_service_cannot_do_is_named(table, verb, call):
     with open_node(Fenced(table, "n1")) as node:
-        with pytest.raises(tenure.UnsupportedError, match=f"^{verb}: ") as caught:
+        with pytest.raises(tenure.errors.UnsupportedError, match=f"^{verb}: ") as caught:
             call(node)
         assert not caught.value.retriable
         assert node.holder("k") is None
@@ -200,7 +200,7 @@ def test_what_the_service_cannot_do_is_named(table, verb, call):
 def test_without_renewals_a_grant_ends_and_its_holder_is_told(table):
     with open_node(Plain(table, "n1")) as node:
         grant = node.try_acquire("long", ttl=600)
-        with pytest.raises(tenure.UnsupportedError, match=r"^renew: "):
+        with pytest.raises(tenure.errors.UnsupportedError, match=r"^renew: "):
             grant.renew()
         grant.release()
         assert node.acquire("short", ttl=0.5, timeout=LIMIT).lost.wait(LIMIT)
@@ -217,7 +217,7 @@ def test_without_fencing_a_gate_holds_office_only_when_it_is_allowed(
 ):
     with open_node(Plain(table, "n1")) as node:
         gate = node.gate()
-        with pytest.raises(tenure.UnsupportedError, match="service_unfenced_gates"):
+        with pytest.raises(tenure.errors.UnsupportedError, match="service_unfenced_gates"):
             gate.hold("office")
     with open_node(Plain(table, "n1"), service_unfenced_gates=True) as node:
         gate = node.gate()
@@ -231,10 +231,10 @@ def test_without_fencing_a_gate_holds_office_only_when_it_is_allowed(
     [
         (ConnectionError("no route"), tenure.UnavailableError, "no route"),
         (TimeoutError("slow"), tenure.UnavailableError, "slow"),
-        (KeyError("k"), tenure.LockServiceError, "KeyError"),
-        (SystemExit(3), tenure.LockServiceError, "SystemExit"),
-        (NotImplementedError(), tenure.UnsupportedError, "try_acquire"),
-        (tenure.LimitError("too many"), tenure.LimitError, "too many"),
+        (KeyError("k"), tenure.errors.LockServiceError, "KeyError"),
+        (SystemExit(3), tenure.errors.LockServiceError, "SystemExit"),
+        (NotImplementedError(), tenure.errors.UnsupportedError, "try_acquire"),
+        (tenure.errors.LimitError("too many"), tenure.errors.LimitError, "too many"),
     ],
 )
 def test_what_the_service_raises_reaches_the_caller(table, failure, expected, says):
@@ -256,9 +256,9 @@ def test_an_answer_that_is_none_is_refused(table, answer):
             return answer
 
     with open_node(Wrong(table, "n1")) as node:
-        with pytest.raises(tenure.LockServiceError):
+        with pytest.raises(tenure.errors.LockServiceError):
             node.try_acquire("k")
-        with pytest.raises(tenure.LockServiceError):
+        with pytest.raises(tenure.errors.LockServiceError):
             node.acquire("k", timeout=LIMIT)
 
 
@@ -272,7 +272,7 @@ def test_tokens_that_do_not_increase_are_refused(table):
 
     with open_node(Backwards(table, "n1")) as node:
         node.try_acquire("k").release()
-        with pytest.raises(tenure.LockServiceError, match="99 was given before"):
+        with pytest.raises(tenure.errors.LockServiceError, match="99 was given before"):
             node.try_acquire("k")
 
 
@@ -294,7 +294,7 @@ def test_a_waiter_outlasts_trouble(table):
         service.left = 1 << 60
         # The wait may end at the caller's timeout, or earlier with the engine's knowledge of the
         # failure.
-        with pytest.raises((tenure.UnavailableError, tenure.LockTimeout)):
+        with pytest.raises((tenure.UnavailableError, tenure.OperationTimeout)):
             node.acquire("k", timeout=0.2)
 
 
@@ -314,7 +314,7 @@ def test_a_node_is_known_by_the_services_name(table, tmp_path):
 
 def test_claims_without_a_method_are_refused(table):
     class Claims(Plain):
-        capabilities = tenure.Capabilities(renew=True)
+        capabilities = tenure.plug.Capabilities(renew=True)
 
     with pytest.raises(TypeError, match="claims renew"):
         tenure.Node(lock_service=Claims(table, "n1"))
@@ -322,7 +322,7 @@ def test_claims_without_a_method_are_refused(table):
 
 def test_ttls_are_rounded_up_to_what_the_service_can(table):
     class Coarse(Polled):
-        capabilities = tenure.Capabilities(
+        capabilities = tenure.plug.Capabilities(
             fencing=True, renew=True, ttl_granularity=1.0, ttl_min=2.0, ttl_max=60.0
         )
 
@@ -439,10 +439,10 @@ def plugin(request, tmp_path_factory):
 
 def test_what_a_native_service_answers_reaches_the_caller(plugin):
     service = NativeService(plugin, "n1")
-    with pytest.raises(tenure.LimitError, match="the table is full"):
+    with pytest.raises(tenure.errors.LimitError, match="the table is full"):
         service.try_acquire(b"fails", 5.0, 1.0)
     with pytest.raises(
-        tenure.LockServiceError, match=r"12345, which is no status|thrown by the service"
+        tenure.errors.LockServiceError, match=r"12345, which is no status|thrown by the service"
     ):
         service.try_acquire(b"wrong", 5.0, 1.0)
     assert service.status()["form"] == "plugged"

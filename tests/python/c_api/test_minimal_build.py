@@ -33,8 +33,8 @@ def test_epoch_survives_a_crash_and_an_upgrade_to_the_full_build(prefix, tmp_pat
     assert outcomes == ["wrote under 7", "fenced by 7", "wrote under 8"]
     with tenure.Node(data_dir=data) as node, node.gate("writes") as gate:
         with pytest.raises(tenure.FencedError):
-            gate.heartbeat(7, 60.0, gate.next_nonce())
-        assert gate.heartbeat(9, 60.0, gate.next_nonce()).accepted
+            gate.heartbeat(7, ttl=60.0, nonce=gate.next_nonce())
+        assert gate.heartbeat(9, ttl=60.0, nonce=gate.next_nonce()).accepted
     assert run([host, "write", data, "8"]).stdout.strip() == "fenced by 9"
 
 

@@ -88,7 +88,7 @@ def test_a_change_happens_whole_or_not_at_all(catalog, store):
     with catalog.change(wait=LIMIT) as change:
         change.create("collection", "orders", "v1")
         change.create("index", "by_day", b"day", on="orders")
-    assert change.result == tenure.CommittedChange(store.position, True, ())
+    assert change.result == tenure.catalog.CommittedChange(store.position, True, ())
     assert change.commit() == change.result, "a second commit has no effect"
     assert list(store.objects.values()) == [("orders", b"v1"), ("by_day", b"day")]
     with catalog.lease() as lease:
@@ -101,17 +101,17 @@ def test_a_change_happens_whole_or_not_at_all(catalog, store):
             b"day",
             (),
         )
-        with pytest.raises(tenure.NotFoundError, match="nothing"):
+        with pytest.raises(tenure.errors.NotFoundError, match="nothing"):
             lease["index", "nothing"]
     with pytest.raises(ZeroDivisionError), catalog.change() as change:
         change.drop("index", "by_day")
         1 / 0  # noqa: B018
-    with pytest.raises(tenure.ExistsError, match="step 2"), catalog.change() as change:
+    with pytest.raises(tenure.errors.ExistsError, match="step 2"), catalog.change() as change:
         change.drop("index", "by_day")
         change.create("collection", "orders")
-    with pytest.raises(tenure.UnsafeError, match="by_day"), catalog.change() as change:
+    with pytest.raises(tenure.errors.UnsafeError, match="by_day"), catalog.change() as change:
         change.drop("collection", "orders")
-    with pytest.raises(tenure.ConflictError, match="version 1"), catalog.change() as change:
+    with pytest.raises(tenure.errors.ConflictError, match="version 1"), catalog.change() as change:
         change.alter("collection", "orders", b"v2", version=7)
     assert len(store.objects) == 2
     with catalog.change(wait=LIMIT) as change:
@@ -135,21 +135,24 @@ def test_a_lease_keeps_its_version_and_hears_of_the_next(catalog):
     assert not old.replaced
     with catalog.change(wait=0) as change:
         change.alter("collection", "orders", b"v2")
-    assert (change.result.settled, change.result.waits_for) == (False, ("n1",))
+    assert (change.result.converged, change.result.pending_hosts) == (False, ("n1",))
     wait_until(lambda: old.replaced, "the host has applied it")
     assert (old["collection", "orders"].version, orders.payload) == (1, b"v1")
-    with pytest.raises(tenure.ReplacedError, match="orders"):
+    with pytest.raises(tenure.errors.ReplacedError, match="orders"):
         late["collection", "orders"]
     old.finish()
     with pytest.raises(tenure.MisuseError, match="ended"):
         old.finish()
     with catalog.change(wait=LIMIT) as change:
         change.alter("collection", "orders", b"v3")
-    assert change.result.settled
+    assert change.result.converged
 
 
 def test_unknown_kinds_are_refused(node, catalog):
-    with pytest.raises(tenure.UnsupportedError, match="n1 does not know"), catalog.change() as new:
+    with (
+        pytest.raises(tenure.errors.UnsupportedError, match="n1 does not know"),
+        catalog.change() as new,
+    ):
         new.create("trigger", "on_write")
     with pytest.raises(tenure.InvalidArgumentError, match="kind"), catalog.change() as new:
         new.create("Collection", "orders")
@@ -158,11 +161,11 @@ def test_unknown_kinds_are_refused(node, catalog):
     with pytest.raises(tenure.MisuseError, match="already"):
         node.catalog(kinds=["collection"], apply=print)
     catalog.close()
-    with pytest.raises(tenure.UnsupportedError, match="index"):
+    with pytest.raises(tenure.errors.UnsupportedError, match="index"):
         node.catalog(kinds=["collection"], apply=print)
     with pytest.raises(tenure.InvalidArgumentError, match="kinds"):
         node.catalog(kinds=["Collection"], apply=print)
-    with pytest.raises(tenure.DataForeignError):
+    with pytest.raises(tenure.errors.DataForeignError):
         node.catalog(position=bytes(24), kinds=KINDS, apply=print)
     with pytest.raises(TypeError, match="several kinds"):
         node.catalog(kinds="collection", apply=print)
@@ -172,11 +175,11 @@ def test_the_host_may_refuse_steps_but_no_batch(node, store):
     applied = []
 
     def check(steps):
-        assert steps == (tenure.CatalogStep("create", "index", "i", b"", parent="orders"),)
+        assert steps == (tenure.catalog.CatalogStep("create", "index", "i", b"", parent="orders"),)
         raise ValueError("there is no such type of index")
 
     def apply(batch):
-        with pytest.raises(tenure.WouldDeadlockError):
+        with pytest.raises(tenure.errors.WouldDeadlockError):
             node.catalog(kinds=KINDS, apply=print)
         applied.append(batch)
         store.apply(batch)
@@ -190,7 +193,7 @@ def test_the_host_may_refuse_steps_but_no_batch(node, store):
         store.fails = True
         with catalog.change(wait=0.01) as change:
             change.create("collection", "orders")
-        assert not change.result.settled
+        assert not change.result.converged
         store.fails = False
         wait_until(lambda: store.position == change.result.position, "the batch has come again")
 
@@ -249,20 +252,23 @@ def test_a_killed_holder_delays_a_change_by_its_ttl_at_most(member, store, tmp_p
             host.expect("reset 0")
             with catalog.change(wait=LIMIT) as change:
                 change.create("collection", "orders")
-            assert change.result.settled
+            assert change.result.converged
             host.expect("batch 1")
             host.say("orders")
             host.expect("1")
             with catalog.change(wait=0.2) as change:
                 change.alter("collection", "orders", b"v2")
-            assert "holder" in change.result.waits_for
-            with pytest.raises(tenure.NotConvergedError, match="holder"), catalog.change(0) as late:
+            assert "holder" in change.result.pending_hosts
+            with (
+                pytest.raises(tenure.errors.NotConvergedError, match="holder"),
+                catalog.change(0) as late,
+            ):
                 late.alter("collection", "orders", b"v3")
         finally:
             host.kill()
         with catalog.change(wait=LIMIT) as change:
             change.alter("collection", "orders", b"v3")
-        assert (change.result.settled, store.objects[1]) == (True, ("orders", b"v3"))
+        assert (change.result.converged, store.objects[1]) == (True, ("orders", b"v3"))
 
 
 async def test_coroutines():
@@ -284,7 +290,7 @@ async def _use_coroutines(store):
     ):
         async with catalog.change(wait=LIMIT) as change:
             change.create("collection", "orders", b"v1")
-        assert change.result.settled
+        assert change.result.converged
         with await catalog.lease() as lease:
             assert lease["collection", "orders"].payload == b"v1"
         with pytest.raises(ValueError, match="bad name"):

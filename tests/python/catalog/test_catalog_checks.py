@@ -28,7 +28,7 @@ def check(steps):
         raise ValueError("no such name")
 
 with tenure.Node(**json.loads(sys.argv[1])) as node:
-    node.wait_ready({LIMIT})
+    node.wait_ready(timeout={LIMIT})
     with node.catalog(kinds=["collection"], apply=lambda batch: None, check=check):
         print("open", flush=True)
         sys.stdin.read()
@@ -52,8 +52,8 @@ def open_catalog(node, check):
 
 def create(node, name):
     """Creates a collection. Safe to retry after a timeout that left the outcome unknown."""
-    with contextlib.suppress(tenure.ExistsError):
-        node.execute(f"CREATE COLLECTION {name} AS ''")
+    with contextlib.suppress(tenure.errors.ExistsError):
+        node.admin.execute(f"CREATE COLLECTION {name} AS ''")
     return True
 
 
@@ -66,8 +66,8 @@ def refusal(node, name):
 
 def end(node):
     """Closes a member. The end of its session is not recorded without a majority."""
-    with contextlib.suppress(tenure.LockTimeout):
-        node.close(0.5)
+    with contextlib.suppress(tenure.OperationTimeout):
+        node.close(timeout=0.5)
 
 
 @pytest.fixture
@@ -104,12 +104,12 @@ def test_a_host_refuses_what_clients_and_statements_ask_for(members, capsys):
     def check(steps):
         seen.append(steps)
         if steps[0].name == "taken":
-            raise tenure.ConflictError("der Name ist vergeben, 名前")
+            raise tenure.errors.ConflictError("der Name ist vergeben, 名前")
         if steps[0].payload == b"bad":
             raise ValueError("there is no type 'bad'")
 
     (node,), options = members("a")
-    node.wait_ready(LIMIT)
+    node.wait_ready(timeout=LIMIT)
     address = options["a"]["listen"]
     with (
         tenure.connect(address, node_id="c", request_timeout=LIMIT) as client,
@@ -118,21 +118,21 @@ def test_a_host_refuses_what_clients_and_statements_ask_for(members, capsys):
     ):
         for process in (node, client):
             with pytest.raises(tenure.InvalidArgumentError, match="there is no type 'bad'"):
-                process.execute("CREATE COLLECTION orders AS 'bad'")
-            with pytest.raises(tenure.ConflictError, match="der Name ist vergeben, 名前"):
-                process.execute("CREATE COLLECTION taken AS 'a'")
+                process.admin.execute("CREATE COLLECTION orders AS 'bad'")
+            with pytest.raises(tenure.errors.ConflictError, match="der Name ist vergeben, 名前"):
+                process.admin.execute("CREATE COLLECTION taken AS 'a'")
         command = ["exec", "--connect", address, *LONG_TIMEOUTS]
         assert main([*command, "CREATE COLLECTION x AS 'bad'"]) == 64
         assert "there is no type 'bad'" in capsys.readouterr().err
         change = catalog.change(wait=LIMIT)
         change.create("collection", "taken")
-        with pytest.raises(tenure.ConflictError):
+        with pytest.raises(tenure.errors.ConflictError):
             change.commit()
         # Nothing has happened, so that the change can get more steps.
         change.drop("collection", "taken")
-        with pytest.raises(tenure.ConflictError):
+        with pytest.raises(tenure.errors.ConflictError):
             change.commit()
-        assert node.execute("SHOW OBJECTS").rows == ()
+        assert node.admin.execute("SHOW OBJECTS").rows == ()
 
         seen.clear()
         with catalog.change(wait=LIMIT) as change:
@@ -143,10 +143,10 @@ def test_a_host_refuses_what_clients_and_statements_ask_for(members, capsys):
         assert change.commit() == change.result, "what has happened is not checked again"
         assert seen == [
             (
-                tenure.CatalogStep("create", "collection", "orders", b"a"),
-                tenure.CatalogStep("create", "index", "by_day", b"day", parent="orders"),
-                tenure.CatalogStep("rename", "index", "by_day", new_name="days"),
-                tenure.CatalogStep("drop", "index", "days"),
+                tenure.catalog.CatalogStep("create", "collection", "orders", b"a"),
+                tenure.catalog.CatalogStep("create", "index", "by_day", b"day", parent="orders"),
+                tenure.catalog.CatalogStep("rename", "index", "by_day", new_name="days"),
+                tenure.catalog.CatalogStep("drop", "index", "days"),
             )
         ]
 
@@ -160,13 +160,13 @@ def test_a_check_cannot_change_the_catalog_and_holds_up_nobody(members):
             go_on.wait(10 * LIMIT)
         elif steps[0].name == "nested":
             try:
-                node.execute("CREATE COLLECTION other AS ''")
+                node.admin.execute("CREATE COLLECTION other AS ''")
             except tenure.Error as error:
                 refused.append(type(error))
                 raise
 
     (node,), options = members("a")
-    node.wait_ready(LIMIT)
+    node.wait_ready(timeout=LIMIT)
     address = options["a"]["listen"]
     with (
         node.catalog(kinds=["collection"], apply=ignore, check=check),
@@ -174,9 +174,9 @@ def test_a_check_cannot_change_the_catalog_and_holds_up_nobody(members):
         tenure.connect(address, node_id="d", request_timeout=SHORT_TIMEOUT) as impatient,
         futures.ThreadPoolExecutor(1) as pool,
     ):
-        with pytest.raises(tenure.WouldDeadlockError):
+        with pytest.raises(tenure.errors.WouldDeadlockError):
             create(client, "nested")
-        assert refused == [tenure.WouldDeadlockError]
+        assert refused == [tenure.errors.WouldDeadlockError]
         slow = pool.submit(create, client, "slow")
         try:
             wait_until(lambda: "slow" in blocked)
@@ -188,7 +188,10 @@ def test_a_check_cannot_change_the_catalog_and_holds_up_nobody(members):
         finally:
             go_on.set()
         slow.result(LIMIT)
-        assert {row["name"] for row in node.execute("SHOW OBJECTS").dicts()} == {"orders", "slow"}
+        assert {row["name"] for row in node.admin.execute("SHOW OBJECTS").dicts()} == {
+            "orders",
+            "slow",
+        }
 
 
 def test_a_member_without_a_catalog_asks_another_one(members):
@@ -197,19 +200,19 @@ def test_a_member_without_a_catalog_asks_another_one(members):
     try:
         host.expect("open")
         for node in (a, b):
-            node.wait_ready(LIMIT)
+            node.wait_ready(timeout=LIMIT)
         with tenure.connect(options["a"]["listen"], node_id="d", request_timeout=LIMIT) as client:
             for process in (a, b, client):
                 with pytest.raises(tenure.InvalidArgumentError, match="no such name"):
-                    process.execute("CREATE COLLECTION x AS ''")
-            client.execute("CREATE COLLECTION good AS ''")
+                    process.admin.execute("CREATE COLLECTION x AS ''")
+            client.admin.execute("CREATE COLLECTION good AS ''")
     finally:
         host.kill()
 
     def name_the_host():
         """Returns whether a change fails because the host that was killed cannot check it."""
         try:
-            a.execute("CREATE COLLECTION good AS ''")
+            a.admin.execute("CREATE COLLECTION good AS ''")
         except tenure.UnavailableError as error:
             return "no host could check the change" in str(error) and "(c: " in str(error)
         raise AssertionError("it was not checked")
@@ -225,11 +228,11 @@ def test_checks_that_never_return_are_named_and_hold_up_nobody(members):
             go_on.wait(10 * LIMIT)
 
     def attention():
-        items = node.execute("SHOW ATTENTION").dicts()
+        items = node.admin.execute("SHOW ATTENTION").dicts()
         return [item["title"] + item["text"] for item in items if item["id"] == "check_hangs"]
 
     (node,), _ = members("a", request_timeout=SHORT_TIMEOUT)
-    node.wait_ready(LIMIT)
+    node.wait_ready(timeout=LIMIT)
     names = (f"stuck{i}" for i in itertools.count())
     with open_catalog(node, check), futures.ThreadPoolExecutor(THREADS) as pool:
 
@@ -259,7 +262,7 @@ def test_a_change_whose_check_hangs_is_checked_by_another_host(members):
     go_on, asked = threading.Event(), []
     (a, b), _ = members("a", "b", request_timeout=SHORT_TIMEOUT)
     for node in (a, b):
-        node.wait_ready(LIMIT)
+        node.wait_ready(timeout=LIMIT)
     with open_catalog(a, lambda _: go_on.wait(10 * LIMIT)), open_catalog(b, asked.append):
         try:
             refusal(a, "orders")

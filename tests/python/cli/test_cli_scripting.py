@@ -261,7 +261,7 @@ def test_schedules_are_shown_in_words(member):
 def test_a_client_counts_what_it_has(cluster):
     """A client's status counts its own sessions and locks."""
     with tenure.connect(cluster.addresses, request_timeout=LIMIT, session_ttl=LIMIT) as client:
-        client.wait_ready(LIMIT)
+        client.wait_ready(timeout=LIMIT)
         before = client.status()
         with client.lock("a"), client.lock("b") as grant:
             held = client.status()

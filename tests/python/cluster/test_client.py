@@ -45,7 +45,7 @@ def test_a_client_does_what_a_node_does(tmp_path):
         Cluster(tmp_path, **PATIENT) as cluster,
         tenure.connect([free_address(), *cluster.addresses], node_id="web", **PATIENT) as client,
     ):
-        client.wait_ready(LIMIT)
+        client.wait_ready(timeout=LIMIT)
         with client.lock("k", metadata=b"hello") as grant:
             holder = cluster[1].holder("k")
             assert (holder["node"], holder["token"]) == ("web", grant.token)
@@ -88,26 +88,26 @@ def test_answers_longer_than_a_message_are_whole(tmp_path):
 
     def read(address):
         with tenure.connect(address, **settings) as client:
-            client.wait_ready(LIMIT)
+            client.wait_ready(timeout=LIMIT)
             wait_until(lambda: client.holder("busy").waiters == waits, "all wait")
             before = links(address)
             assert len(before) == 2
             found = client.contenders("busy").waiters
             assert [len(waiter.metadata) for waiter in found] == [100] * waits
-            locks = client.locks(limit=10 * held)
+            locks = list(client.locks())
             assert [lock.key for lock in locks] == [*names, b"busy"]
             assert {lock.holders[0].metadata for lock in locks[:held]} == {text}
-            assert len(client.execute("SHOW WAITERS").rows) == waits
-            assert len(client.execute("SHOW LOCKS").rows) == held + 1
+            assert len(client.admin.execute("SHOW WAITERS").rows) == waits
+            assert len(client.admin.execute("SHOW LOCKS").rows) == held + 1
             assert links(address) == before, "a connection was replaced"
 
     async def fill(address):
         async with tenure.aio.connect(address, **settings) as client:
-            await client.wait_ready(LIMIT)
-            busy = [client.acquire("busy", 600, metadata=b"w" * 100) for _ in range(waits + 1)]
+            await client.wait_ready(timeout=LIMIT)
+            busy = [client.acquire("busy", ttl=600, metadata=b"w" * 100) for _ in range(waits + 1)]
             queue = [asyncio.create_task(wait) for wait in busy]
             try:
-                grants = [client.acquire(name, 600, metadata=text) for name in names]
+                grants = [client.acquire(name, ttl=600, metadata=text) for name in names]
                 grants = await asyncio.gather(*grants)
                 await asyncio.to_thread(read, address)
                 assert len(grants) == held
@@ -126,11 +126,11 @@ def test_a_client_looks_after_the_cluster(tmp_path):
         Cluster(tmp_path, join_tokens="required", **PATIENT) as cluster,
         connected(cluster, session_ttl=scaled(10.0)) as client,
     ):
-        assert {m.name for m in client.members()} == set(cluster.names)
+        assert {m.name for m in client.admin.members()} == set(cluster.names)
         to = cluster.others(cluster.leader())[0]
 
         def led():
-            client.transfer_leader(f"n{to}")
+            client.admin.transfer_leader(f"n{to}")
             return cluster[to].view()["role"] == "leader"
 
         # Another member may win the election if this one is slow.
@@ -140,17 +140,17 @@ def test_a_client_looks_after_the_cluster(tmp_path):
             "the client knows",
         )
         with pytest.raises(tenure.InvalidArgumentError, match="nobody"):
-            client.remove_member("nobody")
-        token = client.join_token_create("n3", 600)
+            client.admin.remove_member("nobody")
+        token = client.admin.join_token_create("n3", ttl=600)
         seeds = cluster.addresses[:1]
         new = cluster.start_member(
             "n3", free_address(), peers=None, join_tokens=None, seeds=seeds, join_token=token
         )
         cluster.members.append(new)
-        new.wait_ready(LIMIT)
-        client.remove_member("n0" if to != 0 else "n1")
+        new.wait_ready(timeout=LIMIT)
+        client.admin.remove_member("n0" if to != 0 else "n1")
         # A client that was connected to the removed member connects to another one.
-        wait_until(lambda: len(client.members()) == 3, "it is gone")
+        wait_until(lambda: len(client.admin.members()) == 3, "it is gone")
         with client.lock("k"):
             pass
 
@@ -162,9 +162,9 @@ def test_a_watch_goes_on_with_another_member(tmp_path):
         client.watch("k") as watch,
         client.watch_prefix("k") as every,
     ):
-        assert watch.next(LIMIT).held is False
+        assert watch.next(timeout=LIMIT).held is False
         token = cluster[0].acquire("k", ttl=LONG_TTL, timeout=LIMIT)
-        assert watch.next(LIMIT).token == every.next(LIMIT).token == token
+        assert watch.next(timeout=LIMIT).token == every.next(timeout=LIMIT).token == token
         # The connected member stops. The next one reports the changes.
         asked = int(connected_to(client)[1:])
         cluster.stop(asked)
@@ -175,9 +175,9 @@ def test_a_watch_goes_on_with_another_member(tmp_path):
             return cluster[rest[0]].holder("k") is None
 
         wait_until(freed, "the lock is free")
-        assert watch.next(LIMIT).held is every.next(LIMIT).held is False
+        assert watch.next(timeout=LIMIT).held is every.next(timeout=LIMIT).held is False
         with client.lock("k") as grant:
-            assert watch.next(LIMIT).token == every.next(LIMIT).token == grant.token
+            assert watch.next(timeout=LIMIT).token == every.next(timeout=LIMIT).token == grant.token
         cluster.cont(asked)
 
 
@@ -249,7 +249,7 @@ def test_a_release_that_was_not_answered_is_made_again(tmp_path, how):
 
         async def release():
             async with tenure.aio.connect(cluster.addresses, **settings) as client:
-                await client.wait_ready(LIMIT)
+                await client.wait_ready(timeout=LIMIT)
                 grant = await client.acquire("k", ttl=LONG_TTL, timeout=LIMIT)
                 cluster.kill(0)
                 with pytest.raises(tenure.UnavailableError):
@@ -347,7 +347,7 @@ def test_a_client_in_cpp(tmp_path):
 def test_asyncio(tmp_path):
     async def main(addresses):
         async with tenure.aio.connect(addresses, **PATIENT) as client:
-            await client.wait_ready(LIMIT)
+            await client.wait_ready(timeout=LIMIT)
             async with client.lock("k") as grant:
                 holder = await client.holder("k")
                 assert holder.token == grant.token
@@ -370,7 +370,7 @@ def opened(number):
     with tempfile.TemporaryDirectory() as where:
         place = dict(node_id='n0', listen=address, data_dir=where + '/n0')
         with tenure.Node(peers={'n0': address}, request_timeout=limit, **place) as member:
-            member.wait_ready(limit)
+            member.wait_ready(timeout=limit)
 
 def left():
     gc.collect()
@@ -418,20 +418,20 @@ def test_waiters_beyond_the_queue_limit_are_rejected(tmp_path):
 
     async def flood(cluster):
         async with tenure.aio.connect(cluster.addresses, **PATIENT) as client:
-            await client.wait_ready(LIMIT)
+            await client.wait_ready(timeout=LIMIT)
             waits = [
                 asyncio.create_task(client.acquire("k", timeout=None)) for _ in range(attempts)
             ]
             try:
                 await wait_until_async(lambda: sum(w.done() for w in waits) >= attempts - limit)
                 errors = [type(wait.exception()) for wait in waits if wait.done()]
-                assert errors == [tenure.LimitError] * (attempts - limit)
+                assert errors == [tenure.errors.LimitError] * (attempts - limit)
                 assert cluster[0].holder("k")["waiters"] == limit
             finally:
                 for wait in waits:
                     wait.cancel()
                 await asyncio.gather(*waits, return_exceptions=True)
-            await client.close(LIMIT)
+            await client.close(timeout=LIMIT)
 
     with Cluster(tmp_path, max_waiters_per_key=limit, **PATIENT) as cluster:
         token = acquired(cluster[0], "k", ttl=LONG_TTL)

@@ -125,11 +125,11 @@ def test_a_member_opens_without_the_others(tmp_path):
         )
         with pytest.raises(tenure.UnavailableError):
             node.try_acquire("k")
-        with pytest.raises(tenure.LockTimeout):
-            node.wait_ready(0.1)
+        with pytest.raises(tenure.OperationTimeout):
+            node.wait_ready(timeout=0.1)
     settings |= {"node_id": "d", "data_dir": tmp_path / "d", "request_timeout": LIMIT}
     with tenure.Node(**settings, peers={"d": settings["listen"]}) as alone:
-        alone.wait_ready(LIMIT)
+        alone.wait_ready(timeout=LIMIT)
         with alone.lock("k") as grant:
             assert grant.token > 0
         assert alone.status()["cluster"]["role"] == "leader"

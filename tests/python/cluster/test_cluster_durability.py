@@ -46,7 +46,7 @@ def test_grants_survive_a_full_restart_and_a_damaged_log_is_rejected(tmp_path: P
         content[len(content.rstrip(b"\0")) // 2] ^= 0x10
         log.write_bytes(content)
         damaged = cluster.restart(victim, wait=False)
-        assert isinstance(damaged.opened.exception(), tenure.DataCorruptError)
+        assert isinstance(damaged.opened.exception(), tenure.errors.DataCorruptError)
         damaged.end()
 
         first, second = (cluster[i] for i in cluster.others(victim))

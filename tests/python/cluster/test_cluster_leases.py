@@ -39,7 +39,7 @@ import sys, tenure
 limit = float(sys.argv[2])
 with tenure.connect(sys.argv[1], request_timeout=limit) as client:
     client.acquire("canary", timeout=limit).release()
-    client.close(limit)
+    client.close(timeout=limit)
 """
 
 

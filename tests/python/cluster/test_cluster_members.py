@@ -30,7 +30,7 @@ pytestmark = pytest.mark.suite("integration")
 def test_a_cluster_of_one_has_nobody_to_lead_instead(tmp_path):
     with Cluster(tmp_path, 1) as cluster:
         member = cluster[0]
-        for call in (member.transfer_leader, lambda: member.remove_member(member.name)):
+        for call in (member.admin.transfer_leader, lambda: member.admin.remove_member(member.name)):
             with pytest.raises(tenure.MisuseError, match="voter"):
                 call()
 
@@ -43,14 +43,14 @@ def test_the_leadership_is_handed_over(tmp_path):
             to = (old + 1) % 3
 
             def led(by: Member = cluster[(old + 2) % 3], to: int = to) -> bool:
-                by.transfer_leader(f"n{to}")
+                by.admin.transfer_leader(f"n{to}")
                 return cluster[to].view()["role"] == "leader"
 
             # Another member may win the election if this one is slow.
             wait_until(led, f"n{to} leads")
         assert cluster[2].holder("k")["token"] == held
         with pytest.raises(tenure.InvalidArgumentError, match="nobody"):
-            cluster[0].transfer_leader("nobody")
+            cluster[0].admin.transfer_leader("nobody")
 
 
 # Scenario F31 of docs/evidence.md.
@@ -59,24 +59,24 @@ def test_a_removed_member_is_told_so_and_replaced(tmp_path):
         gone = cluster.others(cluster.leader())[0]
         held = cluster[gone].try_acquire("k", ttl=600)
         rest = cluster.others(gone)
-        cluster[rest[0]].remove_member(f"n{gone}")
+        cluster[rest[0]].admin.remove_member(f"n{gone}")
         wait_for_members(cluster[rest[1]], *(f"n{i}" for i in rest))
         with pytest.raises(tenure.InvalidArgumentError):
-            cluster[rest[0]].remove_member(f"n{gone}")
+            cluster[rest[0]].admin.remove_member(f"n{gone}")
         # A removed member cannot take part with its old directory, and is told why.
         cluster.kill(gone)
         back = cluster.restart(gone, wait=False)
         assert "removed" in wait_for_rejection(back)
         if back.opened.exception(LIMIT) is None:
-            with pytest.raises(tenure.PoisonedError, match="removed"):
-                back.wait_ready(LIMIT)
+            with pytest.raises(tenure.errors.PoisonedError, match="removed"):
+                back.wait_ready(timeout=LIMIT)
         back.kill()
         # The replacement has an empty directory. It may even have the same name.
         seeds = [cluster.addresses[i] for i in rest]
         new = cluster.start_member("n3", free_address(), peers=None, seeds=seeds)
         cluster.members[gone] = new
-        new.wait_ready(LIMIT)
-        wait_until(lambda: all(m["voter"] for m in new.members()), "it votes")
+        new.wait_ready(timeout=LIMIT)
+        wait_until(lambda: all(m["voter"] for m in new.admin.members()), "it votes")
         wait_for_members(cluster[rest[0]], *(f"n{i}" for i in rest), "n3")
         assert new.holder("k")["token"] == held
         assert acquired(new, "other") > held
@@ -91,9 +91,9 @@ def test_nodes_that_start_at_once_with_the_same_seeds_are_one_cluster(tmp_path):
             seeds = addresses[:3] if i < 3 else addresses[1:2]
             cluster.members.append(cluster.start_member(f"n{i}", address, peers=None, seeds=seeds))
         for member in cluster:
-            member.wait_ready(LIMIT)
+            member.wait_ready(timeout=LIMIT)
         wait_until(
-            lambda: all(sum(m["voter"] for m in member.members()) == 4 for member in cluster),
+            lambda: all(sum(m["voter"] for m in member.admin.members()) == 4 for member in cluster),
             "all four vote",
         )
         token = acquired(cluster[3], "k")
@@ -121,18 +121,18 @@ def test_a_join_token_lets_one_node_in_once(tmp_path):
             cluster.members.append(member)
             return member
 
-        token = cluster[0].join_token_create("n3", LONG_TTL)
+        token = cluster[0].admin.join_token_create("n3", ttl=LONG_TTL)
         assert len(token) == 64
-        expired = cluster[0].join_token_create("n5", 1)
+        expired = cluster[0].admin.join_token_create("n5", ttl=1)
         wait_for_lease_expiry(cluster[0], 1.1)
         invalid = {"n1": None, "n2": "0" * 64, "n4": token, "n5": expired}
         for node in [joiner(name, join_token=given) for name, given in invalid.items()]:
             assert "token" in wait_for_rejection(node), node.name
         let_in = joiner("n3", join_token=token)
-        let_in.wait_ready(LIMIT)
+        let_in.wait_ready(timeout=LIMIT)
         wait_for_members(let_in, "n0", "n3")
         # A token cannot be used twice.
-        cluster[0].remove_member("n3")
+        cluster[0].admin.remove_member("n3")
         let_in.kill()
         cluster.wipe("n3")
         assert "token" in wait_for_rejection(joiner("n3", join_token=token))

@@ -130,7 +130,7 @@ def test_a_majority_that_meets_in_one_member_only_has_a_leader(
     # The two sides, n0 with n1 and n3 with n4, reach each other only through n2.
     with Spaces(tmp_path, filters, 5) as cluster, cluster.client() as client:
         assert_held = hold_locks(cluster, client)
-        wait_until(lambda: cluster[0].transfer_leader("n0") is None, "n0 is to lead")
+        wait_until(lambda: cluster[0].admin.transfer_leader("n0") is None, "n0 is to lead")
         cluster.leader()
         sides = (["n0", "n1"], ["n3", "n4"])
         for one, other in (sides, sides[::-1]):

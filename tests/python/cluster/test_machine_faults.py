@@ -97,7 +97,7 @@ def test_grants_survive_power_loss_on_all_members(tmp_path: Path) -> None:
                 for i in range(3):
                     cluster.restart(i, wait=False)
                 for member in cluster:
-                    member.wait_ready(LIMIT)
+                    member.wait_ready(timeout=LIMIT)
                 later = acquired(cluster[0], f"after-{turn}", ttl=LONG_TTL)
                 assert later > max(grants.values())
                 assert cluster[cluster.leader()].view()["term"] > term
@@ -171,14 +171,14 @@ def test_single_member_with_a_full_disk_renews_but_rejects_new_locks(tmp_path: P
         def refused() -> bool:
             try:
                 client.acquire(f"new-{'x' * 200}", ttl=LONG_TTL, timeout=LIMIT).release()
-            except tenure.LimitError as error:
+            except tenure.errors.LimitError as error:
                 return "kept up" in str(error)
             return False
 
         wait_until(refused, "nothing new is taken on")
 
         def attention() -> list[str]:
-            return [item["id"] for item in client.execute("SHOW ATTENTION").dicts()]
+            return [item["id"] for item in client.admin.execute("SHOW ATTENTION").dicts()]
 
         wait_until(lambda: "disk_full" in attention(), "operators see it")
         given.release()
@@ -231,7 +231,7 @@ def test_member_stops_serving_after_a_failed_sync(tmp_path: Path, role: str) -> 
 def has_ended(member: Member) -> bool:
     try:
         member.try_acquire("ended")
-    except tenure.PoisonedError:
+    except tenure.errors.PoisonedError:
         return True
     except tenure.UnavailableError:
         return False

@@ -137,7 +137,7 @@ def test_every_interface_sees_the_same_chain(tmp_path):
 
         x = host(cluster, "x")
         seen((None, "alive"))
-        x.close(LIMIT)
+        x.close(timeout=LIMIT)
         seen(("alive", "left"))
         settings = {"node_id": "x", "connect": cluster.addresses, "gossip_listen": free_address()}
         first = Member({**settings, **CLIENT, **QUIET}, tmp_path / "x.log")
@@ -233,12 +233,12 @@ def test_keys_change_while_datagrams_are_lost_and_a_process_is_away(tmp_path):
         wait_until(lambda: all_alive(*"abcx"), "all are alive")
         (old,) = ids(hosts[0])
         away.signal(19)
-        new = hosts[0].gossip_key("install")
+        new = hosts[0].admin.gossip_key("install")
         wait_until(lambda: all(new in ids(client) for client in hosts), "all know the new key")
-        hosts[1].gossip_key("use", new)
-        with pytest.raises(tenure.UnsafeError):
-            hosts[1].gossip_key("remove", new)
-        hosts[2].gossip_key("remove", old)
+        hosts[1].admin.gossip_key("use", new)
+        with pytest.raises(tenure.errors.UnsafeError):
+            hosts[1].admin.gossip_key("remove", new)
+        hosts[2].admin.gossip_key("remove", old)
         wait_until(lambda: all(ids(client) == [new] for client in hosts), "the old key is gone")
         wait_until(lambda: all_alive(*"abc"), "the others are alive")
         away.signal(18)
@@ -268,7 +268,7 @@ def test_peers_show_the_breaker(tmp_path):
 @pytest.mark.suite("unit")
 def test_without_gossip_there_are_no_peers(tmp_path):
     with tenure.Node() as node:
-        for call in (node.peers, node.watch_peers, lambda: node.gossip_key("rotate")):
+        for call in (node.peers, node.watch_peers, lambda: node.admin.gossip_key("rotate")):
             with pytest.raises(tenure.MisuseError):
                 call()
     with pytest.raises(tenure.InvalidArgumentError, match=r"^gossip_listen: needs listen"):

@@ -67,7 +67,7 @@ class Writer:
         self._thread.join(LIMIT)
         self.fence.close()
         # Without a cluster the end of the session is not recorded.
-        with contextlib.suppress(tenure.LockTimeout):
+        with contextlib.suppress(tenure.OperationTimeout):
             self.client.close()
 
 
@@ -80,8 +80,8 @@ def says_what_to_do(waiting: Member) -> None:
     """Waits until a member that was started with ``peers`` says that it needs ``seeds``."""
 
     def reason() -> str:
-        with pytest.raises(tenure.LockTimeout) as unready:
-            waiting.wait_ready(0.01)
+        with pytest.raises(tenure.OperationTimeout) as unready:
+            waiting.wait_ready(timeout=0.01)
         return str(unready.value)
 
     wait_until(lambda: "Start with `seeds` instead" in reason(), "it says what to do")
@@ -93,7 +93,7 @@ def test_recovery_from_quorum_loss_keeps_tokens_increasing(tmp_path):
         writer = Writer(cluster.addresses, tmp_path / "table")
         try:
             writer.goes_on()
-            with pytest.raises(tenure.DataLockedError):
+            with pytest.raises(tenure.errors.DataLockedError):
                 recovery.inspect(cluster.where / "n0")
             survivor = str(cluster.where / "n0")
             cluster.kill(1)
@@ -132,10 +132,10 @@ def test_recovery_from_quorum_loss_keeps_tokens_increasing(tmp_path):
             ]
             with writer.client.shards() as shards:
                 wait_until(
-                    lambda: any("frozen" in why["reason"] for why in shards.why()), "it is said"
+                    lambda: any("frozen" in why["reason"] for why in shards.explain()), "it is said"
                 )
                 assert tenure_command("shards", "confirm", *at).returncode == 0
-                wait_until(lambda: not shards.why(), "nothing waits")
+                wait_until(lambda: not shards.explain(), "nothing waits")
 
             for place in (tmp_path / "kept").iterdir():
                 shutil.move(place, cluster.where)

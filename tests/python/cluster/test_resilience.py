@@ -25,7 +25,7 @@ def single_member(where: Path, address: str, advertise: str = "") -> Iterator[te
     peers = {"a": advertise or address}
     settings = {"advertise": advertise} if advertise else {}
     with tenure.Node(node_id="a", data_dir=where, listen=address, peers=peers, **settings) as node:
-        node.wait_ready(LIMIT)
+        node.wait_ready(timeout=LIMIT)
         yield node
 
 
@@ -34,11 +34,11 @@ def client_of(address: str | list[str], **settings) -> Iterator[tenure.Node]:
     """Connects a client whose member may be gone when it closes."""
     client = tenure.connect(address, **settings)
     try:
-        client.wait_ready(LIMIT)
+        client.wait_ready(timeout=LIMIT)
         yield client
     finally:
         with contextlib.suppress(tenure.Error):
-            client.close(0.1)
+            client.close(timeout=0.1)
 
 
 @pytest.fixture
@@ -142,7 +142,9 @@ def test_client_returns_to_its_load_balancer_within_one_request(tmp_path: Path) 
             stack.enter_context(member)
         balancer = stack.enter_context(contextlib.closing(Proxy(for_clients)))
         client = stack.enter_context(client_of(balancer.address))
-        wait_until(lambda: len(client.members()) == 3, "the client knows the advertised addresses")
+        wait_until(
+            lambda: len(client.admin.members()) == 3, "the client knows the advertised addresses"
+        )
 
         def survives_a_restart() -> bool:
             with contextlib.suppress(tenure.UnavailableError):
@@ -182,7 +184,7 @@ def test_watch_fires_after_a_quorum_loss_longer_than_the_request_timeout(tmp_pat
                     client.holder("k")
             cluster.restart(other, wait=False)
             acquired(cluster[survivor], "k", ttl=LONG_TTL)
-            wait_until(lambda: (state := watch.next(0.1)) and state.held, "the watch fires")
+            wait_until(lambda: (state := watch.next(timeout=0.1)) and state.held, "the watch fires")
 
 
 def test_client_rejects_another_cluster_at_the_same_address(tmp_path: Path) -> None:
@@ -206,7 +208,7 @@ def test_removed_member_does_not_start_again(tmp_path: Path) -> None:
     with Cluster(tmp_path, timing={}) as cluster, client_of(cluster.addresses[:2]) as client:
         cluster.kill(2)
         cluster.leader([0, 1])
-        client.remove_member("n2")
+        client.admin.remove_member("n2")
         wait_for_rejection(cluster.restart(2, wait=False))
         cluster[2].end()
         settings = {**cluster.settings, "node_id": "n2", "listen": cluster.addresses[2]}

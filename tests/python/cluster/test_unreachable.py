@@ -24,15 +24,15 @@ CALLS = {
     "acquire_all": lambda node: node.acquire_all(["k", "l"]),
     "holder": lambda node: node.holder("k"),
     "locks": lambda node: node.locks(),
-    "members": lambda node: node.members(),
-    "wait_ready": lambda node: node.wait_ready(0.2),
+    "members": lambda node: node.admin.members(),
+    "wait_ready": lambda node: node.wait_ready(timeout=0.2),
 }
 
 
 def says(node: tenure.Node, *wanted: str) -> bool:
     """Returns whether the node knows all this about the members that it does not reach."""
-    with pytest.raises(tenure.LockTimeout) as missing:
-        node.wait_ready(0.01)
+    with pytest.raises(tenure.OperationTimeout) as missing:
+        node.wait_ready(timeout=0.01)
     return all(text in str(missing.value) for text in wanted)
 
 
@@ -42,7 +42,7 @@ def test_a_call_says_who_does_not_answer_and_why(call):
     address = free_address()
     with tenure.connect(address, request_timeout=0.2) as client:
         wait_until(lambda: says(client, "Connection refused"), "an attempt to connect has failed")
-        with pytest.raises((tenure.UnavailableError, tenure.LockTimeout)) as refused:
+        with pytest.raises((tenure.UnavailableError, tenure.OperationTimeout)) as refused:
             CALLS[call](client)
     assert address in str(refused.value)
     assert "Connection refused" in str(refused.value)
@@ -58,8 +58,8 @@ def test_the_same_for_tasks():
             async def tried():
                 said = ""
                 while "Connection refused" not in said:
-                    with pytest.raises(tenure.LockTimeout) as missing:
-                        await client.wait_ready(0.01)
+                    with pytest.raises(tenure.OperationTimeout) as missing:
+                        await client.wait_ready(timeout=0.01)
                     said = str(missing.value)
 
             await asyncio.wait_for(tried(), LIMIT)
@@ -80,8 +80,8 @@ def test_founding_names_who_is_missing(tmp_path):
     ) as member:
         absent = [f"{name} at {peers[name]}" for name in ("b", "c")]
         wait_until(lambda: says(member, *absent), "both were asked")
-        with pytest.raises(tenure.LockTimeout) as missing:
-            member.wait_ready(0.2)
+        with pytest.raises(tenure.OperationTimeout) as missing:
+            member.wait_ready(timeout=0.2)
         with pytest.raises(tenure.UnavailableError) as refused:
             member.try_acquire("k")
     for said in (str(missing.value), str(refused.value)):
@@ -113,7 +113,7 @@ def test_a_gate_that_reaches_no_cluster_says_so_in_the_log(caplog):
     address = free_address()
     caplog.set_level(logging.WARNING, "tenure")
     with tenure.connect(address, request_timeout=0.2) as client, client.gate("g") as gate:
-        gate.hold("office", 1)
+        gate.hold("office", ttl=1)
         wait_until(
             lambda: any(address in record.getMessage() for record in caplog.records),
             "the reason is in the log",

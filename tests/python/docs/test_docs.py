@@ -24,7 +24,9 @@ SNIPPETS = [
 
 
 @pytest.mark.parametrize("text", SNIPPETS)
-def test_a_snippet_runs(program, text, tmp_path):
+def test_a_snippet_runs(program, text, tmp_path, request, monkeypatch):
+    if ".connect()" in text and ".Node(" not in text:
+        monkeypatch.setenv("TENURE_CONNECT", request.getfixturevalue("service").address)
     # A busy machine may stall for longer than a lease of 3 s or a gate's leash.
     text = text.replace("ttl=3.0", f"ttl={scaled(30.0)}")
     text = text.replace('gate("writes")', 'gate("writes", leash=10)')

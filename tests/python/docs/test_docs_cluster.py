@@ -109,7 +109,7 @@ def test_servers_with_schedules_wait_for_each_other(tmp_path: Path) -> None:
         wait_until(lambda: listens(addresses["a"]), "a listens")
         with tenure.connect(addresses.values()) as client:
             servers += [subprocess.Popen([sys.executable, "-c", program, name]) for name in "bc"]
-            client.wait_ready(LIMIT)
+            client.wait_ready(timeout=LIMIT)
             schedules = client.orchestrator(drive=False)
             wait_until(lambda: schedules.get("nightly"), "there is a schedule")
         for server in servers:

@@ -56,22 +56,22 @@ def test_promises_outlive_the_member_whose_granter_made_them(tmp_path):
         assert one.promote("shard", "a") == 1
         epoch, ttl, nonce, holder, _ = one.send("shard", 600.0, gate.next_nonce())
         assert (epoch, holder) == (1, "a")
-        assert gate.heartbeat(epoch, ttl, nonce).accepted
+        assert gate.heartbeat(epoch, ttl=ttl, nonce=nonce).accepted
         with pytest.raises(tenure.BusyError):
             two.govern("controller", 600.0)
         # The granter is stopped, not dead. When it goes on it does not know of its successor.
         cluster.stop(0)
         asked("force_release", "controller")
         assert asked("govern", "controller", 600.0) > old
-        with pytest.raises(tenure.TooEarlyError):
+        with pytest.raises(tenure.errors.TooEarlyError):
             asked("promote", "shard", "b")
         cluster.cont(0)
         with pytest.raises(tenure.FencedError):
             wait_until(lambda: one.send("shard", 600.0, gate.next_nonce()))
         cluster.kill(0)
-        with pytest.raises(tenure.TooEarlyError):
+        with pytest.raises(tenure.errors.TooEarlyError):
             asked("promote", "shard", "b")
         # The second granter renews the lease now.
         epoch, ttl, nonce, holder, _ = asked("send", "shard", 600.0, gate.next_nonce())
         assert (epoch, holder) == (1, "a")
-        assert gate.heartbeat(epoch, ttl, nonce).accepted
+        assert gate.heartbeat(epoch, ttl=ttl, nonce=nonce).accepted

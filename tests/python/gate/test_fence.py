@@ -24,7 +24,7 @@ def test_the_record_travels_with_the_data():
         tenure.read_epoch(None),
         tenure.read_epoch(tenure.admit_epoch(first.record, 9).record),
     ) == (0, 9)
-    with pytest.raises(tenure.DataCorruptError):
+    with pytest.raises(tenure.errors.DataCorruptError):
         tenure.admit_epoch(first.record[:-1], 8)
     for epoch in (0, 1 << 63):
         with pytest.raises(tenure.InvalidArgumentError):
@@ -33,20 +33,20 @@ def test_the_record_travels_with_the_data():
 
 def test_the_file_is_made_once_and_never_by_itself(tmp_path):
     path = tmp_path / "fence"
-    with pytest.raises(tenure.DataLostError, match="fence"):
+    with pytest.raises(tenure.errors.DataLostError, match="fence"):
         tenure.EpochFence(path)
     tenure.EpochFence.create(path)
     with pytest.raises(tenure.MisuseError):
         tenure.EpochFence.create(path)
     with tenure.EpochFence(path) as fence:
-        with pytest.raises(tenure.DataLockedError):
+        with pytest.raises(tenure.errors.DataLockedError):
             tenure.EpochFence(str(path))
         with fence.enter(5, "a") as one:
             assert one.epoch == 5
     with pytest.raises(tenure.ClosedError):
         fence.enter(5)
     path.write_bytes(path.read_bytes()[:-1] + b"\0")
-    with pytest.raises(tenure.DataCorruptError):
+    with pytest.raises(tenure.errors.DataCorruptError):
         tenure.EpochFence(path)
 
 
@@ -54,7 +54,7 @@ def test_a_higher_epoch_waits_for_what_is_under_way(tmp_path):
     tenure.EpochFence.create(tmp_path / "fence")
     with tenure.EpochFence(tmp_path / "fence") as fence:
         old = fence.enter(5)
-        with pytest.raises(tenure.LockTimeout):
+        with pytest.raises(tenure.OperationTimeout):
             fence.enter(6, timeout=0)
         with pytest.raises(tenure.FencedError) as fenced:
             fence.enter(5)

@@ -25,7 +25,7 @@ def gate(node):
 
 
 def beat(gate, epoch=1, ttl=60.0):
-    return gate.heartbeat(epoch, ttl, gate.next_nonce())
+    return gate.heartbeat(epoch, ttl=ttl, nonce=gate.next_nonce())
 
 
 def test_it_is_closed_until_it_is_granted_a_lease(gate):
@@ -43,7 +43,7 @@ def test_it_is_closed_until_it_is_granted_a_lease(gate):
     with gate.write() as permit:
         assert permit.epoch == 7
         assert permit.precommit() is tenure.Verdict.HELD
-    renewed = gate.heartbeat(7, 60.0, reply.next_nonce)
+    renewed = gate.heartbeat(7, ttl=60.0, nonce=reply.next_nonce)
     assert renewed.accepted
 
 
@@ -87,18 +87,18 @@ def test_a_block_that_fails_says_its_own_error(gate):
 def test_a_heartbeat_counts_from_its_nonce(
     gate,
 ):
-    assert gate.heartbeat(1, 5.0).reason == "no_nonce"
-    assert gate.heartbeat(1, 5.0, 12345).reason == "unknown_nonce"
+    assert gate.heartbeat(1, ttl=5.0).reason == "no_nonce"
+    assert gate.heartbeat(1, ttl=5.0, nonce=12345).reason == "unknown_nonce"
     nonce = gate.next_nonce()
     time.sleep(0.15)  # Longer than the TTL below.
-    reply = gate.heartbeat(1, 0.1, nonce)
+    reply = gate.heartbeat(1, ttl=0.1, nonce=nonce)
     assert (reply.accepted, reply.reason) == (False, "expired")
     assert not gate.check()
 
 
 def test_trust_receipt_is_a_named_weaker_mode(node):
     with node.gate("w", trust_receipt=True) as gate:
-        assert gate.heartbeat(1, 60.0).accepted
+        assert gate.heartbeat(1, ttl=60.0).accepted
         assert gate.check()
         assert any("trust_receipt" in mode for mode in node.status()["weaker_modes"])
 
@@ -127,7 +127,7 @@ def test_epochs_never_go_back(gate):
 def test_a_drain_is_exact(gate):
     beat(gate)
     permit = gate.enter()
-    with pytest.raises(tenure.LockTimeout):
+    with pytest.raises(tenure.OperationTimeout):
         gate.drain(timeout=0.1)
     with pytest.raises(tenure.DeniedError) as denied:
         gate.enter()
@@ -150,7 +150,7 @@ def test_a_drain_is_exact(gate):
 def test_a_drain_may_be_given_up(gate):
     beat(gate)
     permit = gate.enter()
-    with pytest.raises(tenure.LockTimeout):
+    with pytest.raises(tenure.OperationTimeout):
         gate.drain(timeout=0)
     gate.cancel_drain()
     assert gate.check()
@@ -162,7 +162,7 @@ def test_a_drain_may_be_given_up(gate):
 def test_grace_waits_for_earlier_writes_while_new_ones_go_on(gate):
     beat(gate)
     permit = gate.enter()
-    with pytest.raises(tenure.LockTimeout):
+    with pytest.raises(tenure.OperationTimeout):
         gate.grace(timeout=0.05)
     assert gate.enter().finish() is tenure.Verdict.HELD
     finished = []
@@ -178,7 +178,7 @@ def test_grace_waits_for_earlier_writes_while_new_ones_go_on(gate):
     thread.join()
     assert finished[0] <= waited
     gate.mode = "log-only"
-    with pytest.raises(tenure.UnsafeError, match="block-write"):
+    with pytest.raises(tenure.errors.UnsafeError, match="block-write"):
         gate.grace()
 
 
@@ -286,8 +286,8 @@ def test_closing_the_node_closes_its_gates():
         ({"mode": "blok"}, tenure.InvalidArgumentError),
         ({"leash": 0}, tenure.InvalidArgumentError),
         ({"leash": float("nan")}, tenure.InvalidArgumentError),
-        ({"leesh": 1}, tenure.UnknownOptionError),
-        ({"session_ttl": 1}, tenure.UnknownOptionError),
+        ({"leesh": 1}, tenure.errors.UnknownOptionError),
+        ({"session_ttl": 1}, tenure.errors.UnknownOptionError),
         ({"name": ""}, tenure.InvalidArgumentError),
         ({"name": "\udc80"}, tenure.InvalidArgumentError),
     ],
@@ -309,9 +309,9 @@ def test_bad_options(node, options, error):
 )
 def test_bad_heartbeats(gate, ttl, error):
     with pytest.raises(error):
-        gate.heartbeat(1, ttl, gate.next_nonce())
+        gate.heartbeat(1, ttl=ttl, nonce=gate.next_nonce())
     with pytest.raises(OverflowError):
-        gate.heartbeat(-1, 5, gate.next_nonce())
+        gate.heartbeat(-1, ttl=5, nonce=gate.next_nonce())
     assert not gate.check()
 
 
@@ -340,7 +340,7 @@ async def test_from_asyncio():
         await node.gate("w") as gate,
     ):
         assert not gate.check()
-        await gate.heartbeat(2, 60.0, gate.next_nonce())
+        await gate.heartbeat(2, ttl=60.0, nonce=gate.next_nonce())
         with gate.write() as permit:
             await asyncio.sleep(0)
             assert permit.epoch == 2
@@ -365,7 +365,7 @@ async def test_an_office_is_handed_over_from_asyncio():
         tenure.aio.Node(node_id="n1", gate_leash=10.0) as node,
         await node.gate("w") as gate,
     ):
-        await gate.hold("office", 60.0)
+        await gate.hold("office", ttl=60.0)
         await wait_until_async(gate.check)
         with pytest.raises(tenure.UnavailableError):
             await gate.resign_to("n3")
@@ -405,7 +405,7 @@ def test_the_process_is_aborted_when_its_lease_ends_under_a_write(
             # Retry if the lease expires before it is accepted or before the write is admitted.
             while True:
                 try:
-                    if gate.heartbeat(1, 0.2, gate.next_nonce()).accepted:
+                    if gate.heartbeat(1, ttl=0.2, nonce=gate.next_nonce()).accepted:
                         permit = gate.enter() if {in_flight} else None
                         break
                 except tenure.DeniedError:
@@ -427,15 +427,15 @@ def test_a_host_that_does_not_beat_loses_its_gate(
 
     def renewed():
         # On a busy machine the watchdog may time out between the ping and the heartbeat.
-        gate.beat()
-        return gate.heartbeat(1, 60.0, gate.next_nonce()).accepted
+        gate.ping_watchdog()
+        return gate.heartbeat(1, ttl=60.0, nonce=gate.next_nonce()).accepted
 
     wait_until(renewed)
     wait_until(lambda: not gate.check())
     with pytest.raises(tenure.DeniedError) as denied:
         gate.enter()
     assert denied.value.reason == "host_silent"
-    assert gate.heartbeat(1, 60.0, gate.next_nonce()).reason == "host_silent"
+    assert gate.heartbeat(1, ttl=60.0, nonce=gate.next_nonce()).reason == "host_silent"
     wait_until(renewed)
 
 
@@ -449,15 +449,15 @@ def test_a_machine_that_was_restored_needs_a_higher_epoch(
         tenure.Node(vmgenid_path=generation, gate_leash=10.0) as node,
         node.gate("writes") as gate,
     ):
-        gate.heartbeat(4, 60.0, gate.next_nonce())
+        gate.heartbeat(4, ttl=60.0, nonce=gate.next_nonce())
         # Overwrite in place: a truncated file would count as another generation.
         with generation.open("r+b") as file:
             file.write(b"two")
         wait_until(lambda: not gate.check())
         assert gate.status()["reason"] == "restored"
         assert node.status()["clock"]["restores"] == 1
-        assert not gate.heartbeat(4, 60.0, gate.next_nonce()).accepted
-        assert gate.heartbeat(5, 60.0, gate.next_nonce()).accepted
+        assert not gate.heartbeat(4, ttl=60.0, nonce=gate.next_nonce()).accepted
+        assert gate.heartbeat(5, ttl=60.0, nonce=gate.next_nonce()).accepted
 
 
 @pytest.mark.suite("integration")
@@ -478,7 +478,7 @@ def test_a_watchdog_is_fed_and_disarmed(
 
         with tenure.Node() as node, node.gate("writes", watchdog=str(device), leash=4.0) as gate:
             assert read() == b""
-            gate.heartbeat(1, 60.0, gate.next_nonce())
+            gate.heartbeat(1, ttl=60.0, nonce=gate.next_nonce())
             wait_until(lambda: len(read()) >= 2)
             assert set(fed) == {0}
             gate.drain()

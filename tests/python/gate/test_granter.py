@@ -14,16 +14,16 @@ from waiting import LIMIT, wait_until
 
 def test_promotion_is_rejected_while_the_issued_lease_is_valid(node):
     with node.granter("controller") as granter, node.gate("master") as gate:
-        assert granter.in_office
+        assert granter.is_leader
         assert granter.promote("shard", "a") == 1
-        order = granter.heartbeat("shard", 60.0, gate.next_nonce())
+        order = granter.heartbeat("shard", ttl=60.0, nonce=gate.next_nonce())
         assert (order.epoch, order.holder, order.ttl) == (1, "a", 60.0)
-        assert order.promised > 60.6
-        assert gate.heartbeat(order.epoch, order.ttl, order.nonce).accepted
-        with pytest.raises(tenure.TooEarlyError) as early:
+        assert order.reserved > 60.6
+        assert gate.heartbeat(order.epoch, ttl=order.ttl, nonce=order.nonce).accepted
+        with pytest.raises(tenure.errors.TooEarlyError) as early:
             granter.promote("shard", "b")
         assert early.value.token == 1
-        assert 0 < early.value.retry_after <= order.promised
+        assert 0 < early.value.retry_after <= order.reserved
 
 
 def test_a_successor_waits_for_the_former_holder():
@@ -32,27 +32,27 @@ def test_a_successor_waits_for_the_former_holder():
             assert granter.promote("shard", "a") == 1
 
             def grant_lease():
-                order = granter.heartbeat("shard", 0.2, gate.next_nonce())
-                return gate.heartbeat(order.epoch, order.ttl, order.nonce).accepted
+                order = granter.heartbeat("shard", ttl=0.2, nonce=gate.next_nonce())
+                return gate.heartbeat(order.epoch, ttl=order.ttl, nonce=order.nonce).accepted
 
             def promote():
-                with contextlib.suppress(tenure.TooEarlyError):
+                with contextlib.suppress(tenure.errors.TooEarlyError):
                     return granter.promote("shard", "b")
 
             wait_until(grant_lease)
             assert wait_until(promote) == 2
             assert not gate.check()
-            promise = granter.promise("shard")
+            promise = granter.issued_lease("shard")
             assert promise is not None
-            assert (promise.office, promise.holder, promise.epoch, promise.settled) == (
+            assert (promise.key, promise.holder, promise.epoch, promise.acknowledged) == (
                 b"shard",
                 "b",
                 2,
                 False,
             )
         with pytest.raises(tenure.FencedError):
-            granter.heartbeat("shard", 1.0, 1)
-        assert [p.holder for p in controller.promises("sh")] == ["b"]
+            granter.heartbeat("shard", ttl=1.0, nonce=1)
+        assert [p.holder for p in controller.issued_leases("sh")] == ["b"]
 
 
 def test_an_acknowledged_step_down_needs_no_wait():
@@ -63,26 +63,26 @@ def test_an_acknowledged_step_down_needs_no_wait():
         with pytest.raises(tenure.LockTimeout):
             controller.granter("controller", timeout=0.02)
         granter.promote("shard", "a", epoch=7)
-        order = granter.heartbeat("shard", 60.0, gate.next_nonce())
-        gate.heartbeat(order.epoch, order.ttl, order.nonce)
+        order = granter.heartbeat("shard", ttl=60.0, nonce=gate.next_nonce())
+        gate.heartbeat(order.epoch, ttl=order.ttl, nonce=order.nonce)
         gate.drain()
         granter.acknowledge("shard", 7)
         with pytest.raises(tenure.NotHolderError):
-            granter.heartbeat("shard", 60.0, gate.next_nonce())
+            granter.heartbeat("shard", ttl=60.0, nonce=gate.next_nonce())
         assert granter.promote("shard", "b") == 8
         with pytest.raises(tenure.InvalidArgumentError, match="nonce"):
-            granter.heartbeat("shard", 1.0)
+            granter.heartbeat("shard", ttl=1.0)
 
 
 def test_a_lease_without_a_nonce_is_reported():
     with tenure.Node(granter_trust_receipt=True) as controller, tenure.Node() as server:
         granter = controller.granter("controller")
         granter.promote("shard", "a")
-        order = granter.heartbeat("shard", 1.0)
+        order = granter.heartbeat("shard", ttl=1.0)
         assert order.nonce is None
         assert any("granter_trust_receipt" in mode for mode in controller.status()["weaker_modes"])
         with server.gate("master", trust_receipt=True) as gate:
-            assert gate.heartbeat(order.epoch, order.ttl).accepted
+            assert gate.heartbeat(order.epoch, ttl=order.ttl).accepted
             assert any("trust_receipt" in mode for mode in server.status()["weaker_modes"])
 
 
@@ -97,12 +97,12 @@ def test_asyncio():
                 await waiter
             async with granter:
                 assert await granter.promote("shard", "a") == 1
-                assert (await granter.heartbeat("shard", 60.0, 5)).epoch == 1
-                with pytest.raises(tenure.TooEarlyError):
+                assert (await granter.heartbeat("shard", ttl=60.0, nonce=5)).epoch == 1
+                with pytest.raises(tenure.errors.TooEarlyError):
                     await granter.promote("shard", "b")
                 await granter.acknowledge("shard", 1)
-                assert (await granter.promise("shard")).settled
-            assert (await node.promises())[0].holder == "a"
+                assert (await granter.issued_lease("shard")).acknowledged
+            assert (await node.issued_leases())[0].holder == "a"
             # The lock that the cancelled caller was granted is given back.
             async with await node.granter("controller", timeout=LIMIT) as again:
                 assert again.term > granter.term

@@ -23,7 +23,7 @@ SERVER = """
 import sys, time, tenure
 node = tenure.connect(sys.argv[1], node_id="frozen", session_ttl=600.0, request_timeout=30.0)
 gate = node.gate("slow", leash=10.0)
-gate.hold("slow/office", 600.0)
+gate.hold("slow/office", ttl=600.0)
 while not gate.check():
     time.sleep(0.01)
 print("open")
@@ -51,7 +51,7 @@ class Server:
         self.told: list[tenure.Event] = []
         self.node.on_event(self.told.append)
         self.gate = self.node.gate(office.partition("/")[0], leash=10.0)
-        self.gate.hold(office, 600.0)
+        self.gate.hold(office, ttl=600.0)
 
     def drained(self) -> float | None:
         """Returns the duration of the gate's last drain, as the gate reports it."""
@@ -117,7 +117,7 @@ def test_switchover_under_load_rejects_writes_only_during_the_drain(cluster, at)
         assert (told["holder"], told["office"]) == ("b", OFFICE)
         assert told["epoch"] == second.gate.require() > row["epoch"]
         # The gate's own report of its drain is a part of what the command tells.
-        assert wait_until(first.drained, "a has drained") <= told["refused"]
+        assert wait_until(first.drained, "a has drained") <= told["downtime"]
         for writer in writers:
             assert set(writer.epochs) == {row["epoch"], told["epoch"]}
             assert writer.epochs == sorted(writer.epochs)
@@ -129,7 +129,7 @@ def test_switchover_under_load_rejects_writes_only_during_the_drain(cluster, at)
 
 
 def candidates(node: tenure.Node) -> tuple[str, ...]:
-    return next(row.candidates for row in node.gates() if row.office == OFFICE)
+    return next(row.candidates for row in node.admin.gate_leases() if row.key == OFFICE)
 
 
 def test_switchover_without_a_candidate_keeps_the_holder(cluster, at):
@@ -163,7 +163,7 @@ def test_resumed_holder_ignores_an_expired_switchover_command(cluster, at):
             assert "the order is void" in late.stderr
             holder.signal(signal.SIGCONT)
             # The next order is carried out, and is the only one.
-            done = other.node.switchover("slow/office", timeout=2 * LIMIT)
+            done = other.node.admin.switchover("slow/office", timeout=2 * LIMIT)
             assert done.holder == "other"
             holder.say("drains?")
             holder.expect("1")

@@ -241,7 +241,7 @@ class Run:
         peer = next(peer for peer in self.controller.peers if peer.name == name)
         nonce, epoch = server.nonce(), self.controller.epoch
         # The controller records this promise like any other.
-        if self.controller.promise(peer, epoch, nonce) is None:
+        if self.controller.issued_lease(peer, epoch, nonce) is None:
             raise MasterChangedError
         server.freeze()
         words = [

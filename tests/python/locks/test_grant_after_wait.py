@@ -47,12 +47,12 @@ def opened(kind: str, where: Path) -> Iterator[tenure.Node]:
             session_ttl=SESSION,
             request_timeout=LIMIT,
         ) as member:
-            member.wait_ready(LIMIT)
+            member.wait_ready(timeout=LIMIT)
             if kind == "member":
                 yield member
                 return
             with tenure.connect(address, session_ttl=SESSION, request_timeout=LIMIT) as client:
-                client.wait_ready(LIMIT)
+                client.wait_ready(timeout=LIMIT)
                 yield client
 
 
@@ -104,7 +104,7 @@ def test_a_lock_is_held_when_it_arrives(tmp_path: Path, kind: str) -> None:
             # A round may fail if the machine stands still for a whole ttl.
             for _ in range(5):
                 grants = [other.acquire(key, ttl=SESSION) for key in [*asks, "office"]]
-                gate.hold("office", TTL)
+                gate.hold("office", ttl=TTL)
                 answers = {key: threads.submit(ask) for key, ask in asks.items()}
                 for grant in grants:
                     wait_until(
@@ -152,9 +152,9 @@ member = {"node_id": "a", "listen": free_address()} if kind == "member" else {"n
 if kind == "member":
     member |= {"peers": {"a": member["listen"]}, "request_timeout": 60.0}
 with tenure.Node(data_dir=data, take_over="keep", session_ttl=60.0, **member) as node:
-    node.wait_ready(60)
+    node.wait_ready(timeout=60)
     gate = node.gate("g", leash=10)
-    gate.hold("office", 60.0)
+    gate.hold("office", ttl=60.0)
     grants = [*node.acquire_all(["x", "y"], ttl=60, timeout=60)]
     grants += [node.acquire("k", ttl=60, timeout=60), node.try_acquire("t", ttl=60)]
     grants += [node.election("e", ttl=60.0).campaign(b"", timeout=60).grant]
@@ -187,9 +187,9 @@ def test_a_lock_that_its_caller_renews_is_held_while_nobody_leads(service) -> No
     over.
     """
     with tenure.connect(service.address, session_ttl=300.0, request_timeout=LIMIT) as client:
-        client.wait_ready(LIMIT)
+        client.wait_ready(timeout=LIMIT)
         grant = client.acquire("k", ttl=300, renew="manual")
-        assert grant.renew(200) > 100
+        assert grant.renew(ttl=200) > 100
         member = service.cluster[0]
         member.signal(signal.SIGSTOP)
         try:
@@ -221,8 +221,8 @@ def test_losses_are_in_the_log_and_a_good_start_is_not(service, tmp_path: Path, 
         client.gate("g", leash=10) as gate,
     ):
         # The gate campaigns before the client has a connection.
-        gate.hold("office", 60.0)
-        member.wait_ready(LIMIT)
+        gate.hold("office", ttl=60.0)
+        member.wait_ready(timeout=LIMIT)
         wait_until(gate.check, "the gate opens")
         warnings = [r.getMessage() for r in caplog.records if r.levelno >= logging.WARNING]
         assert warnings == []
@@ -244,14 +244,14 @@ def test_a_standby_knows_where_the_master_is(service) -> None:
         two.gate("g", leash=10) as second,
     ):
         assert second.leader() is None
-        first.hold("master", 60.0, metadata=b"10.0.0.1:6379")
+        first.hold("master", ttl=60.0, metadata=b"10.0.0.1:6379")
         wait_until(first.check, "one is master")
-        second.hold("master", 60.0, metadata=b"10.0.0.2:6379")
+        second.hold("master", ttl=60.0, metadata=b"10.0.0.2:6379")
         told = tenure.Leader("one", first.require(), b"10.0.0.1:6379")
         wait_until(lambda: second.leader() == told, "the standby knows")
         assert first.leader() == told
         assert (second.status()["holder_hint"], first.status()["holder_hint"]) == ("one", None)
-        first.resign(LIMIT)
+        first.resign(timeout=LIMIT)
         wait_until(second.check, "two is master")
         wait_until(
             lambda: first.leader() == tenure.Leader("two", second.require(), b"10.0.0.2:6379"),

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import warnings
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -118,9 +117,6 @@ class Locks(RuleBasedStateMachine):
     def teardown(self):
         if hasattr(self, "node"):
             self.node.close()
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore", ResourceWarning)
-            gc.collect()
 
 
 TestLocks = Locks.TestCase

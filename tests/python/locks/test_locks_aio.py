@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 import threading
 
 import pytest
@@ -22,7 +21,7 @@ async def node(request, tmp_path):
     )
     async with tenure.aio.Node(node_id="n1", **settings) as node:
         yield node
-        await node.close(LIMIT)
+        await node.close(timeout=LIMIT)
 
 
 async def test_the_verbs(node):
@@ -35,15 +34,15 @@ async def test_the_verbs(node):
     with pytest.raises(tenure.LockTimeout):
         await node.acquire("k", timeout=0)
     assert (await node.holder("k")).token == grant.token
-    assert [i.key for i in await node.locks()] == [b"k"]
-    assert await grant.renew(60) > 0
+    assert [i.key async for i in node.locks()] == [b"k"]
+    assert await grant.renew(ttl=60) > 0
     await grant.release()
     with pytest.raises(tenure.NotHolderError):
         await grant.release()
     async with node.lock("k") as again, await node.acquire_all(["a", "b"]) as both:
         assert again.token > grant.token
         assert (await node.holder("b")).token == both[1].token
-    assert await node.locks() == []
+    assert [lock async for lock in node.locks()] == []
     assert (await node.status())["state"] == "running"
 
 
@@ -145,14 +144,6 @@ async def test_a_cancelled_release_releases_once(node):
     assert node._sync.holder("k") is None
 
 
-async def test_a_collected_grant_is_released(node):
-    grant = await node.acquire("k")
-    with pytest.warns(ResourceWarning, match="never released"):
-        del grant
-        gc.collect()
-    await wait_until_async(lambda: node._sync.holder("k") is None)
-
-
 async def test_bad_arguments(node):
     for bad, error in (
         ({"key": ""}, tenure.InvalidArgumentError),
@@ -164,14 +155,14 @@ async def test_bad_arguments(node):
                 await verb(**{"key": "k", **bad})
     with pytest.raises(TypeError):
         await node.acquire_all("ab")
-    assert await node.locks() == []
+    assert [lock async for lock in node.locks()] == []
 
 
 async def test_a_node_must_be_opened():
     node = tenure.aio.Node()
     with pytest.raises(tenure.MisuseError):
         await node.try_acquire("k")
-    with pytest.raises(tenure.UnknownOptionError):
+    with pytest.raises(tenure.errors.UnknownOptionError):
         await tenure.aio.Node(nonsense=1)
     opened = await node
     async with opened.lock("k") as grant:

@@ -27,25 +27,25 @@ def node(request, tmp_path):
         options |= {**TIMING, "listen": address, "peers": {"a": address}, "request_timeout": LIMIT}
     with tenure.Node(node_id="a", **options) as opened:
         if request.param in ("member", "client"):
-            opened.wait_ready(LIMIT)
+            opened.wait_ready(timeout=LIMIT)
         if request.param != "client":
             yield opened
         else:
             # The client has the member's name, so that others see the same holder in both cases.
             with tenure.connect(address, node_id="a", request_timeout=LIMIT) as client:
-                client.wait_ready(LIMIT)
+                client.wait_ready(timeout=LIMIT)
                 yield client
 
 
 def take(watch):
-    state = watch.next(LIMIT)
+    state = watch.next(timeout=LIMIT)
     assert state is not None
     return state
 
 
 def test_a_watch_tells_the_present_and_then_every_change_in_order(node):
     with node.watch("k") as watch, node.watch_prefix("k") as prefix:
-        assert take(watch) == tenure.Watched(b"k", False)
+        assert take(watch) == tenure.types.LockState(b"k", False)
         tokens = []
         for n in range(5):
             with node.lock("k", metadata=str(n)) as grant:
@@ -57,8 +57,8 @@ def test_a_watch_tells_the_present_and_then_every_change_in_order(node):
             got = [take(watching) for _ in range(10)]
             assert [(s.token, s.metadata) for s in got] == expected
             assert [s.node for s in got if s.held] == ["a"] * 5
-        assert watch.next(0) is None
-        assert watch.next(0.01) is None
+        assert watch.next(timeout=0) is None
+        assert watch.next(timeout=0.01) is None
 
 
 def test_a_watch_of_a_prefix_begins_with_what_is_held(node):
@@ -67,7 +67,7 @@ def test_a_watch_of_a_prefix_begins_with_what_is_held(node):
         assert {take(watch).key for _ in range(2)} == {b"p/1", b"p/2"}
         grants[2].release()
         grants[0].release()
-        assert take(watch) == tenure.Watched(b"p/1", False)
+        assert take(watch) == tenure.types.LockState(b"p/1", False)
     grants[1].release()
 
 
@@ -78,7 +78,7 @@ def test_who_is_slow_sees_the_last_state():
             node.acquire("k").release()
         last = node.acquire("k")
         got = 0
-        while (state := watch.next(LIMIT)) is not None:
+        while (state := watch.next(timeout=LIMIT)) is not None:
             got += 1
             if state.token == last.token:
                 break
@@ -100,7 +100,7 @@ def test_a_watch_ends_with_its_node_and_when_it_is_closed():
     wait_until(lambda: seen)
     node.close()
     thread.join(LIMIT)
-    assert seen == [tenure.Watched(b"k", False)]
+    assert seen == [tenure.types.LockState(b"k", False)]
     with pytest.raises(tenure.InvalidArgumentError), tenure.Node() as fresh:
         fresh.watch(b"")
 
@@ -125,7 +125,7 @@ def test_contenders_are_the_holders_and_then_the_queue_in_order(node):
     held.release()
     for thread in threads:
         thread.join(LIMIT)
-    assert node.contenders("k") == tenure.Contenders((), (), 0.0)
+    assert node.contenders("k") == tenure.types.Contenders((), (), 0.0)
     for session in sessions:
         session.close()
 
@@ -144,13 +144,13 @@ def test_an_election(node):
     rival = node.session("rival")
     election, theirs = node.election("x", value="first"), rival.election("x")
     with theirs.observe() as leaders:
-        assert leaders.next(LIMIT) == (None,)
+        assert leaders.next(timeout=LIMIT) == (None,)
         assert election.leader() is None
         with election as leadership:
-            leader = leaders.next(LIMIT)[0]
+            leader = leaders.next(timeout=LIMIT)[0]
             assert leader == tenure.Leader("a", leadership.token, b"first") == theirs.leader()
             leadership.proclaim("second")
-            assert leaders.next(LIMIT)[0].value == b"second"
+            assert leaders.next(timeout=LIMIT)[0].value == b"second"
             with pytest.raises(tenure.LockTimeout):
                 theirs.campaign(timeout=0.01)
             won = []
@@ -158,7 +158,7 @@ def test_an_election(node):
             thread.start()
             wait_until(lambda: [w.node for w in node.contenders("x").waiters] == ["rival"])
         thread.join(LIMIT)
-        while (leader := leaders.next(LIMIT)[0]) is None:
+        while (leader := leaders.next(timeout=LIMIT)[0]) is None:
             pass
         assert (leader.node, leader.value, leader.token) == ("rival", b"third", won[0].token)
         assert won[0].token > leadership.token
@@ -166,7 +166,7 @@ def test_an_election(node):
             leadership.proclaim("late")
         assert theirs.leader().value == b"third"
         won[0].resign()
-        assert leaders.next(LIMIT) == (None,)
+        assert leaders.next(timeout=LIMIT) == (None,)
     rival.close()
 
 
@@ -226,11 +226,11 @@ def test_a_holder_that_does_not_give_back_loses_the_lock(node):
 
 def test_ensure_wants_so_much_time(node):
     with node.lock("k", ttl=10) as grant:
-        assert grant.ensure(1) >= 1
+        assert grant.require_ttl(1) >= 1
         with pytest.raises(tenure.ExpiredError):
-            grant.ensure(11)
+            grant.require_ttl(11)
     with pytest.raises(tenure.ExpiredError):
-        grant.ensure(0)
+        grant.require_ttl(0)
 
 
 def test_a_session_is_taken_over_by_its_secret(node):
@@ -324,7 +324,9 @@ def test_aio_watch_and_election():
     async def main():
         async with tenure.aio.Node(node_id="a") as node:
             watch = node.watch("x")
-            assert await asyncio.wait_for(watch.next(), LIMIT) == tenure.Watched(b"x", False)
+            assert await asyncio.wait_for(watch.next(), LIMIT) == tenure.types.LockState(
+                b"x", False
+            )
             rival = await node.session("rival")
             theirs = rival.election("x", value="theirs")
             async with node.election("x", value="mine") as leadership, theirs.observe() as leaders:

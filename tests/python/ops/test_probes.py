@@ -30,14 +30,16 @@ DRAIN = f"/health/drain?timeout={LIMIT:.0f}"
 
 def ask(
     address: str, target: str, method: str = "GET", headers: dict[str, str] | None = None
-) -> tenure.OpsResponse:
+) -> tenure.types.OpsResponse:
     """Sends one request."""
     host, port = address.split(":")
     connection = http.client.HTTPConnection(host, int(port), timeout=2 * LIMIT)
     with contextlib.closing(connection):
         connection.request(method, target, headers=headers or {})
         answer = connection.getresponse()
-        return tenure.OpsResponse(answer.status, dict(answer.getheaders()), answer.read().decode())
+        return tenure.types.OpsResponse(
+            answer.status, dict(answer.getheaders()), answer.read().decode()
+        )
 
 
 def connected(address: str) -> socket.socket:
@@ -132,8 +134,8 @@ class Servers:
 
     def __enter__(self) -> Servers:
         for i, node in enumerate(self.nodes):
-            node.wait_ready(LIMIT)
-            self.gates[i].hold("db/master", 600)
+            node.wait_ready(timeout=LIMIT)
+            self.gates[i].hold("db/master", ttl=600)
         wait_until(lambda: self.masters(), "there is a master")
         for thread in self._threads:
             thread.start()
@@ -142,7 +144,7 @@ class Servers:
     def __exit__(self, *_: object) -> None:
         self.rest()
         for node in self.nodes:
-            node.close(LIMIT)
+            node.close(timeout=LIMIT)
 
     def is_written(self) -> None:
         """Waits until the master has acknowledged a further write."""
@@ -165,7 +167,7 @@ class Servers:
     def masters(self) -> list[int]:
         return [i for i in (0, 1) if self.epoch(i)]
 
-    def drain(self, i: int) -> tenure.OpsResponse:
+    def drain(self, i: int) -> tenure.types.OpsResponse:
         return ask(self.ops[i], DRAIN, "POST", AUTHORIZED)
 
 
@@ -231,7 +233,7 @@ def test_drain_reports_remaining_work_and_can_be_undone(token_file):
     """A write in flight keeps the office until it ends. The write is acknowledged."""
     with tenure.Node(ops_token_file=token_file, **PATIENT) as node:
         gate = node.gate("g")
-        gate.hold("office", 600)
+        gate.hold("office", ttl=600)
         wait_until(gate.check, "the gate is open")
         lock = node.acquire("k")
         with gate.write():
@@ -293,11 +295,11 @@ def test_drained_or_decommissioned_server_is_not_ready(tmp_path):
             return node.ops("/health/ready").body.startswith(word)
 
         wait_until(lambda: says("ready"), "it is ready")
-        shards.drain("s2")
+        shards.evacuate("s2")
         wait_until(lambda: says("draining: "), "it is drained")
-        shards.undrain("s2")
+        shards.restore("s2")
         wait_until(lambda: says("ready"), "it is ready again")
-        shards.order(leave=["s2"])
+        shards.execute(leave=["s2"])
         wait_until(lambda: says("decommissioned: "), "it leaves")
 
 
@@ -307,7 +309,7 @@ def test_gate_probe_fails_for_an_open_gate_without_a_lease():
         gate = node.gate("a/b", start_open=True)
         assert gate.check()
         assert node.ops("/health/gate/a/b").status == 503
-        gate.heartbeat(7, 60, gate.next_nonce())
+        gate.heartbeat(7, ttl=60, nonce=gate.next_nonce())
         for target in ("/health/gate/a/b", "/health/gate/a%2Fb"):
             answer = node.ops(target)
             assert (answer.status, answer.headers["Tenure-Epoch"]) == (200, "7")

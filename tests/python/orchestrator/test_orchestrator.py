@@ -18,7 +18,7 @@ START = "2026-01-01T00:00:00+00:00"
 
 @pytest.mark.suite("slow")
 def test_a_month_of_minutes_has_the_journal_that_rust_has():
-    with tenure.Simulation(START, seed=1) as sim:
+    with tenure.orchestrator.Simulation(START, seed=1) as sim:
         orch, count = sim.orchestrator(), 0
 
         @orch.task("work")
@@ -34,7 +34,7 @@ def test_a_month_of_minutes_has_the_journal_that_rust_has():
 
 
 def test_virtual_time_shows_windows_failures_and_history():
-    with tenure.Simulation(START) as sim:
+    with tenure.orchestrator.Simulation(START) as sim:
         orch, ran = sim.orchestrator(), []
 
         @orch.task("compaction")
@@ -180,7 +180,7 @@ def test_a_run_that_does_not_stop_is_fenced_off_and_somebody_is_told(caplog):
 
 
 def test_max_runtime_stops_a_handler():
-    with tenure.Simulation(START) as sim:
+    with tenure.orchestrator.Simulation(START) as sim:
         orch, stops = sim.orchestrator(), []
 
         @orch.task("long")
@@ -194,7 +194,7 @@ def test_max_runtime_stops_a_handler():
 
 
 def test_a_checkpoint_has_at_most_64_kib_and_any_bytes():
-    with tenure.Simulation(START) as sim:
+    with tenure.orchestrator.Simulation(START) as sim:
         orch, kept = sim.orchestrator(), []
 
         @orch.task("work")
@@ -261,7 +261,7 @@ def test_every_second_runs_once_and_a_restart_forgets_nothing(tmp_path):
 
 @pytest.mark.suite("integration")
 def test_a_schedule_of_themisdb_comes_and_goes_in_its_own_words():
-    with tenure.Simulation(START) as sim:
+    with tenure.orchestrator.Simulation(START) as sim:
         orch, ran = sim.orchestrator(), []
         orch.task("flush")(lambda task: ran.append(task.kind))
         orch.task("compact")(lambda task: ran.append(task.kind))
@@ -298,7 +298,7 @@ def test_the_frequencies_of_themisdb():
         ("monthly", ["2026-01-01T05", "2026-02-01T05"]),
         ("quarterly", ["2026-01-01T05", "2026-04-01T05"]),
     ]
-    with tenure.Simulation(START) as sim:
+    with tenure.orchestrator.Simulation(START) as sim:
         orch, ran = sim.orchestrator(), []
         orch.task("flush")(lambda task: ran.append((task.schedule, sim.now.hour)))
         for frequency, wanted in every:
@@ -321,7 +321,9 @@ def test_a_window_of_themisdb_goes_over_midnight_and_lasts_a_day_when_it_ends_wh
 ):
     inside = {(start + n) % 24 for n in range((end - start) % 24 or 24)}
     for hour in range(24):
-        with tenure.Simulation(datetime(2026, 1, 10, hour, 30, tzinfo=timezone.utc)) as sim:
+        with tenure.orchestrator.Simulation(
+            datetime(2026, 1, 10, hour, 30, tzinfo=timezone.utc)
+        ) as sim:
             orch, ran = sim.orchestrator(), []
             orch.task("flush")(lambda task, ran=ran: ran.append(task.run))
             orch.put_themis(
@@ -358,7 +360,7 @@ def test_a_window_of_themisdb_goes_over_midnight_and_lasts_a_day_when_it_ends_wh
 def test_cycles_and_unknown_references_of_themisdbs_tasks_are_refused_however_they_come(
     dependencies, named
 ):
-    with tenure.Simulation(START) as sim:
+    with tenure.orchestrator.Simulation(START) as sim:
         orch = sim.orchestrator()
         entry = {"id": "s", "tasks": ["flush", "compact"]}
         with pytest.raises(tenure.InvalidArgumentError, match=named):
@@ -373,6 +375,6 @@ def test_cycles_and_unknown_references_of_themisdbs_tasks_are_refused_however_th
 
 def test_instants_need_a_zone():
     with pytest.raises(tenure.InvalidArgumentError, match="start"):
-        tenure.Simulation("2026-01-01T00:00:00")
-    sim = tenure.Simulation(datetime(2026, 1, 1, tzinfo=timezone.utc))
+        tenure.orchestrator.Simulation("2026-01-01T00:00:00")
+    sim = tenure.orchestrator.Simulation(datetime(2026, 1, 1, tzinfo=timezone.utc))
     assert sim.now == datetime(2026, 1, 1, tzinfo=timezone.utc)

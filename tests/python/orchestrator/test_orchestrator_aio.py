@@ -13,7 +13,7 @@ from waiting import LIMIT, wait_until_async
 
 
 def test_asyncio_has_what_the_plain_orchestrator_has():
-    plain, awaitable = tenure.Orchestrator, tenure.aio.Orchestrator
+    plain, awaitable = tenure.orchestrator.Orchestrator, tenure.aio.Orchestrator
     for name, member in inspect.getmembers(plain):
         if not name.startswith("_"):
             mirrored = getattr(awaitable, name, None)
@@ -70,7 +70,7 @@ def test_coroutines_do_tasks_on_the_loop_that_they_came_from(tmp_path):
         await orch.schedule("p", "plain", scope="singleton")
         line = await ended(orch, await orch.run_now("p"), "failed")
         assert line["reason"] == "plain: ValueError: plain"
-        assert [s["definition"]["id"] for s in await orch.schedules()] == ["l", "p", "s"]
+        assert [s["definition"]["id"] async for s in orch.schedules()] == ["l", "p", "s"]
 
     on_a_node(story, data_dir=str(tmp_path / "d"), node_id="n1")
 
@@ -85,7 +85,7 @@ def test_coroutines_are_gates_and_topologies():
             assert task.target == "x"
             done.set()
 
-        @orch.add_gate
+        @orch.add_precondition
         async def gate(schedule, target):
             assert asyncio.get_running_loop() is loop
             if schedule == "held":

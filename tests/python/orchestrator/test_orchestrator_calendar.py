@@ -46,7 +46,7 @@ def cron_case(cron, wanted):
 
 @pytest.mark.parametrize(("cron", "wanted"), [cron_case(*case) for case in EVERY_FORM])
 def test_every_form_of_an_expression(cron, wanted):
-    with tenure.Simulation(START) as sim:
+    with tenure.orchestrator.Simulation(START) as sim:
         orch, ran = sim.orchestrator(), []
         orch.task("work")(lambda task: ran.append(task.tick))
         orch.schedule("s", "work", cron=cron, scope="singleton")
@@ -79,7 +79,7 @@ def test_windows_are_in_the_zone_of_the_schedule_to_the_minute_and_on_their_days
             12, 30
         ) <= at < minute(12, 45)
 
-    with tenure.Simulation(first) as sim:
+    with tenure.orchestrator.Simulation(first) as sim:
         orch, ran = sim.orchestrator(), []
         orch.task("work")(lambda task: ran.append(task.tick))
         fields = {} if zone is None else {"zone": zone}

@@ -29,7 +29,7 @@ class Members:
         self.peers = ",".join(f"{name}={address}" for name, address in self.listen.items())
         self.ran: list[datetime] = []
         self.nodes: dict[str, tenure.Node] = {}
-        self.orchs: dict[str, tenure.Orchestrator] = {}
+        self.orchs: dict[str, tenure.orchestrator.Orchestrator] = {}
         self.begin(*names)
 
     def open(self, name):
@@ -43,7 +43,7 @@ class Members:
         }
         try:
             return tenure.Node(**settings, **self.settings)
-        except tenure.DataLockedError:
+        except tenure.errors.DataLockedError:
             return None
 
     def begin(self, *names):
@@ -52,19 +52,19 @@ class Members:
                 lambda name=name: self.open(name), "its directory is free"
             )
         for name in names:
-            self.nodes[name].wait_ready(LIMIT)
+            self.nodes[name].wait_ready(timeout=LIMIT)
             self.orchs[name] = self.nodes[name].orchestrator(ramp_up=0)
             self.orchs[name].task("work")(lambda task: self.ran.append(task.tick))
 
     def end(self, *names):
         for name in names:
-            with contextlib.suppress(tenure.LockTimeout, tenure.UnavailableError):
+            with contextlib.suppress(tenure.OperationTimeout, tenure.UnavailableError):
                 if name in self.orchs:
-                    self.orchs.pop(name).close(self.close_timeout())
+                    self.orchs.pop(name).close(timeout=self.close_timeout())
         for name in names:
             timeout = self.close_timeout()
-            with contextlib.suppress(tenure.LockTimeout, tenure.UnavailableError):
-                self.nodes.pop(name).close(timeout)
+            with contextlib.suppress(tenure.OperationTimeout, tenure.UnavailableError):
+                self.nodes.pop(name).close(timeout=timeout)
 
     def close_timeout(self):
         """Without a quorum a member cannot close its session, so waiting is pointless."""

@@ -68,7 +68,7 @@ def test_a_runner_that_was_frozen_is_refused_everything_when_it_goes_on(tmp_path
         assert (line["attempt"], line["token"]) == (second["attempt"], second["token"])
         ended = cluster[second_at].job_told()[0]
         assert (ended["stop"], ended["check"], ended["write"], ended["checkpoint"]) == (
-            "",
+            None,
             "",
             "",
             "",

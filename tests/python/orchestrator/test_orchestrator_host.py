@@ -19,12 +19,12 @@ START = "2026-01-01T00:00:00+00:00"
 
 
 def test_a_gate_holds_a_run_back_and_its_reason_is_seen():
-    with tenure.Simulation(START) as sim:
+    with tenure.orchestrator.Simulation(START) as sim:
         orch, ran, asked = sim.orchestrator(), [], []
         answers = {"said": "disk 12 % free"}
         orch.task("work")(lambda task: ran.append((task.schedule, sim.now)))
 
-        @orch.add_gate
+        @orch.add_precondition
         def disk(schedule, target):
             asked.append((schedule, target))
             said = answers["said"]
@@ -66,7 +66,7 @@ def test_a_gate_that_hangs_has_said_no():
         ran, hung, let = [], threading.Event(), threading.Event()
         orch.task("work")(lambda task: ran.append(task.attempt))
 
-        @orch.add_gate
+        @orch.add_precondition
         def slow(_schedule, _target):
             if not hung.is_set():
                 hung.set()
@@ -86,7 +86,7 @@ def test_a_gate_that_hangs_has_said_no():
 
 
 def test_each_shard_runs_once_a_tick_and_a_topology_that_fails_leaves_the_former():
-    with tenure.Simulation(START) as sim:
+    with tenure.orchestrator.Simulation(START) as sim:
         orch, ran = sim.orchestrator(), []
         shards = {"a": ["sim", "elsewhere"], "b": ["sim"], "c": ["elsewhere"]}
         orch.task("work")(lambda task: ran.append((task.target, task.tick)))
@@ -144,7 +144,7 @@ def test_shards_run_on_their_owners_in_a_cluster(tmp_path):
             for n in names
         )
         for name, node in zip(names, nodes, strict=True):
-            node.wait_ready(LIMIT)
+            node.wait_ready(timeout=LIMIT)
             orch = node.orchestrator(ramp_up=0)
             orch.task("work")(lambda task, name=name: ran.append((name, task.target, task.tick)))
             orch.set_topology(lambda _schedule: owners)
@@ -169,13 +169,13 @@ def test_shards_run_on_their_owners_in_a_cluster(tmp_path):
     finally:
         for open_one in [*orchestrators, *nodes]:
             # The last member has no majority that could record the end of its session.
-            with contextlib.suppress(tenure.LockTimeout):
-                open_one.close(0.2)
+            with contextlib.suppress(tenure.OperationTimeout):
+                open_one.close(timeout=0.2)
 
 
 def test_what_belongs_to_a_node_waits_for_it():
     """A run of a node that is gone moves to no other node and does not delay the others' runs."""
-    with tenure.Simulation(START) as sim:
+    with tenure.orchestrator.Simulation(START) as sim:
         orch, ran = sim.orchestrator(), []
         orch.task("work")(lambda task: ran.append((task.target, task.tick)))
         orch.schedule("s", "work", scope={"each_node": {"max_parallel": 1}}, every=60)

@@ -32,7 +32,7 @@ WORKER = textwrap.dedent("""
     import json, os, sys, threading, time, tenure
     given = json.loads(sys.argv[1])
     node = tenure.Node(**given["settings"])
-    node.wait_ready(given["limit"])
+    node.wait_ready(timeout=given["limit"])
     orch = node.orchestrator(ramp_up=0)
     say = lambda *facts: os.write(1, json.dumps([*facts, time.time()]).encode() + b"\\n")
     @orch.task("work")

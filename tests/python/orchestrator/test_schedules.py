@@ -38,7 +38,7 @@ def test_a_clock_that_was_an_hour_ahead_holds_up_nothing():
 
 def test_an_equal_definition_keeps_its_revision():
     """A definition equal to the stored one keeps its revision, so claims stay valid."""
-    with tenure.Simulation(START) as sim:
+    with tenure.orchestrator.Simulation(START) as sim:
         orch = sim.orchestrator()
         first = orch.schedule("s", "t", cron="@daily", scope="singleton")
         assert orch.schedule("s", "t", cron="@daily", scope="singleton") == first
@@ -74,10 +74,10 @@ def test_an_equal_definition_keeps_its_revision():
 )
 def test_what_is_mistyped_is_refused_with_what_is_allowed(given, said):
     """A mistyped field or value is refused, with the values that are allowed."""
-    with tenure.Simulation(START) as sim:
+    with tenure.orchestrator.Simulation(START) as sim:
         with pytest.raises(tenure.InvalidArgumentError, match=said):
             sim.orchestrator().schedule("s", "t", **{"scope": "singleton", **given})
-        assert sim.orchestrator().schedules() == []
+        assert list(sim.orchestrator().schedules()) == []
 
 
 @pytest.mark.parametrize(
@@ -96,7 +96,7 @@ def test_labels_with_which_a_node_would_get_no_work_are_refused(node, labels, sa
 
 def test_what_people_write_is_understood():
     """Short forms are accepted: one day as a word, whole days, a scope with defaults, ``None``."""
-    with tenure.Simulation(START) as sim:
+    with tenure.orchestrator.Simulation(START) as sim:
         orch = sim.orchestrator()
         orch.schedule(
             "s",
@@ -153,7 +153,7 @@ def test_closing_inside_a_handler_is_refused_at_once():
         said: list = []
 
         def last(_task):
-            with pytest.raises(tenure.WouldDeadlockError, match="another thread") as refused:
+            with pytest.raises(tenure.errors.WouldDeadlockError, match="another thread") as refused:
                 orch.close()
             said.append(refused.value)
 
@@ -169,7 +169,7 @@ def test_closing_inside_a_handler_is_refused_at_once():
 
             @orch.task("t")
             async def last(_task):
-                with pytest.raises(tenure.WouldDeadlockError):
+                with pytest.raises(tenure.errors.WouldDeadlockError):
                     await orch.close()
                 refused.set()
 
@@ -207,7 +207,7 @@ def test_servers_write_their_schedules_while_members_elect_a_leader(tmp_path):
         cluster.Cluster(tmp_path, 3) as members,
         tenure.connect(members.addresses, request_timeout=LIMIT) as client,
     ):
-        client.wait_ready(LIMIT)
+        client.wait_ready(timeout=LIMIT)
         with client.orchestrator() as orch:
             revisions, stop, failed = set(), threading.Event(), []
 

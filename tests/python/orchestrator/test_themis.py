@@ -24,8 +24,8 @@ SETTINGS = {**TIMING, "request_timeout": LIMIT}
 
 def closed(node):
     """Closes a node. The last ones have no majority that could record the end of their sessions."""
-    with contextlib.suppress(tenure.LockTimeout):
-        node.close(0.2)
+    with contextlib.suppress(tenure.OperationTimeout):
+        node.close(timeout=0.2)
 
 
 @pytest.fixture
@@ -47,7 +47,7 @@ def pair(tmp_path, caplog):
                 )
             )
         for node in nodes:
-            node.wait_ready(LIMIT)
+            node.wait_ready(timeout=LIMIT)
         yield nodes
     finally:
         for node in nodes:
@@ -76,7 +76,7 @@ def test_a_job_whose_lock_a_peer_holds_is_skipped_and_names_it(pair, caplog):
         orch.task("compact")(lambda task: ran.append(task.run))
         orch.set_distributed_lock(a)
         orch.put_themis(entry("s"))
-        held = b.acquire("s", LIMIT)
+        held = b.acquire("s", ttl=LIMIT)
         run = orch.run_now("s", force=True)
         job = ended(orch, run)
         assert (job["state"], "node-b" in job["error_message"], ran) == ("skipped", True, [])
@@ -116,7 +116,7 @@ def test_the_lock_is_this_nodes_while_a_job_runs_and_free_after_every_end(pair):
         go_on.set()
         assert ended(orch, run)["state"] == "cancelled"
         assert seen == ["node-a"]
-        with b.acquire("s", LIMIT):
+        with b.acquire("s", ttl=LIMIT):
             pass
 
 
@@ -134,7 +134,7 @@ def test_a_lock_whose_ttl_is_over_is_the_peers_to_take(pair):
         run = orch.run_now("s", force=True)
         assert started.wait(LIMIT)
         wait_until(lambda: b.holder("s") is None, "its time is over")
-        with b.acquire("s", LIMIT):
+        with b.acquire("s", ttl=LIMIT):
             go_on.set()
             assert ended(orch, run)["state"] == "succeeded"
             # The late release of the first holder does not free the peer's lock.
@@ -229,7 +229,7 @@ def test_with_claims_the_same_ticks_run_once(tmp_path):
         for node in nodes:
             stack.callback(closed, node)
         for node in nodes:
-            node.wait_ready(LIMIT)
+            node.wait_ready(timeout=LIMIT)
         runs = ticks_and_runs(
             lambda i, offset: nodes[i].orchestrator(ramp_up=0, wall_offset=offset),
             lambda counts: len(counts) > 3,
@@ -252,8 +252,8 @@ def test_a_node_has_one_orchestrator():
         orch.schedule("s", "t", scope="singleton", lease=scaled(4.0), lost_retries=1)
         run = orch.run_now("s")
         wait_until(lambda: begun, "it runs")
-        with pytest.raises(tenure.LockTimeout):
-            orch.close(0.05)
+        with pytest.raises(tenure.OperationTimeout):
+            orch.close(timeout=0.05)
         go_on.set()
         with node.orchestrator(ramp_up=0) as later:
             later.task("t")(lambda task: begun.append(task.attempt))

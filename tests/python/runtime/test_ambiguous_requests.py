@@ -167,13 +167,13 @@ TEXT_ENTRY_POINTS: dict[str, tuple[str, Send]] = {
     "cli_plan": ("shard_command shard_keywords", lambda a, t: cli(a, "plan", t)),
     "sql": (
         "schedule schedule_statement",
-        lambda a, t: a.node.execute(f"ALTER SCHEDULE s AS '{t}'"),
+        lambda a, t: a.node.admin.execute(f"ALTER SCHEDULE s AS '{t}'"),
     ),
     "http": ("url", http),
 }
 # Entry points that take a dict, which cannot have duplicate keys.
 DICT_ENTRY_POINTS: dict[str, tuple[str, Send]] = {
-    "py_order": ("shard_command shard_keywords", lambda a, d: a.shards.order(**d)),
+    "py_order": ("shard_command shard_keywords", lambda a, d: a.shards.execute(**d)),
     "py_plan": ("shard_command shard_keywords", lambda a, d: a.shards.plan(**d)),
     "py_shards": ("shard_options", lambda a, d: a.node.shards(**d)),
     "py_schedule": ("schedule schedule_keywords", schedule),

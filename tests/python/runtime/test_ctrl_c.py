@@ -27,7 +27,7 @@ PATIENT = {"request_timeout": 600.0, "session_ttl": 600.0}
 
 SILENT = """
 node = tenure.connect(sys.argv[1], node_id="c", **PATIENT)
-node.wait_ready(60)
+node.wait_ready(timeout=60)
 grant, other = node.acquire("k"), node.session("other")
 other.acquire("n")
 granter, orch, shards = node.granter("controller"), node.orchestrator(), node.shards()
@@ -48,34 +48,34 @@ CALLS = [
     "node.holder_local('k')",
     "node.contenders('k')",
     "node.locks()",
-    "node.watch('k').next(600)",
+    "node.watch('k').next(timeout=600)",
     "node.revoke('k')",
     "node.force_release('k')",
     "node.session('s')",
     "node.granter('other')",
-    "node.promises()",
+    "node.issued_leases()",
     "node.once('job', time.time())",
-    "node.gates()",
-    "node.switchover('g', timeout=600)",
-    "node.transfer_leader()",
-    "node.remove_member('x')",
-    "node.join_token_create('x')",
-    "node.rights()",
-    "node.client_usage()",
-    "node.execute('SHOW LOCKS')",
+    "node.admin.gate_leases()",
+    "node.admin.switchover('g', timeout=600)",
+    "node.admin.transfer_leader()",
+    "node.admin.remove_member('x')",
+    "node.admin.join_token_create('x')",
+    "node.admin.acl()",
+    "node.admin.client_usage()",
+    "node.admin.execute('SHOW LOCKS')",
     "granter.promote('office', 'x')",
     "granter.resign()",
     "orch.run_now('s')",
     "orch.status()",
-    "shards.order(drain='c')",
+    "shards.execute(drain='c')",
     "grant.renew()",
     "grant.release()",
     "other.release_all()",
-    "watched.wait_ready(600)",
+    "watched.wait_ready(timeout=600)",
     "watched.try_acquire('k')",
     "watched.session('s')",
     "watched.locks()",
-    "node.close(600)",
+    "node.close(timeout=600)",
 ]
 
 
@@ -91,15 +91,15 @@ def test_a_cluster_that_does_not_answer(start, service):
 
 
 BUSY = {
-    "a drain": "gate.drain(600)",
+    "a drain": "gate.drain(timeout=600)",
     "a drain of the node": (
         "node.ops('/health/drain?timeout=600', 'POST', {'Authorization': 'Bearer ' + 'x' * 16})"
     ),
-    "a switchover": "node.switchover('office', timeout=600)",
+    "a switchover": "node.admin.switchover('office', timeout=600)",
     "a change of the catalog": "commit()",
     "an epoch fence": "fence.enter(2, timeout=600)",
-    "an orchestrator whose handler goes on": "orch.close(600)",
-    "a closing node": "node.close(600)",
+    "an orchestrator whose handler goes on": "orch.close(timeout=600)",
+    "a closing node": "node.close(timeout=600)",
 }
 
 WORKING = """
@@ -109,13 +109,13 @@ with open(os.open("token", os.O_CREAT | os.O_WRONLY, 0o600), "w") as token:
     token.write("x" * 16)
 listen = {"listen": sys.argv[2], "peers": {"a": sys.argv[2]}, "data_dir": "a"}
 node = tenure.Node(node_id="a", ops_token_file="token", gate_leash=10.0, **listen, **PATIENT)
-node.wait_ready(60)
+node.wait_ready(timeout=60)
 gate = node.gate("g")
-gate.hold("office", 600)
+gate.hold("office", ttl=600)
 while not gate.check(): time.sleep(0.01)
 write = gate.enter()
 other = tenure.connect(sys.argv[2], node_id="b", **PATIENT)
-other.gate("g").hold("office", 600)
+other.gate("g").hold("office", ttl=600)
 while node.holder("office").waiters == 0: time.sleep(0.01)
 tenure.EpochFence.create("fence")
 fence = tenure.EpochFence("fence")

@@ -51,7 +51,7 @@ def test_connect_reads_the_environment(service, monkeypatch):
         tenure.connect()
     monkeypatch.setenv("TENURE_CONNECT", service.address)
     with tenure.connect() as client:
-        client.wait_ready(LIMIT)
+        client.wait_ready(timeout=LIMIT)
         assert client.status()["form"] == "client"
 
 
@@ -66,11 +66,11 @@ def test_connect_reads_the_environment(service, monkeypatch):
 )
 def test_a_misspelt_setting_names_the_right_one(given, meant):
     """A misspelt setting is refused with the most similar name."""
-    with pytest.raises(tenure.UnknownOptionError, match=f"did you mean '{meant}'"):
+    with pytest.raises(tenure.errors.UnknownOptionError, match=f"did you mean '{meant}'"):
         tenure.Node(**given)
 
 
 def test_a_misspelt_setting_of_a_gate(node):
     """A misspelt setting of a gate is refused with the most similar name."""
-    with pytest.raises(tenure.UnknownOptionError, match="did you mean 'leash'"):
+    with pytest.raises(tenure.errors.UnknownOptionError, match="did you mean 'leash'"):
         node.gate("w", leach=1)

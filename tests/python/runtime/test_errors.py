@@ -18,7 +18,7 @@ CLASSES = list(errors.BY_CODE.values())
 def test_each_is_an_error_with_its_own_number(cls):
     assert issubclass(cls, tenure.Error)
     assert errors.BY_CODE[cls.code] is cls
-    assert getattr(tenure, cls.__name__) is cls
+    assert cls.__name__ in errors.__all__
     error = cls("what was wrong", os_errno=errno.ENOSPC, token=7, reason="why")
     for other in (error, pickle.loads(pickle.dumps(error)), copy.copy(error), copy.deepcopy(error)):
         assert type(other) is cls
@@ -38,10 +38,15 @@ def test_the_numbers_differ():
 @pytest.mark.parametrize(
     ("cls", "builtin"),
     [
-        (tenure.LockTimeout, TimeoutError),
+        (tenure.LockTimeout, tenure.OperationTimeout),
+        (tenure.OperationTimeout, TimeoutError),
+        (tenure.UnavailableError, ConnectionError),
+        (tenure.NotHolderError, RuntimeError),
+        (tenure.NotHolderError, errors.LeaseError),
+        (tenure.UncertainError, errors.GateError),
         (tenure.InvalidArgumentError, ValueError),
-        (tenure.UnknownOptionError, ValueError),
-        (tenure.IoError, OSError),
+        (tenure.errors.UnknownOptionError, ValueError),
+        (tenure.errors.IoError, OSError),
     ],
 )
 def test_some_are_built_in_ones_too(cls, builtin):
@@ -50,7 +55,7 @@ def test_some_are_built_in_ones_too(cls, builtin):
 
 
 def test_an_io_error_has_its_errno():
-    error = tenure.IoError("writing f: no space", os_errno=errno.ENOSPC)
+    error = tenure.errors.IoError("writing f: no space", os_errno=errno.ENOSPC)
     assert (error.errno, str(error)) == (errno.ENOSPC, "writing f: no space")
 
 

@@ -15,6 +15,7 @@ import faulthandler, gc, os, signal, sys, threading, warnings
 import tenure, tenure.aio
 faulthandler.dump_traceback_later(240, exit=True)
 warnings.simplefilter("ignore", ResourceWarning)
+warnings.filterwarnings("ignore", "lock .* is still held")
 ours = os.path.dirname(tenure.__file__)
 names = iter(range(10**9))
 lines = set()
@@ -121,6 +122,7 @@ LOOP = """
 import faulthandler, tenure, warnings
 faulthandler.dump_traceback_later(240, exit=True)
 warnings.simplefilter("ignore", ResourceWarning)
+warnings.filterwarnings("ignore", "lock .* is still held")
 node = tenure.Node()
 class Worker:
     def __init__(self, i):
@@ -146,8 +148,9 @@ def test_a_dropped_client_of_a_silent_cluster_stalls_nobody(service, start):
     program = """
 import sys, gc, warnings, tenure
 warnings.simplefilter("ignore", ResourceWarning)
+warnings.filterwarnings("ignore", "lock .* is still held")
 client = tenure.connect(sys.argv[1], request_timeout=600, session_ttl=600)
-client.wait_ready(60)
+client.wait_ready(timeout=60)
 grant = client.acquire("k", renew="manual", ttl=600)
 session = client.session("s")
 print("stop it"); sys.stdin.readline()

@@ -29,6 +29,7 @@ class Held:
         self.session = node.session("other")
         self.grant = node.acquire("held", ttl=600)
         self.manual = node.acquire("manual", ttl=600, renew="manual")
+        self.spare = node.acquire("spare", ttl=600)
         self.gate = node.gate("gate")
         self.orchestrator = node.orchestrator()
         self.orchestrator.schedule("s", "t", every=3600, scope="singleton")
@@ -60,23 +61,24 @@ VERBS = {
         old := h.node.session("taken"),
         h.node.take_over("taken", old.secret).close(),
     ),
-    "promises": lambda h: h.node.promises(),
+    "release": lambda h: h.node.release(h.spare.key),
+    "issued_leases": lambda h: h.node.issued_leases(),
     "once": lambda h: h.node.once("job", 1),
     "job_ticks": lambda h: h.node.job_ticks(),
     "granter": lambda h: h.node.granter("another").resign(),
     "orchestrator": lambda h: h.node.orchestrator(drive=False).close(),
     "catalog": change_catalog,
-    "members": lambda h: h.node.members(),
-    "join_token_create": lambda h: h.node.join_token_create("new"),
-    "rights": lambda h: h.node.rights(),
-    "set_rights": lambda h: h.node.set_rights(""),
-    "client_usage": lambda h: h.node.client_usage(),
-    "gossip_key": lambda h: h.node.gossip_key("rotate"),
-    "execute": lambda h: h.node.execute("SHOW LOCKS"),
-    "gates": lambda h: h.node.gates(),
-    "grant.renew": lambda h: h.manual.renew(600),
+    "members": lambda h: h.node.admin.members(),
+    "join_token_create": lambda h: h.node.admin.join_token_create("new"),
+    "acl": lambda h: h.node.admin.acl(),
+    "set_acl": lambda h: h.node.admin.set_acl(""),
+    "client_usage": lambda h: h.node.admin.client_usage(),
+    "gossip_key": lambda h: h.node.admin.gossip_key("rotate"),
+    "execute": lambda h: h.node.admin.execute("SHOW LOCKS"),
+    "gate_leases": lambda h: h.node.admin.gate_leases(),
+    "grant.renew": lambda h: h.manual.renew(ttl=600),
     "grant.annotate": lambda h: h.grant.annotate("m"),
-    "granter.promise": lambda h: h.granter.promise("office"),
+    "granter.promise": lambda h: h.granter.issued_lease("office"),
     "granter.promote": lambda h: h.granter.promote("office", "holder"),
     "orchestrator.schedule": lambda h: h.orchestrator.schedule(
         "s", "t", every=3600, scope="singleton"
@@ -113,7 +115,8 @@ def test_every_verb_is_here():
     """Every public method of a node is in one of the three lists."""
     verbs = {
         name
-        for name, _ in inspect.getmembers(tenure.Node, inspect.isfunction)
+        for cls in (tenure.Node, tenure.admin.Admin)
+        for name, _ in inspect.getmembers(cls, inspect.isfunction)
         if not name.startswith("_")
     }
     assert verbs == {name for name in VERBS if "." not in name} | ASKS_NOBODY | WAITS_BY_ITSELF
@@ -154,7 +157,7 @@ def alone(verb, held, member):
 def test_a_client_that_waits_stops_nobody(service, no_switching):
     """Other threads run while a client waits for the cluster."""
     with tenure.connect(service.address, **SETTINGS) as client:
-        client.wait_ready(LIMIT)
+        client.wait_ready(timeout=LIMIT)
         held = Held(client)
         for verb in VERBS:
             alone(verb, held, service.cluster[0])
@@ -164,7 +167,7 @@ class Slow:
     """Lock service in Python. It can answer only if its threads may run."""
 
     node_id = "n"
-    capabilities = tenure.Capabilities(fencing=True, renew=True)
+    capabilities = tenure.plug.Capabilities(fencing=True, renew=True)
 
     def __init__(self):
         self.tokens = iter(range(1, 10**9))

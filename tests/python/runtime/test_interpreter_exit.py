@@ -24,7 +24,7 @@ def test_closing_a_node_closes_its_orchestrator_first(tmp_path):
         orch.schedule("s", "work", scope="singleton")
         run = orch.run_now("s")
         assert began.wait(LIMIT)
-        node.close(LIMIT)
+        node.close(timeout=LIMIT)
     assert seen == ["closing"]
     with (
         tenure.Node(node_id="a", data_dir=tmp_path) as node,

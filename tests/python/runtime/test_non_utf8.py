@@ -41,7 +41,7 @@ def test_a_host_of_the_catalog_that_fails_once_goes_on(
     applied = threading.Event()
     failures = [FAILED]
 
-    def apply(batch: tenure.CatalogBatch) -> None:
+    def apply(batch: tenure.catalog.CatalogBatch) -> None:
         if failures:
             raise failures.pop()
         applied.set()
@@ -56,14 +56,14 @@ class Failing:
     """A lock service that cannot be used."""
 
     node_id = "n"
-    capabilities = tenure.Capabilities()
+    capabilities = tenure.plug.Capabilities()
     try_acquire = release = holder = fail
 
 
 def test_a_lock_service_that_fails_says_why():
     with (
         tenure.Node(lock_service=Failing()) as node,
-        pytest.raises(tenure.LockServiceError, match="cannot read old"),
+        pytest.raises(tenure.errors.LockServiceError, match="cannot read old"),
     ):
         node.try_acquire("k")
 
@@ -105,7 +105,7 @@ def test_any_name_is_listed(service):
 def test_a_file_that_is_no_text_is_named(tmp_path):
     settings = tmp_path / "settings"
     settings.write_bytes(b"node_id = " + NAME)
-    for arguments in (["status", "--config"], ["rights", "--replace"]):
+    for arguments in (["status", "--config"], ["acl", "--replace"]):
         ended = command(*arguments, str(settings), "--connect", "127.0.0.1:1")
         said = f"tenure: {settings}: byte 13 is not UTF-8\n".encode()
         assert (ended.returncode, ended.stderr) == (64, said)

@@ -44,7 +44,8 @@ INTERRUPTED = """
 node = tenure.Node()
 other = node.session("other")
 held = other.acquire("k")
-gate = node.gate("w", leash=10); gate.heartbeat(1, 60, gate.next_nonce()); permit = gate.enter()
+gate = node.gate("w", leash=10); gate.heartbeat(1, ttl=60, nonce=gate.next_nonce())
+permit = gate.enter()
 def tell():
     while node.holder("k").waiters == 0 and WAITS: time.sleep(0.001)
     print("waiting", flush=True)
@@ -64,7 +65,7 @@ except KeyboardInterrupt:
     print("interrupted", flush=True)
 while node.holder("k").waiters: time.sleep(0.001)
 held.release()
-assert node.locks() == []
+assert list(node.locks()) == []
 node.close()
 print("done", flush=True)
 """
@@ -77,8 +78,8 @@ print("done", flush=True)
         "node.acquire('k', timeout=60)",
         "node.acquire_all(['k', 'l'])",
         "held.lost.wait()",
-        "gate.drain(60)",
-        "gate.grace(60)",
+        "gate.drain(timeout=60)",
+        "gate.grace(timeout=60)",
         (
             "import asyncio, tenure.aio\n    n = tenure.aio.Node(); n._opened = node; "
             "asyncio.run(ticking(n.acquire('k')))"
@@ -101,7 +102,7 @@ UNREACHED = """
 with tenure.connect("127.0.0.1:1") as node:
     try:
         print("waiting", flush=True)
-        node.wait_ready(3600)
+        node.wait_ready(timeout=3600)
     except KeyboardInterrupt:
         print("interrupted", flush=True)
 """
@@ -118,7 +119,7 @@ def test_ctrl_c_ends_the_wait_for_a_cluster():
 MET = """
 class Service:
     node_id = "n"
-    capabilities = tenure.Capabilities(fencing=True)
+    capabilities = tenure.plug.Capabilities(fencing=True)
     held = {}
     def try_acquire(self, key, ttl, timeout):
         token = self.held[key] = time.monotonic_ns()
@@ -140,7 +141,11 @@ with tenure.Node(lock_service=Service()) as node:
 
 @pytest.mark.parametrize(
     "call",
-    ["node.try_acquire('k', 3600)", "node.acquire('k', 3600)", "node.acquire_all(['k'], 3600, 60)"],
+    [
+        "node.try_acquire('k', ttl=3600)",
+        "node.acquire('k', ttl=3600)",
+        "node.acquire_all(['k'], ttl=3600, timeout=60)",
+    ],
 )
 def test_ctrl_c_that_meets_a_grant_leaves_nothing_held(call):
     """Ctrl-C arrives while the grant is on its way to the caller. The lock must be released.
@@ -240,7 +245,7 @@ if pid == 0:
     for call in (lambda: node.try_acquire('x'), lambda: node.acquire('x'),
                  lambda: node.holder('k'), lambda: node.locks(), grant.release, grant.renew,
                  lambda: grant.remaining, context.__enter__, node.status,
-                 lambda: session.acquire('x'), gate.drain, lambda: gate.heartbeat(1, 5),
+                 lambda: session.acquire('x'), gate.drain, lambda: gate.heartbeat(1, ttl=5),
                  lambda: node.session('t')):
         try: call()
         except tenure.ForkedError: refused += 1
@@ -322,10 +327,11 @@ def test_multiprocessing(tmp_path, method, answer):
 SUBINTERPRETER = """
 try: import _interpreters as interpreters
 except ImportError: import _xxsubinterpreters as interpreters
+from tenure import Node
 other = interpreters.create()
 run = getattr(interpreters, 'exec', None) or interpreters.run_string
 program = (
-    "try:\\n import tenure\\n"
+    "try:\\n from tenure import Node\\n"
     "except ImportError: pass\\nelse: raise SystemError('imported')"
 )
 try: answer = run(other, program)
@@ -345,7 +351,7 @@ import logging
 form = '%(levelname)s %(name)s %(message)s'
 logging.basicConfig(level=sys.argv[1], stream=sys.stdout, format=form)
 with tenure.Node() as n, n.gate('w') as gate:
-    gate.heartbeat(1, 60, gate.next_nonce())
+    gate.heartbeat(1, ttl=60, nonce=gate.next_nonce())
     gate.observe(2, 'other')
 """
 

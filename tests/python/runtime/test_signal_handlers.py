@@ -22,7 +22,7 @@ def tick(*_):
 warnings.simplefilter("ignore", ResourceWarning)
 settings = {"session_ttl": 3600, "request_timeout": 600}
 node = tenure.connect(sys.argv[1], **settings) if sys.argv[1] else tenure.Node()
-node.wait_ready(60)
+node.wait_ready(timeout=60)
 outer = node.acquire("outer", ttl=3600, reentrant=True)
 ticks = late = 0
 kept = []
@@ -57,7 +57,7 @@ CALLS = {
     "campaign": "with node.election('k', ttl=3600).campaign() as leadership: pass",
     "run": "node.election('k', ttl=3600).run(lambda leadership: None)",
     "reentrant": "with node.lock('outer', ttl=3600, reentrant=True): pass",
-    "session": "with node.session('s', ttl=3600) as session: session.acquire('k', ttl=3600)",
+    "session": "with node.session('s', ttl=3600) as s: grant = s.acquire('k', ttl=3600)",
 }
 INTEGRATION_CALLS = {
     "memory": set(CALLS),

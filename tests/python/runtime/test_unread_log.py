@@ -28,7 +28,7 @@ for kind in ("fail", "work"):
     orch.schedule(kind, kind, every=3600, scope="singleton")
 for epoch in range(1, 4000, 2):
     # Each turn logs a warning.
-    gate.heartbeat(epoch, 5, gate.next_nonce())
+    gate.heartbeat(epoch, ttl=5, nonce=gate.next_nonce())
     gate.observe(epoch + 1, "other")
 node.on_event(lambda event: 1 / 0)
 node.force_release("k")

@@ -249,7 +249,7 @@ def run(where: Path, seconds: float, connections: int, seed: int) -> dict[str, A
         with tenure.connect(
             addresses, node_id="worker", session_ttl=scaled(30.0), request_timeout=scaled(30.0)
         ) as client:
-            client.wait_ready(LIMIT)
+            client.wait_ready(timeout=LIMIT)
             kept = client.acquire("kept", ttl=scaled(30.0), timeout=LIMIT)
             alone = pairs(client, min(5, seconds))
             sent = multiprocessing.get_context("spawn").Value("q", 0)

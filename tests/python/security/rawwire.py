@@ -78,7 +78,7 @@ def close_session() -> bytes:
 
 
 def acquire(key: str, ttl_ms: int = 60_000, metadata: bytes = b"", req: int = 1) -> bytes:
-    spec = number(0) + number(ttl_ms) + number(0) + number(0) + b"\0" + text(metadata)
+    spec = number(0) + number(ttl_ms) + number(0) + number(0) + text(metadata)
     return number(3) + text(key) + spec + option(None) + number(req)
 
 

@@ -30,7 +30,7 @@ def test_client_clock_skew_does_not_shift_schedules(tmp_path: Path) -> None:
         member.orchestrator(ramp_up=0) as works,
         client.orchestrator(wall_offset=DAY) as asks,
     ):
-        client.wait_ready(LIMIT)
+        client.wait_ready(timeout=LIMIT)
         works.task("t")(lambda task: ran.append(task.tick))
         wait_until(lambda: works.status()["clocks"], "the member has said what its clock shows")
         asks.schedule("s", "t", every=1.0, scope="singleton")

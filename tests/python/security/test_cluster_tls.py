@@ -58,20 +58,20 @@ def test_a_certificate_of_another_name_is_refused_where_it_is_opened(tmp_path: P
         (authority.client("n0"), "certificate of"),
         (authority.issue("late", "tenure://tenure/n0", days=0), "expired"),
     ]:
-        with pytest.raises(tenure.RefusedError, match=why):
+        with pytest.raises(tenure.errors.RefusedError, match=why):
             tenure.Node(**settings, **files)
     good = authority.member("n0")
     os.chmod(good["tls_key"], 0o644)
-    with pytest.raises(tenure.RefusedError, match="everybody"):
+    with pytest.raises(tenure.errors.RefusedError, match="everybody"):
         tenure.Node(**settings, **good)
     os.chmod(good["tls_key"], 0o600)
-    with pytest.raises(tenure.RefusedError, match="not the key"):
+    with pytest.raises(tenure.errors.RefusedError, match="not the key"):
         tenure.Node(**settings, **{**good, "tls_key": authority.member("n5")["tls_key"]})
     with pytest.raises(tenure.InvalidArgumentError, match="insecure"):
         tenure.Node(**settings, **good, insecure=True)
     with tenure.Node(**settings, **good) as node:
-        node.wait_ready(LIMIT)
-        with pytest.raises(tenure.RefusedError, match="certificate of"):
+        node.wait_ready(timeout=LIMIT)
+        with pytest.raises(tenure.errors.RefusedError, match="certificate of"):
             tenure.connect(address, node_id="app", **authority.client("web"))
 
 
@@ -104,7 +104,7 @@ def test_strangers_are_not_let_in(tmp_path: Path) -> None:
         assert read_holder(cluster[1], "k")["token"] == token
         cluster.kill(2)
         cluster.members[2] = cluster.start_member("n2", cluster.addresses[2])
-        cluster[2].wait_ready(LIMIT)
+        cluster[2].wait_ready(timeout=LIMIT)
         assert read_holder(cluster[2], "k")["token"] == token
 
 
@@ -147,6 +147,6 @@ def test_plain_text_beyond_loopback_has_to_be_asked_for_by_name(tmp_path: Path) 
     with pytest.raises(tenure.InvalidArgumentError, match="insecure"):
         tenure.connect("192.0.2.1:7001")
     with tenure.Node(**settings, insecure=True) as node:
-        node.wait_ready(LIMIT)
+        node.wait_ready(timeout=LIMIT)
         assert node.status()["cluster"]["net"]["security"] == "insecure"
         assert any(mode.startswith("insecure=true") for mode in node.status()["weaker_modes"])

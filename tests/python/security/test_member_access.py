@@ -33,7 +33,7 @@ def test_client_cannot_use_another_clients_session(tmp_path: Path) -> None:
         Cluster(tmp_path, 1, **PATIENT) as cluster,
         tenure.connect(cluster[0].address, node_id="owner", **PATIENT) as owner,
     ):
-        owner.wait_ready(LIMIT)
+        owner.wait_ready(timeout=LIMIT)
         grant = owner.acquire("k", timeout=LIMIT)
         with wire.Raw(cluster[0].address, "mallory") as mallory:
             session = mallory.sessions()["owner"]
@@ -59,7 +59,7 @@ def test_client_keeps_its_session_after_failover(tmp_path: Path) -> None:
         Cluster(tmp_path, 3, **PATIENT) as cluster,
         tenure.connect([m.address for m in cluster], node_id="owner", **PATIENT) as owner,
     ):
-        owner.wait_ready(LIMIT)
+        owner.wait_ready(timeout=LIMIT)
         grant = owner.acquire("k", ttl=LONG_TTL, timeout=LIMIT)
         for _ in range(2):
             asked = wait_until(
@@ -120,7 +120,7 @@ def test_names_of_the_library_are_reserved(tmp_path: Path) -> None:
             with pytest.raises(tenure.InvalidArgumentError, match="tenure/"):
                 take("tenure/orchestrator/driver").__enter__()
         with pytest.raises(tenure.InvalidArgumentError, match="tenure/"):
-            node.gate("g").hold("tenure/shards/7", 1)
+            node.gate("g").hold("tenure/shards/7", ttl=1)
     with (
         Cluster(tmp_path, 1, **PATIENT) as cluster,
         wire.Raw(cluster[0].address, "mallory") as mallory,
@@ -137,7 +137,7 @@ def test_clients_have_a_door_of_their_own(tmp_path: Path) -> None:
     clients = free_address()
     with Cluster(tmp_path, 1, listen_clients=clients, **PATIENT) as cluster:
         with tenure.connect(clients, **PATIENT) as client:
-            client.wait_ready(LIMIT)
+            client.wait_ready(timeout=LIMIT)
             client.acquire("k", timeout=LIMIT).release()
             # The client asks for the members in the background.
             members = wait_until(lambda: client.status()["cluster"]["members"], "it knows them")
@@ -157,7 +157,7 @@ def test_a_secret_keeps_the_machines_other_users_out(tmp_path: Path) -> None:
     other.chmod(0o600)
     with Cluster(tmp_path, 2, secret_file=str(secret), **PATIENT) as cluster:
         with tenure.connect(cluster[0].address, secret_file=str(secret), **PATIENT) as client:
-            client.wait_ready(LIMIT)
+            client.wait_ready(timeout=LIMIT)
             client.acquire("k", timeout=LIMIT).release()
         for settings in ({}, {"secret_file": str(other)}):
             given: dict[str, Any] = settings
@@ -172,7 +172,7 @@ def test_a_secret_keeps_the_machines_other_users_out(tmp_path: Path) -> None:
                 "another secret is refused",
             )
     other.chmod(0o644)
-    with pytest.raises(tenure.RefusedError, match="chmod 600"):
+    with pytest.raises(tenure.errors.RefusedError, match="chmod 600"):
         tenure.connect("127.0.0.1:1", secret_file=str(other))
 
 
@@ -185,7 +185,7 @@ def test_a_revoked_certificate_counts_no_more(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, **own, tls_revoked=str(revoked), **PATIENT) as cluster:
         files = authority.client("web")
         with tenure.connect(cluster[0].address, node_id="web", **FAIL_FAST, **files) as client:
-            client.wait_ready(LIMIT)
+            client.wait_ready(timeout=LIMIT)
             wait_until(lambda: client.acquire("k", timeout=LIMIT).release() is None)
             shown = fingerprint(files["tls_cert"])
             # The list counts although the member's own certificate is being replaced.
@@ -195,13 +195,13 @@ def test_a_revoked_certificate_counts_no_more(tmp_path: Path) -> None:
             def is_out() -> bool:
                 try:
                     client.acquire("k", timeout=1).release()
-                except (tenure.UnavailableError, tenure.LockTimeout):
+                except (tenure.UnavailableError, tenure.OperationTimeout):
                     return cluster[0].view()["net"]["refused"].get("Certificate", 0) > 0
                 return False
 
             wait_until(is_out, "the client is refused")
             # Nobody answers the end of its session.
-            client.close(LIMIT)
+            client.close(timeout=LIMIT)
 
 
 def fingerprint(certificate: str) -> str:
@@ -246,7 +246,7 @@ def test_connections_cannot_exhaust_file_descriptors(tmp_path: Path) -> None:
         for raw in idle:
             raw.socket.close()
         with tenure.connect(cluster[0].address, **PATIENT) as client:
-            client.wait_ready(LIMIT)
+            client.wait_ready(timeout=LIMIT)
 
 
 def test_idle_sockets_do_not_block_new_connections(tmp_path: Path) -> None:
@@ -258,7 +258,7 @@ def test_idle_sockets_do_not_block_new_connections(tmp_path: Path) -> None:
         silent = [socket.create_connection((host, int(port))) for _ in range(200)]
         for i in range(5):
             with tenure.connect(cluster[0].address, node_id=f"new-{i}", **PATIENT) as client:
-                client.wait_ready(LIMIT)
+                client.wait_ready(timeout=LIMIT)
                 client.acquire("k", timeout=LIMIT).release()
         for one in silent:
             one.close()
@@ -274,7 +274,7 @@ def test_unread_responses_are_bounded_across_clients(tmp_path: Path) -> None:
         Cluster(tmp_path, 1, net_bytes=4 << 20, **PATIENT) as cluster,
         tenure.connect(cluster[0].address, **PATIENT) as other,
     ):
-        other.wait_ready(LIMIT)
+        other.wait_ready(timeout=LIMIT)
         kept = [
             grant
             for start in range(0, 2_000, 200)

@@ -54,7 +54,7 @@ def set_rights(cluster: Sealed, text: str) -> None:
     """Replaces the rights, and waits until every member applies them."""
 
     def same() -> bool:
-        cluster[0].set_rights(text)
+        cluster[0].admin.set_acl(text)
         return True
 
     wait_until(same, "the rights are set")
@@ -67,7 +67,7 @@ def connect(cluster: Sealed, name: str, address: str = "") -> Iterator[tenure.No
     given = {**PATIENT, **cluster.authority.client(name)}
     with tenure.connect(address or cluster.addresses, node_id=name, **given) as client:
         yield client
-        client.close(LIMIT)
+        client.close(timeout=LIMIT)
 
 
 def granter(client: tenure.Node) -> None:
@@ -75,7 +75,9 @@ def granter(client: tenure.Node) -> None:
         granter.promote("x/office", "somebody", granter.term)
 
 
-def orchestrator(call: Callable[[tenure.Orchestrator], object]) -> Callable[[tenure.Node], object]:
+def orchestrator(
+    call: Callable[[tenure.orchestrator.Orchestrator], object],
+) -> Callable[[tenure.Node], object]:
     def run(client: tenure.Node) -> None:
         with client.orchestrator(drive=False) as orch:
             call(orch)
@@ -112,14 +114,14 @@ OPERATIONS: dict[str, dict[str, Callable[[tenure.Node], object]]] = {
         "orchestrator.remove": orchestrator(lambda o: o.remove("x")),
     },
     "operate": {
-        "transfer_leader": lambda c: c.transfer_leader("nobody"),
-        "remove_member": lambda c: c.remove_member("nobody"),
-        "join_token_create": lambda c: c.join_token_create("new"),
-        "set_rights": lambda c: c.set_rights(RIGHTS),
+        "transfer_leader": lambda c: c.admin.transfer_leader("nobody"),
+        "remove_member": lambda c: c.admin.remove_member("nobody"),
+        "join_token_create": lambda c: c.admin.join_token_create("new"),
+        "set_rights": lambda c: c.admin.set_acl(RIGHTS),
     },
     "see the rights": {
-        "rights": lambda c: c.rights(),
-        "client_usage": lambda c: c.client_usage(),
+        "rights": lambda c: c.admin.acl(),
+        "client_usage": lambda c: c.admin.client_usage(),
     },
     "read everything": {
         "watch_prefix of all": lambda c: c.watch_prefix("").close(),
@@ -159,7 +161,7 @@ def is_forbidden(call: Callable[[tenure.Node], object], client: tenure.Node) -> 
 def test_a_client_can_do_what_its_rights_say(rights: Sealed, name: str, verbs: set[str]) -> None:
     """Each operation succeeds with its right and is refused without it."""
     with connect(rights, name) as client:
-        client.wait_ready(LIMIT)
+        client.wait_ready(timeout=LIMIT)
         for verb, operations in OPERATIONS.items():
             for what, call in operations.items():
                 assert is_forbidden(call, client) == (verb not in verbs), what
@@ -173,17 +175,18 @@ def test_a_right_extends_to_its_names_only(rights: Sealed) -> None:
             with pytest.raises(tenure.ForbiddenError, match=r'`lock` on "y/1"'):
                 client.acquire_all(taken)
         # A name that is not shown does not count towards the limit.
-        assert [info.key for info in client.locks(limit=1)] == [b"x/held"]
-        assert client.locks("y") == []
+        assert [key for key, _ in client._open.locks("", None, 1)] == [b"x/held"]
+        assert [info.key for info in client.locks()] == [b"x/held"]
+        assert list(client.locks("y")) == []
         with wire.Raw(
             rights[0].address, "locker-1", files=rights.authority.client("locker-1")
         ) as raw:
             assert set(raw.sessions()) == {"locker-1"}
         granter(client)
-        assert [promise.office for promise in client.promises(limit=1)] == [b"x/office"]
+        assert [promise.key for promise in client.issued_leases()] == [b"x/office"]
     with connect(rights, "operator") as client:
-        assert client.locks() == []
-        assert client.promises() == []
+        assert list(client.locks()) == []
+        assert client.issued_leases() == []
     for token in held:
         rights[0].release(token)
 
@@ -192,7 +195,7 @@ def test_a_client_without_rights_learns_of_it_at_once(rights: Sealed) -> None:
     """Its calls say what is wrong, and succeed once it has a right."""
     with connect(rights, "stranger") as client:
         with pytest.raises(tenure.ForbiddenError, match="stranger has no rights"):
-            client.wait_ready(LIMIT)
+            client.wait_ready(timeout=LIMIT)
         with pytest.raises(tenure.ForbiddenError, match="stranger has no rights"):
             client.try_acquire("x")
         set_rights(rights, RIGHTS + "stranger x lock")
@@ -212,18 +215,18 @@ def test_what_is_held_can_be_kept_and_given_back(rights: Sealed) -> None:
         kept = client.acquire("x/kept", ttl=scaled(60.0), renew="manual", timeout=LIMIT)
         other = client.acquire("x/other", ttl=scaled(60.0), timeout=LIMIT)
         gate = client.gate("gate", leash=10.0)
-        gate.hold("x/office", scaled(60.0))
+        gate.hold("x/office", ttl=scaled(60.0))
         wait_until(gate.check, "it is in office")
         next_gate = heir.gate("gate", leash=10.0)
-        next_gate.hold("x/office", scaled(60.0))
+        next_gate.hold("x/office", ttl=scaled(60.0))
         wait_until(lambda: len(heir.contenders("x/office").waiters) == 1, "the other one waits")
         set_rights(rights, RIGHTS.replace("locker*", "locker-2"))
-        kept.renew(scaled(60.0))
+        kept.renew(ttl=scaled(60.0))
         kept.annotate("kept")
         with pytest.raises(tenure.ForbiddenError):
             client.acquire("x/new")
         with pytest.raises(tenure.ForbiddenError):
-            gate.resign_to("locker-2", LIMIT)
+            gate.resign_to("locker-2", timeout=LIMIT)
         kept.release()
         other.release()
         assert rights[0].holder("x/kept") is None
@@ -235,11 +238,11 @@ def test_an_office_is_handed_over_by_clients(rights: Sealed) -> None:
     """A client with the right to lock hands its office to another one."""
     with connect(rights, "locker-1") as client, connect(rights, "locker-2") as heir:
         gates = [each.gate("gate", leash=10.0) for each in (client, heir)]
-        gates[0].hold("x/office", scaled(60.0))
+        gates[0].hold("x/office", ttl=scaled(60.0))
         wait_until(gates[0].check, "it is in office")
-        gates[1].hold("x/office", scaled(60.0))
+        gates[1].hold("x/office", ttl=scaled(60.0))
         wait_until(lambda: len(heir.contenders("x/office").waiters) == 1, "the other one waits")
-        gates[0].resign_to("locker-2", LIMIT)
+        gates[0].resign_to("locker-2", timeout=LIMIT)
         wait_until(gates[1].check, "the other one is in office")
 
 
@@ -257,23 +260,23 @@ def test_a_bad_text_changes_nothing(rights: Sealed, text: str, why: str) -> None
     """Rights with a mistake, or that nobody could change again, are refused."""
     with connect(rights, "ops") as ops:
         with pytest.raises(tenure.InvalidArgumentError, match=why):
-            ops.set_rights(text)
-        assert ops.rights() == RIGHTS
+            ops.admin.set_acl(text)
+        assert ops.admin.acl() == RIGHTS
 
 
 def test_a_member_can_always_change_the_rights(rights: Sealed) -> None:
     """Members have all rights, also if the only client that may operate does not exist."""
     set_rights(rights, "typo * operate")
     with connect(rights, "ops") as ops, pytest.raises(tenure.ForbiddenError):
-        ops.set_rights(RIGHTS)
-    rights[1].set_rights(RIGHTS)
-    assert rights[2].rights() == RIGHTS
+        ops.admin.set_acl(RIGHTS)
+    rights[1].admin.set_acl(RIGHTS)
+    assert rights[2].admin.acl() == RIGHTS
 
 
 def test_a_client_uses_its_own_name(rights: Sealed) -> None:
     """With a certificate, a client opens sessions of the name in it and of no other."""
     with connect(rights, "locker-1") as client:
-        client.wait_ready(LIMIT)
+        client.wait_ready(timeout=LIMIT)
         client.session("locker-1").close()
         with pytest.raises(tenure.InvalidArgumentError, match="the certificate names locker-1"):
             client.session("ops")
@@ -287,7 +290,7 @@ def test_the_status_says_whether_there_are_rights(cluster: Sealed) -> None:
     set_rights(cluster, RIGHTS)
     assert {member.status()["rights"] for member in cluster} == {"by name"}
     with connect(cluster, "reader-1") as client:
-        client.wait_ready(LIMIT)
+        client.wait_ready(timeout=LIMIT)
         assert "rights" not in client.status()
     set_rights(cluster, "")
 
@@ -298,14 +301,14 @@ async def test_asyncio(rights: Sealed) -> None:
     set_rights(rights, text)
     given = {**PATIENT, **rights.authority.client("asyncio")}
     async with tenure.aio.connect(rights.addresses, node_id="asyncio", **given) as client:
-        await client.wait_ready(LIMIT)
-        await client.set_rights(text + "\nasyncio share 50%")
-        assert await client.rights() == text + "\nasyncio share 50%"
-        assert tenure.ClientUsage("asyncio", 1, 0) in await client.client_usage()
+        await client.wait_ready(timeout=LIMIT)
+        await client.admin.set_acl(text + "\nasyncio share 50%")
+        assert await client.admin.acl() == text + "\nasyncio share 50%"
+        assert tenure.types.ClientUsage("asyncio", 1, 0) in await client.admin.client_usage()
 
 
 def test_the_command(cluster: Sealed, tmp_path: Path) -> None:
-    """``tenure rights`` prints and replaces the rights, ``tenure status`` lists the clients."""
+    """``tenure acl`` prints and replaces the rights, ``tenure status`` lists the clients."""
     config = tmp_path / "ops.conf"
     files = {
         "node_id": "ops",
@@ -314,18 +317,18 @@ def test_the_command(cluster: Sealed, tmp_path: Path) -> None:
     }
     config.write_text("".join(f"{name} = {value}\n" for name, value in files.items()))
     at = ["--connect", ",".join(cluster.addresses), "--config", config]
-    none = tenure_command("rights", *at)
+    none = tenure_command("acl", *at)
     assert (none.returncode, none.stdout) == (0, "")
     assert "no rights are set" in none.stderr
-    assert tenure_command("rights", "--json", *at).stdout == "null\n"
+    assert tenure_command("acl", "--json", *at).stdout == "null\n"
     wanted = tmp_path / "rights"
     wanted.write_text(RIGHTS)
-    said = tenure_command("rights", "--replace", wanted, *at)
+    said = tenure_command("acl", "--replace", wanted, *at)
     assert (said.returncode, said.stdout) == (0, "the rights are replaced\n"), said.stderr
-    assert tenure_command("rights", *at).stdout == RIGHTS
-    assert json.loads(tenure_command("rights", "--json", *at).stdout) == RIGHTS
+    assert tenure_command("acl", *at).stdout == RIGHTS
+    assert json.loads(tenure_command("acl", "--json", *at).stdout) == RIGHTS
     wanted.write_text("web * fly")
-    refused = tenure_command("rights", "--replace", wanted, *at)
+    refused = tenure_command("acl", "--replace", wanted, *at)
     assert (refused.returncode, "line 1" in refused.stderr) == (64, True)
     with connect(cluster, "locker-of-one") as client, client.lock("x"):
         shown = tenure_command("status", "--clients", "--timeout", LIMIT / 2, *at).stdout
@@ -336,18 +339,18 @@ def test_the_command(cluster: Sealed, tmp_path: Path) -> None:
         assert {"client": "locker-of-one", "sessions": 1, "locks": 1} in value["clients"]
     # An empty file is a mistake, and opens the cluster to nobody.
     wanted.write_text("\n")
-    refused = tenure_command("rights", "--replace", wanted, *at)
+    refused = tenure_command("acl", "--replace", wanted, *at)
     assert (refused.returncode, "--remove" in refused.stderr) == (64, True), refused.stderr
-    assert tenure_command("rights", *at).stdout == RIGHTS
-    removed = tenure_command("rights", "--remove", *at)
+    assert tenure_command("acl", *at).stdout == RIGHTS
+    removed = tenure_command("acl", "--remove", *at)
     assert (removed.returncode, "no rights are set" in removed.stdout) == (0, True), removed.stderr
-    assert tenure_command("rights", "--json", *at).stdout == "null\n"
+    assert tenure_command("acl", "--json", *at).stdout == "null\n"
 
 
 def test_a_watch_ends_if_it_may_not_go_on(rights: Sealed) -> None:
     """A client that reconnects after it lost its right is told, instead of waiting for ever."""
     with connect(rights, "reader-1") as client, client.watch("x") as watch:
-        first = watch.next(LIMIT)
+        first = watch.next(timeout=LIMIT)
         assert first is not None
         assert not first.held
         set_rights(rights, "ops * operate")
@@ -357,7 +360,7 @@ def test_a_watch_ends_if_it_may_not_go_on(rights: Sealed) -> None:
         leaves = rights.names.index(asked)
         rights.kill(leaves)
         with pytest.raises(tenure.ForbiddenError, match='`read` on "x"'):
-            watch.next(LIMIT)
+            watch.next(timeout=LIMIT)
         rights.restart(leaves)
 
 
@@ -366,7 +369,7 @@ def test_rights_survive_a_restart_of_all_members(cluster: Sealed) -> None:
     set_rights(cluster, RIGHTS)
     cluster.restart_all()
     for member in cluster:
-        assert wait_until(member.rights, "it answers") == RIGHTS
+        assert wait_until(member.admin.acl, "it answers") == RIGHTS
         assert member.status()["rights"] == "by name"
         with (
             connect(cluster, "reader-1", member.address) as reader,
@@ -379,8 +382,8 @@ def test_rights_survive_a_restart_of_all_members(cluster: Sealed) -> None:
 def test_a_member_that_joins_lets_nobody_in(tmp_path: Path) -> None:
     """Before a new member knows the rights of the cluster it obeys no client."""
     with Sealed(tmp_path, 1, **PATIENT) as cluster:
-        cluster[0].set_rights(RIGHTS)
-        token = cluster[0].join_token_create("new", 600)
+        cluster[0].admin.set_acl(RIGHTS)
+        token = cluster[0].admin.join_token_create("new", ttl=600)
         # It cannot join yet, and has an empty ledger.
         cluster.stop(0)
         joiner = cluster.start_member(
@@ -393,13 +396,13 @@ def test_a_member_that_joins_lets_nobody_in(tmp_path: Path) -> None:
             futures.ThreadPoolExecutor(1) as thread,
         ):
             wait_until(lambda: client.status()["cluster"]["connected_to"], "it is connected")
-            change = thread.submit(client.set_rights, "* * read lock operate")
+            change = thread.submit(client.admin.set_acl, "* * read lock operate")
             cluster.cont(0)
             assert isinstance(change.exception(2 * LIMIT), tenure.Error)
-            joiner.wait_ready(LIMIT)
+            joiner.wait_ready(timeout=LIMIT)
             with pytest.raises(tenure.ForbiddenError):
-                client.set_rights("* * read lock operate")
-        assert cluster[0].rights() == RIGHTS
+                client.admin.set_acl("* * read lock operate")
+        assert cluster[0].admin.acl() == RIGHTS
 
 
 def test_a_member_has_rights_from_the_start(tmp_path: Path) -> None:
@@ -407,13 +410,13 @@ def test_a_member_has_rights_from_the_start(tmp_path: Path) -> None:
     file = tmp_path / "rights"
     file.write_text("ops * operate lock\nweb web/ lock\n")
     with Sealed(tmp_path, 1, rights=str(file), **PATIENT) as cluster:
-        assert (cluster[0].status()["rights"], cluster[0].rights()) == ("by name", "")
+        assert (cluster[0].status()["rights"], cluster[0].admin.acl()) == ("by name", "")
         with connect(cluster, "web") as web:
             web.acquire("web/1", timeout=LIMIT).release()
             with pytest.raises(tenure.ForbiddenError):
                 web.acquire("other")
             with connect(cluster, "ops") as ops:
-                ops.set_rights("ops * operate\nweb * lock")
+                ops.admin.set_acl("ops * operate\nweb * lock")
             web.acquire("other", timeout=LIMIT).release()
         cluster.kill(0)
         for text, why in (("web * fly", "line 1"), ("# nothing\n", "no line"), (None, "No such")):
@@ -431,12 +434,12 @@ def test_a_client_at_its_limits_disturbs_nobody(tmp_path: Path) -> None:
     """One client uses its whole share of everything. Another one and the members go on."""
     limits = {"max_sessions": 1000, "max_locks": 1000, "max_connections": 1000}
     with Sealed(tmp_path, 1, **limits, **PATIENT) as cluster:
-        cluster[0].set_rights("greedy share 1%")
+        cluster[0].admin.set_acl("greedy share 1%")
         files = cluster.authority.client("greedy")
         with contextlib.ExitStack() as ending:
             greedy = ending.enter_context(connect(cluster, "greedy"))
             other = ending.enter_context(connect(cluster, "other"))
-            other.wait_ready(LIMIT)
+            other.wait_ready(timeout=LIMIT)
             sessions, grants = [], []
 
             def open_session() -> None:
@@ -459,7 +462,8 @@ def test_a_client_at_its_limits_disturbs_nobody(tmp_path: Path) -> None:
 
             for more, what in ((open_session, "max_sessions"), (take_lock, "max_locks")):
                 with pytest.raises(
-                    tenure.LimitError, match=f"{what}: client greedy has 10 of its share of 10"
+                    tenure.errors.LimitError,
+                    match=f"{what}: client greedy has 10 of its share of 10",
                 ):
                     for _ in range(20):
                         more()
@@ -467,21 +471,21 @@ def test_a_client_at_its_limits_disturbs_nobody(tmp_path: Path) -> None:
             with connect(cluster, "greedy") as again:
 
                 def learns() -> bool:
-                    with contextlib.suppress(tenure.LockTimeout):
-                        again.wait_ready(1)
+                    with contextlib.suppress(tenure.OperationTimeout):
+                        again.wait_ready(timeout=1)
                     return False
 
-                with pytest.raises(tenure.LimitError, match="its share of 10"):
+                with pytest.raises(tenure.errors.LimitError, match="its share of 10"):
                     wait_until(learns, "another process of it learns of the share")
             assert 5 <= connections() <= 10
 
-            usage = {one.name: one for one in other.client_usage()}
-            assert usage["greedy"] == tenure.ClientUsage("greedy", 10, 10)
+            usage = {one.name: one for one in other.admin.client_usage()}
+            assert usage["greedy"] == tenure.types.ClientUsage("greedy", 10, 10)
             held = []
             for i in range(50):
                 held.append(other.acquire(f"other/{i}", ttl=600, timeout=LIMIT))
                 cluster[0].acquire(f"n0/{i}", ttl=600, timeout=LIMIT)
-                with pytest.raises(tenure.LimitError):
+                with pytest.raises(tenure.errors.LimitError):
                     greedy.try_acquire("greedy/more")
             other.session("other").close()
             with connect(cluster, "third") as third:

@@ -21,7 +21,6 @@ def peak_memory_mb(pid: int) -> int:
 
 
 # The locks end with the cluster, because releasing each of them would be slow.
-@pytest.mark.filterwarnings("ignore::ResourceWarning")
 def test_unread_responses_are_not_built(tmp_path: Path) -> None:
     """All responses together would take 200 MB."""
     with Cluster(tmp_path, 1, **PATIENT) as cluster, connected(cluster, **PATIENT) as client:
@@ -42,4 +41,5 @@ def test_unread_responses_are_not_built(tmp_path: Path) -> None:
             for _ in range(QUERIES):
                 assert client.holder("lock-0") is not None
             assert peak_memory_mb(cluster[0].process.pid) - before < 64
-        del held
+    # Dropping the grants is harmless only now that their client is closed.
+    del held

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.suite("integration")
 
 GOSSIP = {"gossip_listen": "127.0.0.1:0"}
 HOUR_MS = 3_600_000
-KEY = next(key for key in map(str, itertools.count()) if tenure.key_slot(key) == 0)
+KEY = next(key for key in map(str, itertools.count()) if tenure.shards.key_slot(key) == 0)
 
 
 class RoutedHost:
@@ -37,7 +37,7 @@ class RoutedHost:
     def leader(self) -> str:
         """Returns the leader's name; empty while there is none that answers."""
         with contextlib.suppress(tenure.UnavailableError):
-            return self.shards.where(0).node
+            return self.shards.locate(0).node
         return ""
 
     def increment(self) -> None:

@@ -160,7 +160,7 @@ def held_write(server: Server, key: str, field: str) -> Iterator[None]:
 
 def make_public_at_once(cluster: ElasticCluster, index: str, field: str) -> None:
     """Builds an index wrongly: in its last state from the beginning."""
-    statements = cluster.operator.statements()
+    statements = cluster.operator.admin.statements()
     statements.execute("SET tenure.ddl_wait = 0")
     statements.execute(f"CREATE index {index} ON hashes AS 'public {field}'")
     for server in leaders(cluster):
@@ -171,7 +171,7 @@ def make_public_at_once(cluster: ElasticCluster, index: str, field: str) -> None
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_an_index_built_under_load_has_each_row_once(database: ElasticCluster, seed: int) -> None:
-    held = next(f"{{{n}}}" for n in itertools.count() if tenure.key_slot(f"{n}") >= 8192)
+    held = next(f"{{{n}}}" for n in itertools.count() if tenure.shards.key_slot(f"{n}") >= 8192)
 
     with held_write(database.wait_leader("g2"), held, "town"):
         make_public_at_once(database, "by_town", "town")

@@ -30,7 +30,7 @@ class LateMember:
     """A member that applies what it receives only now and then."""
 
     def __init__(self, db: Database, key: str) -> None:
-        self.db, self.key, self.shard = db, key, tenure.key_slot(key)
+        self.db, self.key, self.shard = db, key, tenure.shards.key_slot(key)
         leader = leaders(db["s1"].shards)["g1"]
         (name,) = {"s1", "s2"} - {leader}
         self.server, self.leader = db[name], leader
@@ -57,7 +57,7 @@ class LateMember:
 def test_bounded_read_keeps_its_bound(tmp_path):
     """No read misses a value that was acknowledged longer ago than the bound."""
     with two_groups(tmp_path) as db:
-        key = next(key for key in "abcdefgh" if tenure.key_slot(key) <= HALF)
+        key = next(key for key in "abcdefgh" if tenure.shards.key_slot(key) <= HALF)
         db.put(key, 1)
         member = LateMember(db, key)
         member.apply()

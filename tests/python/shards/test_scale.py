@@ -30,7 +30,7 @@ def one_group(where, names, **options):
         shards = db[names[0]].shards
         shards.define()
         wait_until(lambda: len(shards.nodes()) == len(names), "all servers are known")
-        shards.order(group="g1", members=names, min_in_sync=1, shards="0-16383")
+        shards.execute(group="g1", members=names, min_in_sync=1, shards="0-16383")
         wait_until(lambda: in_sync(shards, "g1") == set(names), "all are in sync")
         wait_until(lambda: leaders(shards)["g1"], "it is led")
         yield db
@@ -49,7 +49,7 @@ def test_all_groups_of_a_stopped_server_fail_over(tmp_path):
 
         def make(shard):
             members = {"members": ["s1", "s2"], "min_in_sync": 1}
-            shards.order(group=f"g{shard}", shards=str(shard), **members)
+            shards.execute(group=f"g{shard}", shards=str(shard), **members)
 
         with concurrent.futures.ThreadPoolExecutor(16) as pool:
             list(pool.map(make, range(GROUPS)))
@@ -58,9 +58,9 @@ def test_all_groups_of_a_stopped_server_fail_over(tmp_path):
             return all(m["in_sync"] for group in shards.groups() for m in group["members"])
 
         wait_until(synced, "all are in sync")
-        shards.drain("s2", LIMIT)
+        shards.evacuate("s2", timeout=LIMIT)
         wait_until(lambda: set(leaders(shards).values()) == {"s1"}, "s1 leads all")
-        shards.undrain("s2")
+        shards.restore("s2")
         db.stop("s1")
         for shard in range(GROUPS):
             wait_until(lambda shard=shard: may_write(shards, shard), "s2 writes")
@@ -85,8 +85,8 @@ def test_two_leaves_at_once_second_refused(tmp_path):
         def leave(name):
             ready.wait(LIMIT)
             try:
-                return db[name].shards.order(leave=[name])
-            except tenure.UnsafeError as error:
+                return db[name].shards.execute(leave=[name])
+            except tenure.errors.UnsafeError as error:
                 return str(error)
 
         # The lock blocks replication, so neither decommission can finish before both are requested.
@@ -95,7 +95,7 @@ def test_two_leaves_at_once_second_refused(tmp_path):
         (refused,) = [answer for answer in answers if isinstance(answer, str)]
         assert "other nodes are leaving" in refused
         leaving = "s2" if answers[0] == refused else "s1"
-        shards.wait_node(leaving, LIMIT)
+        shards.wait_node(leaving, timeout=LIMIT)
         # The copy of the table on s1 may not have had the other node's command yet.
         remaining = {"s1", "s2", "s3"} - {leaving}
         wait_until(lambda: in_sync(shards, "g1") == remaining, "the spare server has taken over")

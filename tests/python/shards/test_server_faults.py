@@ -31,7 +31,7 @@ def further_group(cluster: ElasticCluster, name: str, *members: str) -> Iterator
     """Adds a group for the time of the block. It has no slots at the end."""
     cluster.add_group(name, members)
     yield
-    cluster.shards.order(dissolve=name)
+    cluster.shards.execute(dissolve=name)
     groups = cluster.shards.groups
     wait_until(lambda: all(group["name"] != name for group in groups()), "the group's end")
     for member in members:

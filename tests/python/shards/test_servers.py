@@ -145,10 +145,10 @@ def test_drain_hands_over_without_an_error_to_clients(
 ) -> None:
     for _ in range(2):
         drained = elastic.wait_leader("g1").name
-        elastic.shards.drain(drained, timeout=LIMIT)
+        elastic.shards.evacuate(drained, timeout=LIMIT)
         elastic.wait_leader("g1", other_than=drained)
         load[0].work(100)
-        elastic.shards.undrain(drained)
+        elastic.shards.restore(drained)
     assert not load[0].errors + load[1].errors
 
 
@@ -158,9 +158,9 @@ def test_undrain_half_way(elastic: ElasticCluster, load: list[Counters]) -> None
     (other,) = elastic.members("g1", other_than=leader.name)
     other.kill()
     wait_until(lambda: elastic.in_sync("g1") == {leader.name}, "the exclusion")
-    with pytest.raises(tenure.LockTimeout, match="g1"):
-        elastic.shards.drain(leader.name, timeout=0.1)  # there is nobody to hand over to
-    elastic.shards.undrain(leader.name)
+    with pytest.raises(tenure.OperationTimeout, match="g1"):
+        elastic.shards.evacuate(leader.name, timeout=0.1)  # there is nobody to hand over to
+    elastic.shards.restore(leader.name)
     other.start()
     elastic.wait_in_sync("g1")
     load[0].work(20)
@@ -173,7 +173,7 @@ def test_dead_node_leaves(elastic: ElasticCluster, load: list[Counters]) -> None
     leader = elastic.wait_leader("g1")
     (dead,) = elastic.members("g1", other_than=leader.name)
     dead.kill()
-    elastic.shards.leave(dead.name, timeout=LIMIT)
+    elastic.shards.decommission(dead.name, timeout=LIMIT)
     assert {server.name for server in elastic.members("g1")} == {leader.name, "spare"}
     elastic.wait_in_sync("g1")
     leader.kill()
@@ -228,7 +228,7 @@ def test_redis_cli_sees_no_error(elastic: ElasticCluster) -> None:
         for group in ("g2", "g1"):
             assert elastic.finish(elastic.move(str(SLOT), group))["end"] == "done"
             wait_increments()
-        elastic.shards.drain(elastic.wait_leader("g1").name, timeout=LIMIT)
+        elastic.shards.evacuate(elastic.wait_leader("g1").name, timeout=LIMIT)
         wait_increments()
         running.terminate()
         assert running.stdout is not None
@@ -256,7 +256,7 @@ def test_redis_benchmark_sees_no_error(elastic: ElasticCluster) -> None:
         said = running.stdout.read()
     assert ended is None, said
     assert "rror" not in said, said
-    elastic.shards.drain(elastic.wait_leader("g1").name, timeout=LIMIT)
+    elastic.shards.evacuate(elastic.wait_leader("g1").name, timeout=LIMIT)
     again = subprocess.run([*command, "100"], capture_output=True, text=True, check=False)
     assert again.returncode == 0, again.stderr
     assert "requests per second" in again.stdout

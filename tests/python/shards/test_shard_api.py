@@ -23,21 +23,23 @@ def db(tmp_path):
 
 def keys(of=lambda slot: True):
     """Returns keys whose slots are wanted."""
-    return (key for key in map("key{}".format, itertools.count()) if of(tenure.key_slot(key)))
+    return (
+        key for key in map("key{}".format, itertools.count()) if of(tenure.shards.key_slot(key))
+    )
 
 
 @pytest.mark.suite("unit")
 def test_slots_are_those_of_redis():
-    assert [tenure.key_slot(key) for key in ("123456789", b"foo", "bar", "")] == [
+    assert [tenure.shards.key_slot(key) for key in ("123456789", b"foo", "bar", "")] == [
         0x31C3,
         12182,
         5061,
         0,
     ]
-    assert tenure.key_slot("{user7}.name") == tenure.key_slot("user7")
+    assert tenure.shards.key_slot("{user7}.name") == tenure.shards.key_slot("user7")
     # Empty braces, and braces that do not close, belong to the key.
-    assert tenure.key_slot("{}x") != tenure.key_slot("x")
-    assert tenure.key_slot("{x") != tenure.key_slot("x")
+    assert tenure.shards.key_slot("{}x") != tenure.shards.key_slot("x")
+    assert tenure.shards.key_slot("{x") != tenure.shards.key_slot("x")
 
 
 def test_groups_elect_leaders_and_writes_go_where_they_are_told(db):
@@ -45,18 +47,18 @@ def test_groups_elect_leaders_and_writes_go_where_they_are_told(db):
     assert leaders(shards)["g1"] in ("s1", "s2")
     assert leaders(shards)["g2"] in ("s3", "s4")
     key = next(keys(lambda slot: slot <= HALF))
-    told = shards.where(key)
+    told = shards.locate(key)
     assert (told.group, told.address) == ("g1", f"{told.node}:1")
-    assert told == shards.where(tenure.key_slot(key))
+    assert told == shards.locate(tenure.shards.key_slot(key))
     db.put(key, 7)
     assert db.get(key) == 7
     # Another group's server, and the member that does not lead, let no write in.
     with pytest.raises(tenure.DeniedError) as denied:
-        shards.enter(tenure.key_slot(key))
+        shards.enter(tenure.shards.key_slot(key))
     assert denied.value.reason == "away"
     (other,) = {"s1", "s2"} - {told.node}
     with pytest.raises(tenure.DeniedError, match="gate is closed"):
-        db[other].shards.enter(tenure.key_slot(key))
+        db[other].shards.enter(tenure.shards.key_slot(key))
     # A write to several shards needs one permit, if one group has them.
     with db[told.node].shards.enter(0, 1, HALF) as permit:
         assert permit.epoch == told.epoch
@@ -69,9 +71,9 @@ def test_groups_elect_leaders_and_writes_go_where_they_are_told(db):
 def test_a_member_answers_reads_that_are_recent_enough(db):
     key = next(keys(lambda slot: slot <= HALF))
     db.put(key, 1)
-    leader = db["s1"].shards.where(key).node
+    leader = db["s1"].shards.locate(key).node
     (name,) = {"s1", "s2"} - {leader}
-    member, shard = db[name], tenure.key_slot(key)
+    member, shard = db[name], tenure.shards.key_slot(key)
 
     def decide(read):
         return member.shards.may_read(read, shard, member.position("g1"))
@@ -99,10 +101,10 @@ def test_a_leader_that_ends_is_replaced(db):
     shards = db["s3"].shards
     key = next(keys(lambda slot: slot <= HALF))
     db.put(key, 1)
-    first = shards.where(key)
+    first = shards.locate(key)
     db.stop(first.node)
     db.put(key, 2)
-    second = shards.where(key)
+    second = shards.locate(key)
     assert second.node != first.node
     assert second.epoch > first.epoch
     assert db.get(key) == 2
@@ -117,37 +119,39 @@ def test_shards_move_under_load_without_a_lost_write(db):
     moving = f"0-{HALF}"
     with Writers(db, names) as writers:
         writers.all_go_on()
-        move = shards.order(move=moving, to="g2")
+        move = shards.execute(move=moving, to="g2")
         assert move > 0
-        shards.wait(move, LIMIT)
+        shards.wait(move, timeout=LIMIT)
         writers.all_go_on()
-        back = shards.order(move=moving, to="g1")
-        shards.wait(back, LIMIT)
+        back = shards.execute(move=moving, to="g1")
+        shards.wait(back, timeout=LIMIT)
         writers.all_go_on()
     assert {name: db.get(name) for name in names} == writers.written
-    assert [(m["id"], m["end"]) for m in shards.moves()["ended"]] == [
+    assert [(m["id"], m["end"]) for m in shards.migrations()["ended"]] == [
         (move, "done"),
         (back, "done"),
     ]
-    wait_until(lambda: any(e.kind == "shard_move_cleaned_up" for e in events), "the source tells")
+    wait_until(
+        lambda: any(e.kind == "shard_migration_cleaned_up" for e in events), "the source tells"
+    )
     assert [r["group"] for r in shards.ranges()] == ["g1", "g2"]
 
 
 def test_a_drained_server_leads_nothing_until_it_is_undrained(db):
     shards = db["s3"].shards
     name = next(keys(lambda slot: slot <= HALF))
-    first = shards.where(name).node
+    first = shards.locate(name).node
     (other,) = {"s1", "s2"} - {first}
     with Writers(db, [name]) as writers:
         writers.all_go_on()
-        shards.drain(first, LIMIT)
-        wait_until(lambda: shards.where(name).node == other, "the other one leads")
+        shards.evacuate(first, timeout=LIMIT)
+        wait_until(lambda: shards.locate(name).node == other, "the other one leads")
         writers.all_go_on()
-        with pytest.raises(tenure.LockTimeout, match="leads group g1"):
-            shards.drain(other, timeout=0.1)
-        shards.undrain(other)
-        shards.undrain(first)
-        shards.order(lead=first, group="g1")
+        with pytest.raises(tenure.OperationTimeout, match="leads group g1"):
+            shards.evacuate(other, timeout=0.1)
+        shards.restore(other)
+        shards.restore(first)
+        shards.execute(lead=first, group="g1")
         wait_until(lambda: leaders(shards)["g1"] == first, "it leads again")
         writers.all_go_on()
     assert db.get(name) == writers.written[name]
@@ -159,7 +163,7 @@ def test_a_server_leaves_and_its_place_goes_to_another(db):
     name = next(keys(lambda slot: slot <= HALF))
     with Writers(db, [name]) as writers:
         writers.all_go_on()
-        shards.leave("s1", LIMIT)
+        shards.decommission("s1", timeout=LIMIT)
         assert in_sync(shards, "g1") & {"s3", "s4"}
         db.stop("s1")
         writers.all_go_on()
@@ -169,8 +173,8 @@ def test_a_server_leaves_and_its_place_goes_to_another(db):
 
 def test_leave_refused_names_the_groups(db):
     shards = db["s1"].shards
-    with pytest.raises(tenure.UnsafeError, match=r"g1.*g2|g2.*g1"):
-        shards.leave(["s1", "s2", "s3"])
+    with pytest.raises(tenure.errors.UnsafeError, match=r"g1.*g2|g2.*g1"):
+        shards.decommission(["s1", "s2", "s3"])
     assert "g1" in " ".join(shards.plan(leave=["s1", "s2", "s3"])["forbidden"])
     assert shards.plan(leave=["s1"])["forbidden"] == []
     assert {node["state"] for node in shards.nodes()} == {"active"}
@@ -179,9 +183,9 @@ def test_leave_refused_names_the_groups(db):
 def test_orders_that_are_wrong_are_named(db):
     shards = db["s1"].shards
     with pytest.raises(tenure.InvalidArgumentError, match="moove"):
-        shards.order(moove="1", to="g1")
+        shards.execute(moove="1", to="g1")
     with pytest.raises(tenure.InvalidArgumentError, match="group"):
-        shards.order(move="1", to="g9")
+        shards.execute(move="1", to="g9")
     with pytest.raises(tenure.MisuseError, match="16384"):
         shards.define(17)
     with pytest.raises(tenure.MisuseError, match="host already"):
@@ -192,7 +196,7 @@ def test_orders_that_are_wrong_are_named(db):
         db["s1"].node.shards(object())
     with pytest.raises(tenure.MisuseError, match="without a host"):
         db["s1"].node.shards().enter(0)
-    with pytest.raises(tenure.LockTimeout):
+    with pytest.raises(tenure.OperationTimeout):
         shards.may_copy(99, 1)
 
 
@@ -216,7 +220,7 @@ def test_groups_are_the_targets_of_schedules_for_each_shard():
         shards.define(16)
         wait_until(shards.nodes, "it is known")
         for group, slots in (("g1", "0-7"), ("g2", "8-15")):
-            shards.order(group=group, members=["solo"], shards=slots)
+            shards.execute(group=group, members=["solo"], shards=slots)
         orch.task("compact")(lambda task: ran.append(task.target))
         orch.schedule("s", "compact", scope={"each_shard": {}}, every=1)
         wait_until(lambda: set(ran) == {"g1", "g2"}, "both groups are looked after")
@@ -265,9 +269,9 @@ async def _served_by_coroutines(host):
         shards = await node.shards(host, address="here:1", office_ttl=scaled(10.0))
         await shards.define(16)
         await wait_until_async(node._sync.shards().nodes, "the registration")
-        await shards.order(group="g", members=["solo"], size=1, min_in_sync=1, shards="0-15")
+        await shards.execute(group="g", members=["solo"], size=1, min_in_sync=1, shards="0-15")
         with await entered(shards, 3) as permit:
-            assert permit.epoch == (await shards.where(3)).epoch
+            assert permit.epoch == (await shards.locate(3)).epoch
         assert host.called[:2] == ["lead", "lead"]
         assert shards.acks("g") == []
         await shards.close()

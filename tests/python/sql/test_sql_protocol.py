@@ -406,7 +406,7 @@ def test_read_consistency_changes_what_is_read(tmp_path):
 
             def write_error() -> str:
                 with pytest.raises(tenure.UnavailableError) as raised:
-                    client.execute("CREATE COLLECTION orders AS 'a'")
+                    client.admin.execute("CREATE COLLECTION orders AS 'a'")
                 return str(raised.value)
 
             wait_until(lambda: "SQLSTATE 57P03" in write_error())

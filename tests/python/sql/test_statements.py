@@ -1,4 +1,4 @@
-"""Statements as programs and people say them: ``node.execute`` and ``tenure exec``."""
+"""Statements as programs and people say them: ``node.admin.execute`` and ``tenure exec``."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ def test_a_block_belongs_to_one_command(member, capsys):
     create = "CREATE COLLECTION orders AS 'a'"
     assert run_exec(address, "BEGIN", create) == 1
     assert "COMMIT is missing" in capsys.readouterr().err
-    assert node.execute("SHOW OBJECTS").rows == ()
+    assert node.admin.execute("SHOW OBJECTS").rows == ()
     assert run_exec(address, "BEGIN", create, "COMMIT") == 0
     error = capsys.readouterr().err
     assert "no host runs that could tell whether it knows this kind" in error
-    assert [row["name"] for row in node.execute("SHOW OBJECTS").dicts()] == ["orders"]
-    with pytest.raises(tenure.MisuseError, match=r"node.statements\(\)"):
-        node.execute("BEGIN")
+    assert [row["name"] for row in node.admin.execute("SHOW OBJECTS").dicts()] == ["orders"]
+    with pytest.raises(tenure.MisuseError, match=r"node.admin.statements\(\)"):
+        node.admin.execute("BEGIN")
 
 
 def test_a_statement_needs_no_quotes(member, capsys):
@@ -57,7 +57,7 @@ def test_the_lines_of_the_input_are_executed_one_after_the_other(member, capsys,
     output = capsys.readouterr()
     assert output.out == "CREATE\n"
     assert "nothing after this statement was executed: DORP COLLECTION orders;" in output.err
-    assert [row["payload"] for row in node.execute("SHOW OBJECTS").dicts()] == ["a;b"]
+    assert [row["payload"] for row in node.admin.execute("SHOW OBJECTS").dicts()] == ["a;b"]
 
 
 def test_a_long_wait_names_the_hosts_that_are_late(member, monkeypatch):
@@ -91,8 +91,8 @@ def test_every_table_is_shown(member):
     with tenure.connect(address, node_id="b", request_timeout=LIMIT) as client:
         for process in (node, client):
             for name, *_ in _core.tables():
-                assert process.execute(f"SHOW {name}").tag == "SHOW"
-        (peer,) = client.execute("SHOW PEERS").dicts()
+                assert process.admin.execute(f"SHOW {name}").tag == "SHOW"
+        (peer,) = client.admin.execute("SHOW PEERS").dicts()
     assert (peer["node"], peer["peer"], peer["address"]) == ("b", "a", address)
 
 
@@ -104,20 +104,20 @@ def test_a_host_that_cannot_apply_a_change_is_named_with_its_error(member):
             raise ValueError("no definition")
 
     with node.catalog(kinds=["collection"], apply=apply):
-        statements = node.statements()
+        statements = node.admin.statements()
         statements.execute("SET tenure.ddl_wait = 0")
         statements.execute("CREATE COLLECTION orders AS '?'")
 
         def refusal():
             try:
                 statements.execute("ALTER COLLECTION orders AS '!'")
-            except tenure.NotConvergedError as error:
+            except tenure.errors.NotConvergedError as error:
                 return "no definition" in str(error) and str(error)
 
         assert "it cannot apply a change" in wait_until(refusal, "the host has said why")
 
         def attention():
-            items = node.execute("SHOW ATTENTION").dicts()
+            items = node.admin.execute("SHOW ATTENTION").dicts()
             return [item["text"] for item in items if item["id"] == "host_stalled"]
 
         assert "no definition" in wait_until(attention, "operators see it")[0]
@@ -147,8 +147,8 @@ def test_a_host_that_cannot_apply_a_change_is_named_with_its_error(member):
 def test_a_name_that_does_not_exist_is_an_error(member, capsys, statement, told):
     node, address = member
     run = '{"tasks": [{"kind": "t"}], "every_ms": 60000, "scope": "singleton"}'
-    node.execute("CREATE COLLECTION bills AS 'a'")
-    node.execute(f"CREATE SCHEDULE nightly AS '{run}'")
+    node.admin.execute("CREATE COLLECTION bills AS 'a'")
+    node.admin.execute(f"CREATE SCHEDULE nightly AS '{run}'")
     with node.shards() as shards:
         shards.define(4)
     with node.lock("orders/master"):
@@ -162,6 +162,6 @@ def test_what_is_done_already_is_no_error_where_the_statement_says_so(member, ca
     for verb in ("RELEASE", "REVOKE"):
         assert run_exec(address, f"{verb} LOCK IF EXISTS gone") == 0
         assert "no rows" in capsys.readouterr().out
-    node.execute("CREATE COLLECTION bills AS 'a'")
+    node.admin.execute("CREATE COLLECTION bills AS 'a'")
     for _ in range(2):
         assert run_exec(address, "DROP COLLECTION IF EXISTS bills") == 0

@@ -27,7 +27,7 @@ ROOT = Path(__file__).parents[2] / "compat"
 HOLDER = """
 import json, os, sys, tenure
 node = tenure.Node(**json.loads(sys.argv[1]))
-node.wait_ready(60)
+node.wait_ready(timeout=60)
 orchestrator = node.orchestrator()
 orchestrator.schedule("nightly", "compaction", cron="0 3 * * *", zone="UTC", scope="singleton")
 for turn in range(200):
@@ -91,7 +91,7 @@ def test_a_directory_of_an_earlier_release_opens(form, tmp_path):
                 (where / file.name).write_bytes(content.read())
         last = int(archive.with_name(f"{form}.token").read_text())
         with tenure.Node(**settings(form, where / "data")) as node:
-            node.wait_ready(LIMIT)
+            node.wait_ready(timeout=LIMIT)
             assert node.status()["skipped_entries"] == 0
             held = wait_until(lambda node=node: node.locks("kept-"), "the ledger answers")
             assert [lock.key for lock in held] == [b"kept-%d" % i for i in range(10)]

@@ -23,7 +23,7 @@ def test_tokens_and_the_name_outlive_the_node(where):
             first = grant.token
     with tenure.Node(data_dir=str(where)) as node:
         assert node.node_id == name
-        assert node.locks() == [], "a node that closes gives its locks back"
+        assert list(node.locks()) == [], "a node that closes gives its locks back"
         with node.lock("k") as grant:
             assert grant.token > first
 
@@ -50,7 +50,7 @@ def test_a_killed_nodes_locks_run_out_and_its_tokens_are_never_given_again(where
 
 
 def test_a_directory_in_use_is_refused(where):
-    with tenure.Node(data_dir=where), pytest.raises(tenure.DataLockedError) as refused:
+    with tenure.Node(data_dir=where), pytest.raises(tenure.errors.DataLockedError) as refused:
         tenure.Node(data_dir=where)
     assert str(where) in str(refused.value)
     tenure.Node(data_dir=where).close()
@@ -78,7 +78,7 @@ def test_a_forked_child_does_not_keep_the_directory(where, program):
 def test_a_foreign_directory_is_refused(where):
     tenure.Node(data_dir=where, node_id="a1", cluster_id="one").close()
     for other in ({"node_id": "b1", "cluster_id": "one"}, {"node_id": "a1", "cluster_id": "two"}):
-        with pytest.raises(tenure.DataForeignError) as refused:
+        with pytest.raises(tenure.errors.DataForeignError) as refused:
             tenure.Node(data_dir=where, **other)
         assert str(where) in str(refused.value)
     tenure.Node(data_dir=where, node_id="a1", cluster_id="one").close()
@@ -93,7 +93,9 @@ def test_a_directory_that_has_lost_a_file_is_refused(where):
         kept = {path: path.read_bytes() for path in lost}
         for path in lost:
             path.unlink()
-        with pytest.raises((tenure.DataLostError, tenure.DataCorruptError), match=str(where)):
+        with pytest.raises(
+            (tenure.errors.DataLostError, tenure.errors.DataCorruptError), match=str(where)
+        ):
             tenure.Node(data_dir=where)
         assert not any(path.exists() for path in lost), "nothing is created in its place"
         for path, content in kept.items():
@@ -105,28 +107,30 @@ def test_a_directory_that_has_lost_a_file_is_refused(where):
 def test_nothing_is_created_where_it_should_exist(tmp_path):
     with pytest.raises(tenure.Error) as refused:
         tenure.Node(data_dir=tmp_path / "absent", data_dir_create=False)
-    assert isinstance(refused.value, (tenure.DataLostError, tenure.IoError))
+    assert isinstance(refused.value, (tenure.errors.DataLostError, tenure.errors.IoError))
     assert list(tmp_path.iterdir()) == []
     file = tmp_path / "file"
     file.write_text("not a directory")
-    with pytest.raises((tenure.IoError, tenure.DataForeignError, tenure.DataLostError)) as refused:
+    with pytest.raises(
+        (tenure.errors.IoError, tenure.errors.DataForeignError, tenure.errors.DataLostError)
+    ) as refused:
         tenure.Node(data_dir=file)
     assert str(file) in str(refused.value)
     assert file.read_text() == "not a directory"
     strange = tmp_path / "strange"
     strange.mkdir()
     (strange / "precious.txt").write_text("somebody's")
-    with pytest.raises((tenure.DataForeignError, tenure.DataLostError)):
+    with pytest.raises((tenure.errors.DataForeignError, tenure.errors.DataLostError)):
         tenure.Node(data_dir=strange)
     assert os.listdir(strange) == ["precious.txt"]
 
 
 def test_epochs_of_a_gate_outlive_the_node(where):
     with tenure.Node(data_dir=where) as node, node.gate("w") as gate:
-        assert gate.heartbeat(9, 60.0, gate.next_nonce()).accepted
+        assert gate.heartbeat(9, ttl=60.0, nonce=gate.next_nonce()).accepted
     with tenure.Node(data_dir=where) as node, node.gate("w") as gate:
         assert not gate.check(), "it comes up closed"
         with pytest.raises(tenure.FencedError) as fenced:
-            gate.heartbeat(8, 60.0, gate.next_nonce())
+            gate.heartbeat(8, ttl=60.0, nonce=gate.next_nonce())
         assert fenced.value.token == 9
-        assert gate.heartbeat(9, 60.0, gate.next_nonce()).accepted
+        assert gate.heartbeat(9, ttl=60.0, nonce=gate.next_nonce()).accepted

@@ -46,13 +46,15 @@ def test_standalone_node_grows_into_a_cluster_with_its_locks_and_tokens(tmp_path
         assert {m["name"]: m["address"] for m in c.status()["cluster"]["members"]}["a"] == a
         first.close()
 
-        c.wait_ready(LIMIT)
+        c.wait_ready(timeout=LIMIT)
         assert wait_until(lambda: c.holder("kept"), "the remaining quorum responds").token == token
         assert b.try_acquire("kept") is None
         with b.lock("new", timeout=LIMIT) as grant:
             assert grant.token > token
 
-    with pytest.raises(tenure.DataForeignError, match="belongs to a cluster with the members"):
+    with pytest.raises(
+        tenure.errors.DataForeignError, match="belongs to a cluster with the members"
+    ):
         tenure.Node(data_dir=tmp_path / "a")
 
 
@@ -62,7 +64,7 @@ def test_sole_member_and_standalone_node_alternate_on_one_directory(tmp_path):
         a = free_address()
         cluster: dict[str, Any] = {"listen": a, "peers": {"a": a}} if listens else {}
         with tenure.Node(node_id="a", data_dir=tmp_path / "a", **cluster) as node:
-            node.wait_ready(LIMIT)
+            node.wait_ready(timeout=LIMIT)
             with node.lock("k", timeout=LIMIT) as grant:
                 tokens.append(grant.token)
     assert tokens == sorted(set(tokens))
@@ -72,13 +74,13 @@ def test_grown_cluster_requires_join_tokens_if_configured(tmp_path):
     tenure.Node(node_id="a", data_dir=tmp_path / "a").close()
     a = free_address()
     with member(tmp_path, "a", a, peers={"a": a}, join_tokens="required") as first:
-        first.wait_ready(LIMIT)
+        first.wait_ready(timeout=LIMIT)
         # The rejection may arrive before the constructor returns.
         with (
-            pytest.raises(tenure.PoisonedError, match="join token"),
+            pytest.raises(tenure.errors.PoisonedError, match="join token"),
             member(tmp_path, "b", free_address(), seeds=[a]) as intruder,
         ):
-            intruder.wait_ready(LIMIT)
-        token = first.join_token_create("c", 600)
+            intruder.wait_ready(timeout=LIMIT)
+        token = first.admin.join_token_create("c", ttl=600)
         with member(tmp_path, "c", free_address(), seeds=[a], join_token=token):
             wait_until(lambda: voters(first) == ["a", "c"], "two voters")

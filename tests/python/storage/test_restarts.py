@@ -26,7 +26,7 @@ settings = dict(data_dir=where)
 if listen:
     settings |= dict(node_id="a", listen=listen, peers=f"a={listen}", request_timeout=60.0)
 node = tenure.Node(**settings)
-node.wait_ready(60)
+node.wait_ready(timeout=60)
 """
 
 BEAT = (
@@ -121,7 +121,7 @@ def test_a_directory_is_free_once_close_has_returned(tmp_path, listens):
     kept = []
     for _ in range(2):
         with tenure.Node(data_dir=tmp_path / "n", request_timeout=LIMIT, **settings) as node:
-            node.wait_ready(LIMIT)
+            node.wait_ready(timeout=LIMIT)
             kept += [node, node.session("s"), node.acquire("k")]
     assert len(kept) == 6
 
@@ -189,7 +189,7 @@ refused = 0
 for i in range(1500):
     try:
         node.acquire("x" * 200).release()
-    except tenure.LimitError:
+    except tenure.errors.LimitError:
         refused += 1
 for fd in hog:
     os.close(fd)
@@ -198,7 +198,7 @@ while True:
         node.acquire("again").release()
         print("goes on", flush=True)
         break
-    except tenure.LimitError:
+    except tenure.errors.LimitError:
         time.sleep(0.05)
 os._exit(0)
 """

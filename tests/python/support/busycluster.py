@@ -18,8 +18,8 @@ NAMES = ("db-1", "db-2", "db-3")
 class SlowServer(Server):
     """Server whose copies of shards take long."""
 
-    def copy_poll(self, _: tenure.ShardCopy) -> tenure.CopyProgress:
-        return tenure.CopyProgress(done=1_900 << 20, total=3_100 << 20, lag=1_200 << 20)
+    def copy_poll(self, _: tenure.shards.ShardCopy) -> tenure.shards.CopyProgress:
+        return tenure.shards.CopyProgress(done=1_900 << 20, total=3_100 << 20, lag=1_200 << 20)
 
 
 class SlowDatabase(Database):
@@ -32,10 +32,10 @@ class SlowDatabase(Database):
         shards = self["cache-1"].shards
         shards.define(24)
         wait_until(lambda: len(shards.nodes()) == 2, "both servers are known")
-        shards.order(group="g1", members=["cache-1"], shards="0-23")
-        shards.order(group="g2", members=["cache-2"])
+        shards.execute(group="g1", members=["cache-1"], shards="0-23")
+        shards.execute(group="g2", members=["cache-2"])
         wait_until(lambda: all_led(shards), "both groups are led")
-        shards.order(move="0-7", to="g2")
+        shards.execute(move="0-7", to="g2")
 
 
 def wait_for(node: tenure.Node, key: str, metadata: bytes) -> None:
@@ -65,7 +65,7 @@ def busy_cluster(where: Path) -> Iterator[tuple[str, Member]]:
         first = stack.enter_context(tenure.Node(**settings("db-1"), ops_listen=page))
         second = stack.enter_context(tenure.Node(**settings("db-2")))
         for node in (first, second):
-            node.wait_ready(LIMIT)
+            node.wait_ready(timeout=LIMIT)
         for node, name in ((first, "orders/master"), (second, "billing/master")):
             stack.enter_context(node.gate(name)).hold(f"office/{name}")
 

@@ -118,7 +118,9 @@ class Member:
             if asked is None:
                 continue
             if "error" in said:
-                asked.set_exception(getattr(tenure, said["error"], RuntimeError)(said["message"]))
+                asked.set_exception(
+                    getattr(tenure.errors, said["error"], RuntimeError)(said["message"])
+                )
             else:
                 asked.set_result(said["value"])
         with self._lock:
@@ -151,6 +153,11 @@ class Member:
         if name.startswith("_"):
             raise AttributeError(name)
         return lambda *args, **kwargs: self.start(name, *args, **kwargs).result(timeout=2 * LIMIT)
+
+    @property
+    def admin(self) -> Member:
+        """The member itself, which also forwards the methods of ``node.admin``."""
+        return self
 
     def view(self) -> dict[str, Any]:
         """Returns the cluster's status as this member sees it."""
@@ -234,7 +241,7 @@ class Cluster:
                 member.opened.result(LIMIT)
             if self._wait:
                 for member in self.members:
-                    member.wait_ready(LIMIT)
+                    member.wait_ready(timeout=LIMIT)
         except BaseException:
             self.__exit__(None, None, None)
             raise
@@ -313,7 +320,7 @@ class Cluster:
         )
         if wait:
             self.members[i].opened.result(LIMIT)
-            self.members[i].wait_ready(LIMIT)
+            self.members[i].wait_ready(timeout=LIMIT)
         else:
             self.members[i].opened.exception(LIMIT)
         return self.members[i]
@@ -327,7 +334,7 @@ class Cluster:
             self.members[i] = Member(member.settings, member.log, member.prefix)
         for member in self.members:
             member.opened.result(LIMIT)
-            member.wait_ready(LIMIT)
+            member.wait_ready(timeout=LIMIT)
 
     def wipe(self, name: str) -> None:
         """Removes a member's data directory and the marker file beside it."""
@@ -389,7 +396,7 @@ def wait_for_lease_expiry(member: Member, ttl: float) -> None:
 def wait_for_members(member: Member, *names: str) -> None:
     """Waits until the member's view of the membership consists of exactly these names."""
     wait_until(
-        lambda: sorted(m["name"] for m in member.members()) == sorted(names),
+        lambda: sorted(m["name"] for m in member.admin.members()) == sorted(names),
         f"{member.name} lists the members {names}",
     )
 
@@ -398,14 +405,16 @@ def wait_for_rejection(member: Member) -> str:
     """Waits until the cluster has rejected this node. Returns the reason."""
     error = member.opened.exception(LIMIT)
     if error is not None:
-        assert isinstance(error, tenure.PoisonedError | tenure.DataForeignError)
+        assert isinstance(error, tenure.errors.PoisonedError | tenure.errors.DataForeignError)
         return str(error)
     return wait_until(lambda: member.status()["poisoned"], f"{member.name} is rejected")
 
 
 def transfer_leadership(cluster: Cluster) -> None:
     """Transfers the leadership to the most up-to-date follower, retrying during elections."""
-    wait_until(lambda: cluster[cluster.leader()].transfer_leader() is None, "a leadership transfer")
+    wait_until(
+        lambda: cluster[cluster.leader()].admin.transfer_leader() is None, "a leadership transfer"
+    )
 
 
 @contextlib.contextmanager
@@ -428,9 +437,9 @@ def paused(*processes: Member) -> Iterator[None]:
 def connected(cluster: Cluster, **settings: Any) -> Iterator[tenure.Node]:
     """Opens a client in this process and waits until it is ready."""
     with tenure.connect(cluster.addresses, **{**PATIENT, **settings}) as client:
-        client.wait_ready(LIMIT)
+        client.wait_ready(timeout=LIMIT)
         yield client
-        client.close(LIMIT)
+        client.close(timeout=LIMIT)
 
 
 @contextlib.contextmanager
@@ -440,7 +449,7 @@ def client_process(cluster: Cluster, name: str, **settings: Any) -> Iterator[Mem
     client = Member(settings, cluster.where / f"{name}.log", cluster.prefix(name))
     try:
         client.opened.result(LIMIT)
-        client.wait_ready(LIMIT)
+        client.wait_ready(timeout=LIMIT)
         yield client
     finally:
         client.kill()

@@ -74,7 +74,7 @@ class Server:
             session_ttl=scaled(10.0),
             request_timeout=LIMIT,
         )
-        self.node.wait_ready(LIMIT)
+        self.node.wait_ready(timeout=LIMIT)
         options = {**PATIENT, "groups": list(replicas), **options}
         self.shards = self.node.shards(self, address=f"{name}:1", **options)
 
@@ -114,7 +114,7 @@ class Server:
         self.send(copy)
 
     def copy_poll(self, copy):
-        return tenure.CopyProgress(done=1, total=1)
+        return tenure.shards.CopyProgress(done=1, total=1)
 
     def copy_finish(self, copy, position, timeout):
         assert position <= self.position(copy.source)
@@ -173,14 +173,14 @@ class Server:
             return all(self.acked(group, m) >= position for m in self.shards.acks(group))
         return False
 
-    def send(self, copy: tenure.ShardCopy) -> None:
+    def send(self, copy: tenure.shards.ShardCopy) -> None:
         """Sends shards to the leader of their next group."""
         with self.db.lock:
             source = self.replica(copy.source).copy()
         data = {n: s for n, s in source.items() if any(n in run for run in copy.shards)}
         self.db.living(copy.target).receive(copy, data)
 
-    def receive(self, copy: tenure.ShardCopy, data: dict[int, Shard]) -> None:
+    def receive(self, copy: tenure.shards.ShardCopy, data: dict[int, Shard]) -> None:
         def bring(mine: dict[int, Shard]) -> None:
             for number in itertools.chain(*copy.shards):
                 mine.pop(number, None)
@@ -198,13 +198,13 @@ class Server:
             data.setdefault(shard, Shard()).values[key] = value
 
         with self.shards.enter(shard) as permit:
-            self.commit(self.shards.where(shard).group, permit, write)
+            self.commit(self.shards.locate(shard).group, permit, write)
 
     def get(self, shard: int, key: str) -> int | None:
         """Reads a value as the owner of its shard."""
         before = self.shards.check(shard)
         with self.db.lock:
-            found = self.replica(self.shards.where(shard).group).shards.get(shard, Shard())
+            found = self.replica(self.shards.locate(shard).group).shards.get(shard, Shard())
             value = found.values.get(key)
         if self.shards.check(shard) != before:
             raise tenure.DeniedError("the shard was handed over", reason="away")
@@ -239,7 +239,7 @@ class Database:
         """Ends a server. Returns its disk."""
         server = self.servers[name]
         self.servers = {other: s for other, s in self.servers.items() if other != name}
-        server.node.close(LIMIT)
+        server.node.close(timeout=LIMIT)
         return server.replicas
 
     def __getitem__(self, name: str) -> Server:
@@ -263,12 +263,12 @@ class Database:
         return found
 
     def _ask(self, key: str, call: Any) -> Any:
-        shard = tenure.key_slot(key)
+        shard = tenure.shards.key_slot(key)
 
         def attempt() -> list[Any]:
             asked = next(iter(self.servers.values()))
             try:
-                asked = self.living(asked.shards.where(shard).node)
+                asked = self.living(asked.shards.locate(shard).node)
                 return [call(asked, shard)]
             except tenure.DeniedError as error:
                 if error.reason == "frozen":
@@ -315,12 +315,12 @@ class Writers:
         wait_until(lambda: all(self.written[name] > n for name, n in before.items()), "all write")
 
 
-def leaders(shards: tenure.Shards) -> dict[str, str | None]:
+def leaders(shards: tenure.shards.Shards) -> dict[str, str | None]:
     """Returns the leaders of the groups by name."""
     return {group["name"]: group["leader"] for group in shards.groups()}
 
 
-def in_sync(shards: tenure.Shards, group: str) -> set[str]:
+def in_sync(shards: tenure.shards.Shards, group: str) -> set[str]:
     """Returns the members of a group that are in sync."""
     (found,) = [g for g in shards.groups() if g["name"] == group]
     return {m["node"] for m in found["members"] if m["in_sync"]}
@@ -340,7 +340,7 @@ def two_groups(where: Path) -> Iterator[Database]:
             ("g1", ["s1", "s2"], f"0-{HALF}"),
             ("g2", ["s3", "s4"], f"{HALF + 1}-16383"),
         ):
-            shards.order(group=group, members=members, size=2, min_in_sync=1, shards=slots)
+            shards.execute(group=group, members=members, size=2, min_in_sync=1, shards=slots)
         # Each server has a copy of the table.
         for server in db.servers.values():
             wait_until(lambda s=server.shards: all_led(s), "both groups are led")
@@ -349,7 +349,7 @@ def two_groups(where: Path) -> Iterator[Database]:
         yield db
 
 
-def all_led(shards: tenure.Shards) -> bool:
+def all_led(shards: tenure.shards.Shards) -> bool:
     """Returns whether both groups have leaders."""
     found = leaders(shards)
     return len(found) == 2 and all(found.values())

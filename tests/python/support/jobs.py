@@ -62,7 +62,7 @@ class Jobs:
         self.orch = node.orchestrator(ramp_up=0)
         self.orch.task("work")(self.work)
 
-    def work(self, task: tenure.Task) -> None:
+    def work(self, task: tenure.orchestrator.Task) -> None:
         self.database.write(task.token)
         seen: dict[str, Any] = {
             "key": task.idempotency_key,

@@ -61,7 +61,9 @@ class Plain:
 class Fenced:
     """Lock service with tokens, renewals and waits."""
 
-    capabilities = tenure.Capabilities(fencing=True, renew=True, wait=True, linearizable_reads=True)
+    capabilities = tenure.plug.Capabilities(
+        fencing=True, renew=True, wait=True, linearizable_reads=True
+    )
 
     def __init__(self, table: Table, node_id: str):
         self.table, self.node_id = table, node_id
@@ -101,7 +103,7 @@ class Fenced:
     def holder(self, key, timeout):
         with self.table.changed:
             grant = self.table.live(key)
-            return grant and tenure.LockHolder(
+            return grant and tenure.plug.LockHolder(
                 grant[0], grant[1], max(0.0, grant[2] - time.monotonic())
             )
 
@@ -109,7 +111,7 @@ class Fenced:
 class Polled(Fenced):
     """Lock service with tokens and renewals but without waits."""
 
-    capabilities = tenure.Capabilities(fencing=True, renew=True, linearizable_reads=True)
+    capabilities = tenure.plug.Capabilities(fencing=True, renew=True, linearizable_reads=True)
 
 
 _shared = Table()

@@ -17,6 +17,7 @@ import os
 import signal
 import sys
 import threading
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 import tenure
@@ -68,7 +69,7 @@ class Calls:
     def campaign(self, office: str, ttl: float) -> None:
         # The longest leash keeps the gate open while a busy machine runs no thread of the process.
         self.gate = self.node.gate("gate", leash=10.0)
-        self.gate.hold(office, ttl)
+        self.gate.hold(office, ttl=ttl)
 
     def epoch(self) -> int | None:
         """Returns the gate's epoch if a write would be let in."""
@@ -77,7 +78,7 @@ class Calls:
     def resign_to(self, node: str) -> None:
         from waiting import LIMIT
 
-        self.gate.resign_to(node, LIMIT)
+        self.gate.resign_to(node, timeout=LIMIT)
 
     def govern(self, key: str, ttl: float) -> int:
         """Makes the node a granter. Raises BusyError if there is another one."""
@@ -88,7 +89,7 @@ class Calls:
         return self.granter.promote(office, holder)
 
     def send(self, office: str, ttl: float, nonce: int) -> Any:
-        return self.granter.heartbeat(office, ttl, nonce)
+        return self.granter.heartbeat(office, ttl=ttl, nonce=nonce)
 
     def seen(self) -> list[dict[str, Any]]:
         return list(self.events)
@@ -169,7 +170,7 @@ def plain(value: Any) -> Any:
         return {f.name: plain(getattr(value, f.name)) for f in dataclasses.fields(value)}
     if isinstance(value, bytes):
         return value.decode("latin-1")
-    if isinstance(value, (list, tuple)):
+    if isinstance(value, (list, tuple, Iterator)):
         return [plain(v) for v in value]
     if value is None or isinstance(value, (str, int, float, bool, dict)):
         return value
@@ -179,7 +180,9 @@ def plain(value: Any) -> Any:
 def answer(calls: Calls, question: dict[str, Any]) -> None:
     try:
         name = question["call"]
-        call = getattr(calls, name, None) or getattr(calls.node, name)
+        call = getattr(
+            next(o for o in (calls, calls.node, calls.node.admin) if hasattr(o, name)), name
+        )
         value = call(*question["args"], **question["kwargs"]) if callable(call) else call
         say({"n": question["n"], "value": plain(value)})
     except Exception as error:
@@ -199,7 +202,7 @@ def main() -> None:
     say({"n": 0, "value": node.node_id})
     for line in sys.stdin:
         threading.Thread(target=answer, args=(calls, json.loads(line)), daemon=True).start()
-    with contextlib.suppress(tenure.LockTimeout):
+    with contextlib.suppress(tenure.OperationTimeout):
         node.close()
 
 

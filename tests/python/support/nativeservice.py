@@ -95,7 +95,7 @@ class NativeService:
         err.check(getattr(plugin, opener)(node_id.encode(), byref(self.node), byref(err)))
         err.check(plugin.tenure_node_session(self.node, byref(self.session), byref(err)))
         caps = self.status()["lock_service"]
-        self.capabilities = tenure.Capabilities(
+        self.capabilities = tenure.plug.Capabilities(
             fencing=caps["fencing"],
             renew=caps["renew"],
             wait=caps["wait"],
@@ -134,7 +134,7 @@ class NativeService:
             byref(token),
             byref(err),
         )
-        if status in (BUSY, tenure.LockTimeout.code):
+        if status in (BUSY, tenure.OperationTimeout.code):
             return None
         err.check(status)
         return token.value
@@ -182,7 +182,7 @@ class NativeService:
             )
         )
         return (
-            tenure.LockHolder(name.value.decode(), token.value, left.value / 1000)
+            tenure.plug.LockHolder(name.value.decode(), token.value, left.value / 1000)
             if name.value
             else None
         )

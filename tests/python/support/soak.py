@@ -144,7 +144,7 @@ def soak(
             ends.callback(loads[-1].kill)
         for load in loads:
             load.opened.result(LIMIT)
-            load.wait_ready(LIMIT)
+            load.wait_ready(timeout=LIMIT)
         asked = [
             load.start(
                 "load",
@@ -184,7 +184,7 @@ def soak(
             if time.monotonic() > handed + max(seconds / 10, 3.0):
                 handed = time.monotonic()
                 with contextlib.suppress(tenure.UnavailableError):
-                    cluster[cluster.leader()].transfer_leader()
+                    cluster[cluster.leader()].admin.transfer_leader()
                     counts["leaders"] += 1
             samples += 1
             time.sleep(interval)

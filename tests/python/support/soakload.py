@@ -48,7 +48,7 @@ class Load:
         self.grants = [grant for _, grant in held]
         self.gates = [node.gate(f"gate-{i}") for i in range(gates)]
         for i, gate in enumerate(self.gates):
-            gate.hold(f"office-{name}-{i}", ttl)
+            gate.hold(f"office-{name}-{i}", ttl=ttl)
         self._threads = [
             threading.Thread(target=self._run, args=(i,), daemon=True) for i in range(threads)
         ]
@@ -85,7 +85,7 @@ class Load:
                 self.done["watches"] += 1
         if turn % 20 == 0:
             with self.node.gate(f"short-{number}") as gate:
-                gate.hold(f"short-office-{self.name}-{number}", self.ttl)
+                gate.hold(f"short-office-{self.name}-{number}", ttl=self.ttl)
                 self._written(gate)
                 gate.resign()
         if turn % 50 == 0:

@@ -3,8 +3,17 @@
 from __future__ import annotations
 
 import dataclasses
-from datetime import timedelta
-from typing import Any, Literal, TypedDict, Union
+from datetime import datetime, timedelta
+from typing import Literal, TypedDict, Union
+
+from tenure.enums import (
+    DenialReason,
+    EventKind,
+    HeartbeatRejection,
+    LockMode,
+    LossReason,
+    PeerState,
+)
 
 Key = Union[str, bytes]
 """Name of a lock, 1 to 1024 bytes.
@@ -18,36 +27,26 @@ Duration = Union[float, timedelta]
 DEFAULT_TTL = 10.0
 """Default ttl of a grant, in seconds: how long the grant outlives its last renewal."""
 
-LockMode = Literal["exclusive", "shared", "semaphore"]
-GateMode = Literal["disabled", "log-only", "block-write"]
-PeerState = Literal["alive", "suspect", "dead", "left"]
-GossipKeyChange = Literal["install", "use", "remove", "rotate"]
-WriteClass = Literal["client", "replication", "bootstrap", "deferrable"]
+GossipKeyAction = Literal["install", "use", "remove", "rotate"]
 
 
 class LockOptions(TypedDict, total=False):
-    """Options of a lock: keyword arguments of every method that acquires one."""
+    """Keyword arguments of the methods that acquire a lock; see :meth:`tenure.Node.acquire`."""
 
-    mode: LockMode
-    """``exclusive`` (default), ``shared`` (held by several sessions at once) or ``semaphore``."""
-    permits: int
-    """Number of permits that this grant takes of a semaphore. Default 1."""
+    mode: LockMode | str
+    units: int
     limit: int
-    """Number of permits that the semaphore has. All users of one key must give the same number."""
     renew: Literal["auto", "manual"]
-    """``auto`` (default): the node renews the grant while the process lives.
-
-    ``manual``: only ``Grant.renew()`` renews it.
-    """
     lock_delay: Duration
-    """Time after the loss of this grant during which nobody is granted the lock.
-
-    At most 1 h, default 0. A release causes no delay.
-    """
     reentrant: bool
-    """Allows the session to take the lock again while it holds it. Default ``False``."""
     metadata: Key
-    """Bytes that ``holder()`` shows to others, at most 1024."""
+
+
+def _convert(record: object, field: str, enum: type[str]) -> None:
+    """Converts a field of a frozen dataclass from the extension's string to an enum member."""
+    value = getattr(record, field)
+    if value is not None:
+        object.__setattr__(record, field, enum(value))
 
 
 @dataclasses.dataclass(frozen=True)
@@ -62,16 +61,19 @@ class Holder:
     """Seconds until the grant ends unless it is renewed."""
     held_for: float
     mode: LockMode
-    permits: int
-    """Number of permits taken of a semaphore. 1 for other modes."""
+    units: int
+    """Number of units taken of a semaphore. 1 for other modes."""
     limit: int
-    """Number of permits that the lock has.
+    """Number of units that the lock has.
 
     1 for an exclusive lock, 0 (no limit) for a shared one.
     """
     metadata: bytes
     waiters: int
     """Number of sessions that wait for the lock."""
+
+    def __post_init__(self) -> None:
+        _convert(self, "mode", LockMode)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -84,9 +86,12 @@ class Waiter:
     waited: float
     """Seconds waited so far, on the ledger's clock."""
     mode: LockMode
-    permits: int
+    units: int
     limit: int
     metadata: bytes
+
+    def __post_init__(self) -> None:
+        _convert(self, "mode", LockMode)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -113,7 +118,7 @@ class LocalHolder:
 
 
 @dataclasses.dataclass(frozen=True)
-class Watched:
+class LockState:
     """State of a lock as a watch reports it. With several holders it names the first by token."""
 
     key: bytes
@@ -169,6 +174,9 @@ class Peer:
     breaker: Literal["closed", "open"]
     """``open``: the peer does not answer this node, so requests to it fail at once."""
 
+    def __post_init__(self) -> None:
+        _convert(self, "state", PeerState)
+
 
 @dataclasses.dataclass(frozen=True)
 class PeerChange:
@@ -180,15 +188,19 @@ class PeerChange:
     new: PeerState
     incarnation: int
 
+    def __post_init__(self) -> None:
+        _convert(self, "old", PeerState)
+        _convert(self, "new", PeerState)
+
 
 @dataclasses.dataclass(frozen=True)
-class GateOffice:
+class GateLease:
     """Office for which gates campaign."""
 
     gate: str
     """Name of the gate."""
-    office: str
-    """Name of the lock that is the office."""
+    key: str
+    """Key of the lock that backs the lease."""
     state: Literal["held", "free"]
     holder: str | None
     """Name of the node in office."""
@@ -202,14 +214,14 @@ class GateOffice:
 
 @dataclasses.dataclass(frozen=True)
 class Switchover:
-    """Result of ``Node.switchover()``."""
+    """Result of ``node.admin.switchover()``."""
 
-    office: str
-    """Name of the lock that is the office."""
+    key: str
+    """Key of the lock that backs the lease."""
     holder: str
     """Name of the node that holds the office now."""
     epoch: int
-    refused: float
+    downtime: float
     """Seconds for which the former holder refused writes until the office had its new holder."""
 
 
@@ -247,28 +259,13 @@ class LockInfo:
 
 @dataclasses.dataclass(frozen=True)
 class Event:
-    """Event of a node. Fields that do not apply are ``None``.
+    """Event of a node. :class:`tenure.EventKind` lists the kinds. Unused fields are ``None``."""
 
-    ``kind`` is one of these:
-
-    - ``at_risk``: a grant was not renewed in time and will end in ``remaining`` seconds.
-    - ``lost``: a grant ended against its holder's will.
-    - ``revoke_requested``: the session ``by`` asks the holder to give the lock back; ``reason``
-      says why. If ``remaining`` is given, the lock is taken away after that time.
-    - ``poisoned``: a failure has ended the node.
-    - ``gate_granted``, ``gate_at_risk``, ``gate_lost``, ``gate_stepping_down``,
-      ``gate_drained``, ``gate_overrun``, ``gate_clock_fallback``, ``gate_refused``: an event of
-      a gate.
-    - ``shard_move_resumed``, ``shard_move_cleaned_up``, ``shard_move_aborted``: a move of shards,
-      whose number is ``token``, was taken over by a new leader, is done, or was undone. ``reason``
-      has the details.
-    """
-
-    kind: str
+    kind: EventKind
     key: bytes | None = None
     token: int | None = None
     session: int | None = None
-    reason: str | None = None
+    reason: LossReason | DenialReason | str | None = None
     remaining: float | None = None
     """Seconds until the grant ends."""
     by: str | None = None
@@ -285,6 +282,13 @@ class Event:
     Also the numbers of writes that ``passed`` and of writes that were ``uncertain``.
     """
 
+    def __post_init__(self) -> None:
+        _convert(self, "kind", EventKind)
+        if self.kind is EventKind.LOST:
+            _convert(self, "reason", LossReason)
+        elif self.gate is not None:
+            _convert(self, "reason", DenialReason)
+
 
 @dataclasses.dataclass(frozen=True)
 class HeartbeatReply:
@@ -298,16 +302,30 @@ class HeartbeatReply:
     """Seconds until the lease ends."""
     next_nonce: int
     """Nonce to send with the next heartbeat. The lease of that heartbeat counts from now."""
-    reason: str | None
-    """Reason why the heartbeat was not accepted.
-
-    ``no_nonce``, ``unknown_nonce``, ``expired`` or ``draining``.
-    """
-    closed: str | None
+    reason: HeartbeatRejection | None
+    """Why the heartbeat was rejected."""
+    closed: DenialReason | None
     """Reason why the gate is closed. ``None`` while it is open."""
 
+    def __post_init__(self) -> None:
+        _convert(self, "reason", HeartbeatRejection)
+        _convert(self, "closed", DenialReason)
 
-def lock_info(row: tuple[bytes, list[Any]]) -> LockInfo:
-    """Converts a row of the core's list of locks."""
-    key, holders = row
-    return LockInfo(key, tuple(Holder(*fields) for fields in holders))
+
+@dataclasses.dataclass(frozen=True)
+class JobTick:
+    """A claimed tick of a job."""
+
+    job: bytes
+    """Name of the job."""
+    tick: datetime
+    """Instant at which the job is due by its timetable, in UTC."""
+    token: int
+    """Fencing token, larger than those of all earlier ticks.
+
+    Give it to the resource that the job writes to.
+    """
+    node: str
+    """Name of the node that has claimed the tick."""
+    age: float = 0.0
+    """Seconds since the claim, on the ledger's clock."""

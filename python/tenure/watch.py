@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
+from tenure import _core
 from tenure._bound import Bound
-from tenure._types import Duration, Leader, PeerChange, PeerState, Watched
+from tenure._typing import Self
+from tenure.enums import PeerState
 from tenure.errors import ClosedError
+from tenure.types import Duration, Leader, LockState, PeerChange
 
-if TYPE_CHECKING:
-    from typing_extensions import Self
-
-    from tenure import _core
+__all__ = ["LeaderWatch", "PeerWatch", "Watch"]
 
 Fields_co = TypeVar("Fields_co", covariant=True)
 State = TypeVar("State")
@@ -31,10 +31,10 @@ class CoreWatch(Protocol[Fields_co]):
         """Ends the watch."""
 
 
-def watched(fields: tuple[bytes, tuple[str, int, int, bytes, int] | None]) -> Watched:
+def watched(fields: tuple[bytes, tuple[str, int, int, bytes, int] | None]) -> LockState:
     """Converts the core's state of a lock."""
     key, holder = fields
-    return Watched(key, False) if holder is None else Watched(key, True, *holder)
+    return LockState(key, False) if holder is None else LockState(key, True, *holder)
 
 
 def peer_change(fields: tuple[str, PeerState | None, PeerState, int]) -> PeerChange:
@@ -42,7 +42,7 @@ def peer_change(fields: tuple[str, PeerState | None, PeerState, int]) -> PeerCha
     return PeerChange(*fields)
 
 
-def leader_of(state: Watched) -> Leader | None:
+def leader_of(state: LockState) -> Leader | None:
     """Returns the leader according to a state of the election's lock."""
     return Leader(state.node, state.token, state.metadata) if state.held else None
 
@@ -50,11 +50,12 @@ def leader_of(state: Watched) -> Leader | None:
 class BaseWatch(Bound, Generic[State]):
     """Part that the blocking watches have in common."""
 
-    def __init__(self, core: CoreWatch[Any], convert: Callable[[Any], State]) -> None:
+    def __init__(self, node: object, core: CoreWatch[Any], convert: Callable[[Any], State]) -> None:
+        self._node = node  # Keeps the node alive.
         self._core = core
         self._convert = convert
 
-    def next(self, timeout: Duration | None = None) -> State | None:
+    def next(self, *, timeout: Duration | None = None) -> State | None:
         """Waits at most ``timeout`` for the next state. Returns ``None`` if there was none.
 
         Ctrl-C ends the wait. Raises ``ClosedError`` once the watch or its node is closed,
@@ -86,7 +87,7 @@ class BaseWatch(Bound, Generic[State]):
         self.close()
 
 
-class Watch(BaseWatch[Watched]):
+class Watch(BaseWatch[LockState]):
     """Reports the holder of a lock, or of all locks with a prefix, each time it changes.
 
     An iterator, and a context manager that closes the watch. The first states are the present
@@ -95,8 +96,8 @@ class Watch(BaseWatch[Watched]):
     The watch does not poll. The iteration ends when the watch or its node is closed.
     """
 
-    def __init__(self, core: _core.Watch) -> None:
-        super().__init__(core, watched)
+    def __init__(self, node: object, core: _core.Watch) -> None:
+        super().__init__(node, core, watched)
 
 
 class PeerWatch(BaseWatch[PeerChange]):
@@ -106,11 +107,11 @@ class PeerWatch(BaseWatch[PeerChange]):
     states. Otherwise like :class:`Watch`.
     """
 
-    def __init__(self, core: _core.PeerWatch) -> None:
-        super().__init__(core, peer_change)
+    def __init__(self, node: object, core: _core.PeerWatch) -> None:
+        super().__init__(node, core, peer_change)
 
 
-class Leaders(Bound):
+class LeaderWatch(Bound):
     """Reports the leader of an election and its value each time one of them changes.
 
     An iterator, and a context manager that closes the watch. The first item is the present
@@ -120,13 +121,13 @@ class Leaders(Bound):
     def __init__(self, watch: Watch) -> None:
         self._watch = watch
 
-    def next(self, timeout: Duration | None = None) -> tuple[Leader | None] | None:
+    def next(self, *, timeout: Duration | None = None) -> tuple[Leader | None] | None:
         """Waits for the next state and returns ``(leader,)``. Returns ``None`` after ``timeout``.
 
         ``leader`` is ``None`` while there is no leader. Raises the exceptions of
         :meth:`Watch.next`.
         """
-        state = self._watch.next(timeout)
+        state = self._watch.next(timeout=timeout)
         return None if state is None else (leader_of(state),)
 
     def close(self) -> None:

@@ -1,0 +1,124 @@
+"""Descriptions of keyword options, shared by the docstrings of all methods that accept them."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from typing import TypeVar
+
+from tenure import _core
+
+T = TypeVar("T")
+
+LOCK_OPTIONS = """\
+- ``ttl``: how long the grant outlives its last renewal, 0.1 s to 24 h. Default 10 s.
+- ``mode``: a :class:`tenure.LockMode`: ``exclusive`` (default), ``shared`` or
+  ``semaphore``.
+- ``limit``: total units of a semaphore. All users of a key must pass the same value.
+- ``units``: units of a semaphore that this grant takes. Default 1.
+- ``renew``: ``auto`` (default) renews the grant in the background while the process lives.
+  With ``manual``, only ``Grant.renew()`` renews it.
+- ``lock_delay``: time for which the lock stays unavailable after this grant is lost, at
+  most 1 h. A release causes no delay. Default 0.
+- ``reentrant``: lets the same thread (in asyncio, the same task) acquire the lock again,
+  like ``threading.RLock``. Nested grants share one token, and each must be released. Pass
+  it on every acquisition. Default ``False``.
+- ``metadata``: up to 1024 bytes that ``holder()`` and watches report.
+"""
+
+SHARD_OPTIONS = """\
+- ``address``: address at which the host serves clients and replication.
+- ``labels``: node labels. Replicas of a group are placed in different values of ``zone``.
+- ``weight``: relative capacity, in thousandths of an ordinary node.
+- ``room``: maximum number of groups on this node. 0 means no limit.
+- ``groups``: groups for which the host already has data. The data is deleted if the node is
+  no longer a replica.
+- ``office_ttl``: TTL of a primary's lease. Default 2 s.
+- ``copies``: maximum concurrent copies, as source and as target.
+- ``lag_bytes``: maximum lag of a copy when writes to its shards are paused.
+- ``pause``: maximum write pause of the first handover attempt.
+- ``pause_max``: maximum write pause of any handover attempt.
+- ``abort_after``: time without progress after which a migration is rolled back.
+- ``unreachable``: time for which a migration's target may be unreachable.
+- ``lag``: time for which writes wait for a replica that does not acknowledge them.
+- ``lead``: time limit for the host to prepare to become primary.
+- ``replace_after``: time after which an unreachable replica is replaced. Default 5 min.
+- ``balance``: interval of load measurement and rebalancing. Default 30 s.
+- ``balance_weights``: weights of the components of a shard's load: ``bytes``, ``requests``,
+  ``cpu`` and ``count``.
+- ``balance_begin``: load spread (highest minus lowest, as a fraction of the mean) above
+  which rebalancing starts. Default 0.2.
+- ``balance_end``: load spread at which rebalancing stops. Default 0.1.
+- ``balance_moves``: maximum concurrent migrations from a node, and to a node.
+- ``balance_rest``: cooldown, in intervals, after a shard, replica or primary has moved.
+- ``balance_cpu``: CPU utilization, 0 to 1, above which a node receives no more load.
+  Default 0.8.
+"""
+
+SCHEDULE_FIELDS = """\
+- ``scope``: required. ``"singleton"``, ``"each_node"`` or ``"each_shard"``, or a mapping
+  such as ``{"each_node": {"max_parallel": 1}}``.
+- ``cron``: cron expression. Without ``cron`` or ``every``, the schedule runs only on
+  request.
+- ``every``, ``anchor``: fixed interval, and the instant from which it counts.
+- ``zone``: time zone of ``cron``, ``windows`` and ``blackouts``. Default UTC.
+- ``gap``, ``fold``: handling of local times that a daylight saving change skips or repeats.
+  Default ``auto``.
+- ``windows``, ``blackouts``: lists of times in which runs may, or may not, start:
+  ``("22:00", "04:00")`` or ``("22:00", "04:00", ["sat"])``.
+- ``on_close``: ``cancel`` (default), ``finish`` or ``checkpoint`` a run whose window
+  closes.
+- ``misfire``: policy for missed ticks: ``run_once`` (default), ``skip`` or ``{"run_all":
+  n}``.
+- ``start_deadline``: delay after which a tick counts as missed. Default: until the next
+  tick.
+- ``overlap``: policy for a tick while a run is active: ``skip`` (default),
+  ``cancel_other``, ``{"buffer": n}`` or ``{"allow": n}``.
+- ``jitter``: maximum deterministic delay of a start. Default 0.
+- ``budgets``: units of cluster-wide budgets that a run takes, by name.
+- ``priority``: 0 to 255.
+- ``width``: maximum concurrent tasks of a run. Default 1.
+- ``halt_on_failure``: stops the run when a task fails. Default ``False``.
+- ``lease``: TTL of a run's lease. Default 15 s.
+- ``grace``: time that a handler has to stop. Default 30 s.
+- ``max_runtime``: time limit of a run. Default: none.
+- ``lost_retries``: number of retries after a run loses its worker.
+- ``requires``, ``min_version``: labels and version that a worker must have.
+- ``placement``: ``rendezvous`` (default) or ``least_loaded``.
+- ``throttle``, ``throttle_at``: limits that ``Task.pace()`` applies (``intensity`` in
+  thousandths, ``bytes_per_s``), and overrides by time of day.
+- ``enabled``: whether ticks start runs.
+- ``params``: JSON value passed to the tasks.
+- ``attributes``: free-form strings stored with the schedule.
+"""
+
+
+def _settings(prefix: str) -> str:
+    lines = []
+    for name, default, text in _core.settings():
+        if name.startswith(prefix):
+            keyword = name.removeprefix(prefix).replace(".", "_")
+            names = f"``{keyword}``"
+            if keyword.endswith("_ms"):
+                names = f"``{keyword.removesuffix('_ms')}``, {names}"
+                default_text = f" Default: {default} ms." if default else ""
+            else:
+                default_text = f" Default: {default}." if default else ""
+            lines.append(f"- {names}: {text}{default_text}\n")
+    return "".join(lines)
+
+
+NODE_SETTINGS = _settings("")
+GATE_SETTINGS = _settings("gate.")
+
+
+def with_options(options: str) -> Callable[[T], T]:
+    """Appends a list of options to the docstring of a function or class, for ``help()``."""
+
+    def append(documented: T) -> T:
+        # Docstrings are absent under `python -OO`.
+        if documented.__doc__:
+            documented.__doc__ = f"{inspect.cleandoc(documented.__doc__)}\n\nOptions:\n\n{options}"
+        return documented
+
+    return append

@@ -1,0 +1,134 @@
+"""Network partitions for :class:`tenure.testing.Cluster`, without privileges.
+
+Each member advertises the address of a TCP proxy that forwards to its real port. All callers share
+that address, so the proxy identifies a caller by finding the connection's socket in ``/proc``.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import os
+import socket
+import threading
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+
+def _free_port(host: str) -> socket.socket:
+    return socket.create_server((host, 0))
+
+
+def _spawn(target: Callable[..., None], *args: object) -> None:
+    threading.Thread(target=target, args=args, name="tenure-proxy", daemon=True).start()
+
+
+def _socket_links(source_port: int, target_port: int) -> set[str]:
+    """Returns the ``/proc/PID/fd`` link targets of the connecting end of a local connection."""
+    rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:])
+    return {
+        f"socket:[{row[9]}]"
+        for row in rows
+        if row[1].endswith(f":{source_port:04X}") and row[2].endswith(f":{target_port:04X}")
+    }
+
+
+def _open_files(pid: int) -> set[str]:
+    links = set()
+    # The process may exit, or close a file, at any time.
+    with contextlib.suppress(OSError):
+        for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+            with contextlib.suppress(OSError):
+                links.add(os.readlink(descriptor))
+    return links
+
+
+class Network:
+    """One proxy per member."""
+
+    def __init__(self, names: Iterable[str]) -> None:
+        # A loopback address derived from the PID keeps other processes from taking the port of a
+        # member that is not running.
+        high, middle, low = os.getpid().to_bytes(3, "big")
+        host = f"127.{128 + high}.{middle}.{low}"
+        self.public: dict[str, str] = {}
+        self.private: dict[str, str] = {}
+        self.pids: dict[str, int] = {}
+        self.isolated: frozenset[str] = frozenset()
+        self._changed = threading.Condition()
+        self._closed = False
+        self._sockets: set[socket.socket] = set()
+        with contextlib.ExitStack() as reserved:
+            for name in names:
+                upstream = reserved.enter_context(_free_port(host)).getsockname()
+                listener = _free_port(host)
+                self._sockets.add(listener)
+                self.private[name] = f"{host}:{upstream[1]}"
+                self.public[name] = f"{host}:{listener.getsockname()[1]}"
+                _spawn(self._accept, name, listener, upstream)
+
+    def isolate(self, names: frozenset[str]) -> None:
+        """Stalls all traffic between these members and everyone else."""
+        with self._changed:
+            self.isolated = names
+            self._changed.notify_all()
+
+    def close(self) -> None:
+        """Closes all listeners and connections."""
+        with self._changed:
+            self._closed = True
+            self._changed.notify_all()
+        for open_socket in self._sockets.copy():
+            with contextlib.suppress(OSError):
+                open_socket.shutdown(socket.SHUT_RDWR)
+
+    def _accept(self, name: str, listener: socket.socket, upstream: tuple[str, int]) -> None:
+        with listener, contextlib.suppress(OSError):
+            while True:
+                _spawn(self._serve, name, upstream, *listener.accept())
+
+    def _serve(
+        self, name: str, upstream: tuple[str, int], caller: socket.socket, source: tuple[str, int]
+    ) -> None:
+        target_port = caller.getsockname()[1]
+
+        # Computed only once there is a partition, because reading /proc is slow.
+        @functools.cache
+        def calling_member() -> str | None:
+            links = _socket_links(source[1], target_port)
+            return next(
+                (n for n, pid in self.pids.copy().items() if links & _open_files(pid)), None
+            )
+
+        def is_connected() -> bool:
+            isolated = self.isolated
+            return (
+                self._closed or not isolated or (name in isolated) == (calling_member() in isolated)
+            )
+
+        with caller, contextlib.suppress(OSError), socket.create_connection(upstream) as member:
+            ends = {caller, member}
+            for end in ends:
+                end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            self._sockets |= ends
+            responses = threading.Thread(
+                target=self._forward, args=(member, caller, is_connected), daemon=True
+            )
+            responses.start()
+            self._forward(caller, member, is_connected)
+            responses.join()
+            self._sockets -= ends
+
+    def _forward(
+        self, source: socket.socket, sink: socket.socket, is_connected: Callable[[], bool]
+    ) -> None:
+        with contextlib.suppress(OSError):
+            while not self._closed:
+                data = source.recv(1 << 16)
+                with self._changed:
+                    self._changed.wait_for(is_connected)
+                if not data:
+                    break
+                sink.sendall(data)
+        with contextlib.suppress(OSError):
+            sink.shutdown(socket.SHUT_RDWR)

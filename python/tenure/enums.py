@@ -1,0 +1,249 @@
+"""Enumerations of modes, kinds, states and reasons.
+
+Each member is a ``str`` equal to its name in JSON and logs. Arguments accept either form.
+"""
+
+import enum
+
+__all__ = [
+    "DenialReason",
+    "EventKind",
+    "GateMode",
+    "GatePhase",
+    "HeartbeatRejection",
+    "LockMode",
+    "LossReason",
+    "NodeState",
+    "PeerState",
+    "StopReason",
+    "WriteClass",
+]
+
+
+class _StrEnum(str, enum.Enum):
+    """Equivalent of ``enum.StrEnum``, which Python 3.10 lacks."""
+
+    def __str__(self) -> str:
+        return str(self.value)
+
+
+class LockMode(_StrEnum):
+    """How a lock is shared.
+
+    - ``EXCLUSIVE``: one holder.
+    - ``SHARED``: any number of shared holders, and no exclusive holder.
+    - ``SEMAPHORE``: holders whose ``units`` add up to at most ``limit``.
+    """
+
+    EXCLUSIVE = "exclusive"
+    SHARED = "shared"
+    SEMAPHORE = "semaphore"
+
+
+class LossReason(_StrEnum):
+    """Why a lock was lost.
+
+    - ``EXPIRED``: the grant was not renewed in time.
+    - ``SESSION_EXPIRED``: the session was not renewed in time.
+    - ``NODE_LOST``: renewals received no response.
+    - ``CLOCK``: the machine's clocks disagree, for example after a suspend.
+    - ``RESTORED``: the virtual machine was restored or cloned.
+    - ``REVOKED``: the holder did not release the lock in time after a revocation request.
+    - ``FORCED``: the lock was released by ``force_release()``.
+    - ``SUPERSEDED``: another process took over the session.
+    - ``CLOSED``: the session or its node was closed.
+    - ``POISONED``: an earlier failure disabled the node.
+    - ``FORKED``: the grant belongs to the parent process.
+    """
+
+    EXPIRED = "expired"
+    SESSION_EXPIRED = "session_expired"
+    NODE_LOST = "node_lost"
+    CLOCK = "clock"
+    RESTORED = "restored"
+    REVOKED = "revoked"
+    FORCED = "forced"
+    SUPERSEDED = "superseded"
+    CLOSED = "closed"
+    POISONED = "poisoned"
+    FORKED = "forked"
+
+
+class GateMode(_StrEnum):
+    """How a closed gate treats writes.
+
+    - ``BLOCK_WRITE``: rejects them.
+    - ``LOG_ONLY``: counts and admits them (an unsafe option).
+    - ``DISABLED``: admits them (an unsafe option).
+    """
+
+    BLOCK_WRITE = "block-write"
+    LOG_ONLY = "log-only"
+    DISABLED = "disabled"
+
+
+class GatePhase(_StrEnum):
+    """State of a gate.
+
+    - ``OPEN``: writes are admitted.
+    - ``DRAINING``: new writes are rejected while those in flight finish.
+    - ``CLOSED``: the gate has no valid lease.
+    """
+
+    OPEN = "open"
+    DRAINING = "draining"
+    CLOSED = "closed"
+
+
+class WriteClass(_StrEnum):
+    """Origin of a write; see ``docs/gate-your-database.md``.
+
+    - ``CLIENT``: a write on behalf of a client.
+    - ``REPLICATION``: a write received from the primary.
+    - ``BOOTSTRAP``: a write that initializes the server.
+    - ``DEFERRABLE``: background work that can be postponed.
+    """
+
+    CLIENT = "client"
+    REPLICATION = "replication"
+    BOOTSTRAP = "bootstrap"
+    DEFERRABLE = "deferrable"
+
+
+class DenialReason(_StrEnum):
+    """Why a gate or shard rejected a write.
+
+    - ``NEVER_GRANTED``: the gate has not had a lease yet.
+    - ``EXPIRED``: the lease expired.
+    - ``SUPERSEDED``: another node holds a higher epoch.
+    - ``DRAINING``: the gate is draining.
+    - ``CLOCK``: the clock is unreliable.
+    - ``SUSPENDED``: the machine was suspended.
+    - ``RESTORED``: the virtual machine was restored or cloned.
+    - ``WATCHDOG_EXPIRED``: the host did not call ``ping_watchdog()`` in time.
+    - ``POISONED``: an earlier failure disabled the node.
+    - ``FORKED``: the gate belongs to the parent process.
+    - ``CLOSED``: the gate was closed.
+    - ``AWAY``: another group owns the shard.
+    - ``FROZEN``: the shard is being handed over.
+    - ``UNKNOWN_SHARD``: the shard does not exist.
+    """
+
+    NEVER_GRANTED = "never_granted"
+    EXPIRED = "expired"
+    SUPERSEDED = "superseded"
+    DRAINING = "draining"
+    CLOCK = "clock"
+    SUSPENDED = "suspended"
+    RESTORED = "restored"
+    WATCHDOG_EXPIRED = "host_silent"
+    POISONED = "poisoned"
+    FORKED = "forked"
+    CLOSED = "closed"
+    AWAY = "away"
+    FROZEN = "frozen"
+    UNKNOWN_SHARD = "unknown_shard"
+
+
+class HeartbeatRejection(_StrEnum):
+    """Why a heartbeat did not renew a gate's lease.
+
+    - ``NO_NONCE``: the heartbeat had no nonce.
+    - ``UNKNOWN_NONCE``: the gate does not recognize the nonce.
+    - ``EXPIRED``: the lease had expired by the time the heartbeat arrived.
+    - ``DRAINING``: the gate is draining.
+    - ``WATCHDOG_EXPIRED``: the host did not call ``ping_watchdog()`` in time.
+    """
+
+    NO_NONCE = "no_nonce"
+    UNKNOWN_NONCE = "unknown_nonce"
+    EXPIRED = "expired"
+    DRAINING = "draining"
+    WATCHDOG_EXPIRED = "host_silent"
+
+
+class EventKind(_StrEnum):
+    """Kind of a :class:`tenure.Event`.
+
+    - ``AT_RISK``: a grant was not renewed in time and expires in ``remaining`` seconds.
+    - ``LOST``: a lock was lost; ``reason`` is a :class:`LossReason`.
+    - ``REVOKE_REQUESTED``: the session ``by`` requests the lock, giving ``reason``. If
+      ``remaining`` is set, the lock is forcibly released after that time.
+    - ``POISONED``: a failure disabled the node.
+    - ``GATE_GRANTED``: a gate obtained a lease.
+    - ``GATE_AT_RISK``: a gate's lease was not renewed in time.
+    - ``GATE_LOST``: a gate lost its lease; ``reason`` is a :class:`DenialReason`.
+    - ``GATE_STEPPING_DOWN``: a gate is giving up its lease.
+    - ``GATE_DRAINED``: a drain completed.
+    - ``GATE_OVERRUN``: a lease ended with writes in flight.
+    - ``GATE_CLOCK_FALLBACK``: a gate fell back from the TSC to ``CLOCK_BOOTTIME``.
+    - ``GATE_REJECTED``: a periodic count of rejected writes.
+    - ``SHARD_MIGRATION_RESUMED``: a new primary resumed the migration with ID ``token``.
+    - ``SHARD_MIGRATION_CLEANED_UP``: the migration completed.
+    - ``SHARD_MIGRATION_ABORTED``: the migration was rolled back; ``reason`` has the details.
+    """
+
+    AT_RISK = "at_risk"
+    LOST = "lost"
+    REVOKE_REQUESTED = "revoke_requested"
+    POISONED = "poisoned"
+    GATE_GRANTED = "gate_granted"
+    GATE_AT_RISK = "gate_at_risk"
+    GATE_LOST = "gate_lost"
+    GATE_STEPPING_DOWN = "gate_stepping_down"
+    GATE_DRAINED = "gate_drained"
+    GATE_OVERRUN = "gate_overrun"
+    GATE_CLOCK_FALLBACK = "gate_clock_fallback"
+    GATE_REJECTED = "gate_refused"
+    SHARD_MIGRATION_RESUMED = "shard_migration_resumed"
+    SHARD_MIGRATION_CLEANED_UP = "shard_migration_cleaned_up"
+    SHARD_MIGRATION_ABORTED = "shard_migration_aborted"
+
+
+class NodeState(_StrEnum):
+    """State of a node.
+
+    - ``RUNNING``: the node is open.
+    - ``POISONED``: a failure disabled the node.
+    - ``CLOSED``: the node was closed.
+    - ``FORKED``: the node belongs to the parent process.
+    """
+
+    RUNNING = "running"
+    POISONED = "poisoned"
+    CLOSED = "closed"
+    FORKED = "forked"
+
+
+class PeerState(_StrEnum):
+    """State of a peer according to gossip.
+
+    - ``ALIVE``: the peer responds to probes.
+    - ``SUSPECT``: the peer missed a probe and can still refute the suspicion.
+    - ``DEAD``: the peer did not refute a suspicion in time.
+    - ``LEFT``: the peer shut down gracefully.
+    """
+
+    ALIVE = "alive"
+    SUSPECT = "suspect"
+    DEAD = "dead"
+    LEFT = "left"
+
+
+class StopReason(_StrEnum):
+    """Why a task handler must stop.
+
+    - ``CANCELLED``: the run was cancelled.
+    - ``TIMED_OUT``: the run exceeded ``max_runtime``.
+    - ``WINDOW_CLOSED``: the schedule's window closed.
+    - ``LOST``: the run's lease was lost.
+    - ``CLOSING``: the orchestrator is closing.
+    - ``HALTED``: another task of the run failed.
+    """
+
+    CANCELLED = "cancelled"
+    TIMED_OUT = "timed_out"
+    WINDOW_CLOSED = "window_closed"
+    LOST = "lost"
+    CLOSING = "closing"
+    HALTED = "halted"

@@ -1,0 +1,208 @@
+"""Types of the results of ``status()``. They have the same keys as the JSON status."""
+
+from __future__ import annotations
+
+from typing import Any, Literal, TypedDict
+
+from tenure.enums import DenialReason, GateMode, GatePhase, NodeState
+
+__all__ = [
+    "ClockStatus",
+    "ClusterStatus",
+    "GateStatus",
+    "LockServiceStatus",
+    "LogStatus",
+    "MemberStatus",
+    "NodeStatus",
+    "OrchestratorStatus",
+]
+
+
+class GateStatus(TypedDict):
+    """Status of a gate. Counters start at 0 when the gate is created."""
+
+    name: str
+    mode: GateMode
+    phase: GatePhase
+    reason: DenialReason | None
+    """Why the gate is closed. ``None`` while it is open."""
+    epoch: int
+    """Epoch of the current or most recent lease, or 0."""
+    epoch_seen: int
+    """Highest epoch seen from any node."""
+    holder_hint: str | None
+    remaining_ms: int
+    ttl_ms: int
+    clock: str
+    barrier: str
+    start_open: bool
+    trust_receipt: bool
+    grants: int
+    renewals: int
+    refused_grants: int
+    trusted_receipts: int
+    losses: int
+    drains: int
+    clock_fallbacks: int
+    distrusts: int
+    permits: int
+    in_flight: int
+    refused: list[tuple[DenialReason, int]]
+    """Rejected writes by reason."""
+    refused_lately: int
+    refused_1h: int
+    passed: int
+    """Writes admitted only because the gate is in log-only mode."""
+    passed_lately: int
+    uncertain: int
+    round_trip_us: int | None
+    least_remaining_us: int | None
+    lately_remaining_us: int | None
+    least_margin_us: int | None
+    longest_gap_us: int
+
+
+class ClockStatus(TypedDict):
+    """Counters of clock and machine anomalies."""
+
+    checks: int
+    anomalies: int
+    suspends: int
+    wall_jumps: int
+    slews: int
+    restores: int
+
+
+class LockServiceStatus(TypedDict):
+    """Capabilities of the host's lock service; see :class:`tenure.plug.Capabilities`."""
+
+    fencing: bool
+    renew: bool
+    wait: bool
+    fair: bool
+    linearizable_reads: bool
+    ttl_granularity_ms: int
+    ttl_min_ms: int
+    ttl_max_ms: int
+
+
+class MemberStatus(TypedDict):
+    """A cluster member; see :class:`tenure.types.Member`."""
+
+    name: str
+    address: str
+    voter: bool
+    leader: bool
+    log_end: int | None
+
+
+class LogStatus(TypedDict):
+    """Positions in the Raft log. Each is the index after the last entry."""
+
+    end: int
+    applied_end: int
+    purged_end: int
+
+
+class ClusterStatus(TypedDict):
+    """A member's or client's view of the cluster."""
+
+    cluster_id: str
+    role: Literal["leader", "follower", "learner", "client", "none"]
+    leader: str | None
+    term: int
+    leader_changes: int
+    members: list[MemberStatus]
+    log: LogStatus
+    pending: dict[str, int]
+    refused: dict[str, str]
+    marked: dict[str, int]
+    connected_to: str | None
+    net: dict[str, Any] | None
+
+
+class _OptionalNodeStatus(TypedDict, total=False):
+    ledger_level: list[int | str]
+    """Feature level and release required to read the ledger. Only on members and durable nodes."""
+    rights: str
+    """ACL mode: ``all`` or ``by name``. Only on members."""
+    lock_service: LockServiceStatus
+    gossip: dict[str, Any]
+
+
+class NodeStatus(_OptionalNodeStatus):
+    """Status of a node. A client counts only its own sessions, keys and locks."""
+
+    version: str
+    level: int
+    """Feature level of this release."""
+    node_id: str
+    form: Literal["memory", "durable", "raft", "client", "plugged"]
+    state: NodeState
+    poisoned: str
+    """The failure that disabled the node, or an empty string."""
+    weaker_modes: list[str]
+    """Unsafe options in effect."""
+    sessions: int
+    keys: int
+    locks: int
+    """Number of grants and waiting requests."""
+    last_token: int
+    clock_clamped: int
+    skipped_entries: int
+    clock: ClockStatus
+    gates: list[GateStatus]
+    cluster: ClusterStatus | None
+
+
+class OrchestratorStatus(TypedDict):
+    """Status of the cluster's schedules and of this node's orchestrator."""
+
+    schedules: int
+    runs: int
+    due: int
+    """Active runs that are waiting for a worker."""
+    workers: list[dict[str, Any]]
+    budgets: dict[str, dict[str, int]]
+    paused: dict[str, Any] | None
+    counts: dict[str, int]
+    unable: dict[str, str]
+    """Enabled schedules that no worker can execute, with the reason."""
+    nominal_ms: int
+    clocks: dict[str, int]
+    judged_ahead: dict[str, int]
+    journal: str
+    node: str
+    drives: bool
+    """Whether this node assigns runs to workers."""
+    waiting: dict[str, Any]
+    running: int
+    start_lag_p50_ms: int
+    start_lag_p99_ms: int
+    claim_latency_p50_ms: int
+    claim_latency_p99_ms: int
+    run_duration_p50_ms: int
+    run_duration_p99_ms: int
+    figures: dict[str, Any]
+    zone_data: str
+    shards: dict[str, Any]
+    weaker_modes: list[str]
+    warnings: list[str]
+    closed: bool
+
+
+def _gate_status(status: GateStatus) -> GateStatus:
+    """Converts the strings in a gate's JSON status to enums, in place."""
+    status["mode"] = GateMode(status["mode"])
+    status["phase"] = GatePhase(status["phase"])
+    if status["reason"] is not None:
+        status["reason"] = DenialReason(status["reason"])
+    status["refused"] = [(DenialReason(reason), count) for reason, count in status["refused"]]
+    return status
+
+
+def _node_status(status: NodeStatus) -> NodeStatus:
+    """Converts the strings in a node's JSON status to enums, in place."""
+    status["state"] = NodeState(status["state"])
+    status["gates"] = [_gate_status(gate) for gate in status["gates"]]
+    return status
