@@ -1,0 +1,37 @@
+"""pytest fixtures. pytest loads them automatically when Tenure is installed.
+
+:mod:`tenure.testing` has the helpers that make a lock or gate lose its lease.
+"""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Iterator
+
+import pytest
+
+import tenure
+
+
+@pytest.fixture
+def tenure_node() -> Iterator[tenure.Node]:
+    """An in-memory node, closed after the test."""
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "TENURE_CONNECT is set")
+        node = tenure.Node()
+    with node:
+        yield node
+
+
+@pytest.fixture
+def tenure_cluster(
+    tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[tenure.testing.Cluster]:
+    """A three-member :class:`tenure.testing.Cluster`, killed after the test.
+
+    ``TENURE_CONNECT`` points to it, so ``tenure.connect()`` works in the code under test and in
+    its subprocesses.
+    """
+    with tenure.testing.Cluster(tmp_path_factory.mktemp("tenure")) as cluster:
+        monkeypatch.setenv("TENURE_CONNECT", cluster.address)
+        yield cluster
