@@ -47,6 +47,7 @@ for group in "$@"; do
   case $group in
     native | wheel) ;;
     celery) pip_packages+=(celery==5.7.0) ;;
+    web) pip_packages+=(django==5.2.20 fastapi==0.168.5 uvicorn==0.58.0 uvicorn-worker==0.4.0) ;;
     clang) need_command clang clang ;;
     etcd)
       need_command etcd etcd-server
