@@ -6,7 +6,7 @@ fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     let var = |name: &str| env::var(name).unwrap_or_default();
 
-    // The rule that cargo-c applies too: 0.x libraries break at each minor version.
+    // As in cargo-c, each 0.x minor version has its own SONAME.
     let soname = match var("CARGO_PKG_VERSION_MAJOR").as_str() {
         "0" => format!("libtenure.so.0.{}", var("CARGO_PKG_VERSION_MINOR")),
         major => format!("libtenure.so.{major}"),
@@ -17,7 +17,7 @@ fn main() {
         if env::var_os("CARGO_FEATURE_CAPI").is_some() {
             println!("cargo::rustc-link-arg=-Wl,-soname,{soname}");
         }
-        // Threads of ours may outlive a dlclose(); their code must not be unmapped under them.
+        // The library's threads may outlive dlclose(), so its code must stay mapped.
         println!("cargo::rustc-cdylib-link-arg=-Wl,-z,nodelete");
     }
     println!("cargo::metadata=include={}/include", var("CARGO_MANIFEST_DIR"));

@@ -23,7 +23,7 @@ PYTHON = VENV / "bin/python"
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 COMPILER_FLAGS = ("-O2", "-Wall", "-Wextra", "-Werror")
 RESULT_KEYS = {"name", "unit", "ours", "reference", "ref", "ratio"}
-# Stands for a new, empty data directory in the arguments of a benchmark.
+# Placeholder for a new, empty data directory in the arguments of a benchmark.
 DATA_DIR = "<data-dir>"
 
 # Artifacts that cargo builds, with the arguments that select them in an optimized profile.
@@ -270,7 +270,7 @@ class Build:
         self.commands[name] = [program]
 
     def import_script(self, name: str) -> None:
-        """Imports a script and the helpers beside it, to find broken imports early."""
+        """Imports a script and its sibling modules, to find broken imports early."""
         script = BENCH / name
         modules = ", ".join(sorted(path.stem for path in script.parent.glob("*.py")))
         execute(PYTHON, "-c", f"import {modules}", cwd=script.parent, env=self.env)

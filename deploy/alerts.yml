@@ -1,5 +1,5 @@
-# Alerts for Prometheus, one for each row of what needs attention. docs/operations.md has a section
-# for each. Every member reports on the whole cluster, so that the largest value counts.
+# Prometheus alerting rules, one per Tenure alert. docs/operations.md has the runbooks.
+# Every member reports on the whole cluster, so each rule takes the maximum.
 groups:
   - name: tenure
     rules:

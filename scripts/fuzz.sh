@@ -1,7 +1,7 @@
 #!/bin/bash
-# Feeds every decoder, and the C functions, with what libFuzzer thinks up. Usage: fuzz.sh SECONDS [TARGET ...]
-# Works on the stable toolchain: the instrumentation is LLVM's own pass. What breaks a target is left in tests/fuzz/corpus/TARGET, where the
-# tests find it from then on.
+# Runs libFuzzer on every decoder and on the C API. Usage: fuzz.sh SECONDS [TARGET ...]
+# Works on the stable toolchain, because LLVM's own pass adds the instrumentation. A failing input
+# is saved in tests/fuzz/corpus/TARGET, where it becomes a regression test.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 seconds=$1

@@ -1,6 +1,6 @@
 #!/bin/bash
 # Builds the Python package of an older revision for the upgrade test, unless it is cached, and
-# prints its folder for PYTHONPATH. Usage: keep-release.sh REVISION
+# prints its directory for PYTHONPATH. Usage: keep-release.sh REVISION
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")

@@ -1,6 +1,7 @@
 #!/bin/bash
-# Runs a compiler's command and shows how it gets on: on a terminal all that it says, in a log a line every half minute. Warnings and
-# errors always come through. Usage: progress.sh COMMAND [ARGUMENT ...]
+# Runs a build command. A terminal gets its full output. A log gets warnings, errors and one
+# progress line every 30 seconds.
+# Usage: progress.sh COMMAND [ARGUMENT ...]
 set -euo pipefail
 [ ! -t 2 ] || exec "$@" >&2
 

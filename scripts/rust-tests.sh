@@ -68,7 +68,7 @@ if ! command -v cargo-nextest >/dev/null; then
 fi
 # Many tests wait more than they compute, so two of them share each core.
 cargo nextest run --cargo-quiet --tests -j "$((2 * $(nproc)))" -- "${filters[@]}"
-# nextest writes this report below the workspace, whatever CARGO_TARGET_DIR says.
+# nextest writes this report below the workspace, regardless of CARGO_TARGET_DIR.
 echo "slowest Rust tests:"
 sed -n 's/.*<testcase name="\([^"]*\)".* time="\([0-9.]*\)".*/\2 s  \1/p' \
   target/nextest/default/junit.xml | sort -rn | sed -n '1,10s/^/  /p'

@@ -23,6 +23,6 @@ done
 
 echo "==== make test-all: $((SECONDS / 60)) min; the logs are in $logs"
 printf '%s\n' "${summary[@]}"
-# pytest and the scripts begin such lines with SKIPPED.
+# pytest and the scripts start such lines with SKIPPED.
 (cd "$logs" && grep -H '^SKIPPED' -- *.log | sed 's/\.log:/: /' | sort -u)
 exit $status

@@ -25,7 +25,7 @@ double ns_since(Clock::time_point begin) {
   return std::chrono::duration<double, std::nano>(Clock::now() - begin).count();
 }
 
-// Host that keeps nothing, and counts the batches that it gets.
+// A host that discards every batch.
 class Host final : public tenure::CatalogHost {
  public:
   tenure::Status apply(const tenure::CatalogBatch &) override { return {}; }
@@ -33,7 +33,7 @@ class Host final : public tenure::CatalogHost {
 
 // -- Leases ---------------------------------------------------------------------------------------
 
-// Measures a transaction's lease: opened, asked for one object, and finished.
+// Measures a transaction's catalog lease: open, get one object, finish.
 void leases(int rounds) {
   constexpr int kEach = 1'000;
   Host host;
@@ -73,7 +73,7 @@ tenure::Node member(size_t at, const std::string &directory) {
     addresses.push_back("127.0.0.1:" + std::to_string(std::stoul(port) + i));
     peers += (i > 0 ? "," : "") + kNames[i] + "=" + addresses[i];
   }
-  // On a busy machine a member may be late, and that is no reason for an election.
+  // Long timeouts keep a loaded machine from triggering elections.
   const tenure::Config config = tenure::Config::of({{"heartbeat_ms", "200"},
                                                     {"election_min_ms", "3000"},
                                                     {"election_max_ms", "5000"},
@@ -89,8 +89,8 @@ tenure::Node member(size_t at, const std::string &directory) {
   return node;
 }
 
-// Measures a change until it has settled on three members, and a lock in turn with it. All members
-// are hosts, and this process leads.
+// Measures the time for a change to converge on three members, alternating with a lock acquisition
+// as the reference. Every member is a catalog host, and this process is the Raft leader.
 void commits(int rounds, const std::string &directory) {
   std::vector<pid_t> others;
   for (size_t at : {size_t{1}, size_t{2}}) {
@@ -154,7 +154,7 @@ double resident_mb() {
   return static_cast<double>(pages) * static_cast<double>(sysconf(_SC_PAGESIZE)) / 1e6;
 }
 
-// Measures the memory of many objects, and how long a host without data takes to follow.
+// Measures the memory use of many objects, and the catch-up time of an empty host.
 void objects() {
   constexpr int kObjects = 100'000;
   constexpr int kBatch = 400;

@@ -1,4 +1,4 @@
-"""Process on a host of the rig. Executes one call per line of JSON, and prints its result."""
+"""Runs on a simulated host. Executes one JSON call per input line and prints the result."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ KEYS_LOCK = threading.Lock()
 def time_acquisitions(acquire: Callable[[str], object], seconds: float) -> list[float | None]:
     """Acquires new locks at random intervals. Returns latencies in seconds; None for a failure."""
     latencies: list[float | None] = []
-    # Keeps the grants, because dropping one releases its lock.
+    # Keep the grants, because dropping one releases its lock.
     held = []
     end = time.monotonic() + seconds
     while time.monotonic() < end:
@@ -59,7 +59,7 @@ class TenureAgent:
         self._node.wait_ready(timeout=60)
 
     def status(self) -> tuple[int, bool]:
-        """Returns the term, and whether this member leads."""
+        """Returns the term, and whether this member is the leader."""
         cluster = self._node.status()["cluster"]
         return cluster["term"], cluster["leader"] == self._node.node_id
 
@@ -105,7 +105,7 @@ class TenureAgent:
             self._gates[-1].hold(f"lease-{number}", ttl=ttl)
 
     def wait_for_gates(self) -> float:
-        """Returns the time of CLOCK_MONOTONIC at which all gates were open."""
+        """Returns the monotonic time at which all gates were open."""
         for gate in self._gates:
             while not gate.check():
                 time.sleep(0.002)
@@ -123,7 +123,7 @@ class TenureAgent:
         return self._has_closed
 
     def close(self) -> float:
-        """Closes the node. Returns the time of CLOCK_MONOTONIC at the call."""
+        """Closes the node. Returns the monotonic time just before closing."""
         start = time.monotonic()
         self._node.close()
         return start

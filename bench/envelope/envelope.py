@@ -1,4 +1,4 @@
-"""Tenure beside etcd with slow disks, long round trips and outages, both with default settings.
+"""Compares Tenure and etcd, with default settings, under slow disks, high latency and outages.
 
 The arguments select scenarios; the default is all of them. Needs root.
 """
@@ -22,7 +22,7 @@ MEMBERS, JOINER, CALLER, HOLDER = "abc", "d", "x", "y"
 CLIENT_PORT, PEER_PORT = 28001, 28002
 DEFAULT_TTL = 10.0
 UNIT = 0.08
-"""Round-trip or sync time, in seconds, in whose multiples latencies are reported."""
+"""Injected round-trip or sync time, in seconds. Latencies are reported as multiples of it."""
 
 
 class Agent:
@@ -125,7 +125,7 @@ class Etcd(Cluster):
         return self.caller("acquire", callers, seconds, self.lease)
 
     def keep_lease(self, ttl: float) -> Callable[[], bool]:
-        """As for Tenure, with etcd's own client, which exits when the lease is lost."""
+        """Keeps a lease alive with etcdctl, which exits when the lease is lost."""
         endpoints = f"--endpoints={','.join(map(endpoint, MEMBERS))}"
         command = (
             "etcdctl",
@@ -188,7 +188,7 @@ def latency(cluster: Tenure | Etcd) -> Results:
 
 
 def many_gates(cluster: Tenure) -> Results:
-    """A client with 1,000 leases closes, so the gates of the leader receive them all at once."""
+    """Closes a client that holds 1,000 leases, so the leader's gates acquire them all at once."""
     holder, leader = cluster.client(HOLDER), cluster.members[cluster.leader()]
     holder("hold_locks", 1_000)
     leader("campaign", 1_000, DEFAULT_TTL)
@@ -210,7 +210,7 @@ def idle(cluster: Tenure) -> Results:
 
 
 def million_locks(cluster: Tenure) -> Results:
-    """Stalls are the longest waits of a local read on the leader, which applying blocks."""
+    """A stall is the time that a local read on the leader is blocked by the state machine."""
     holder, leader_host = cluster.client(HOLDER), cluster.leader()
     leader, term = cluster.members[leader_host], cluster.term()
     leader("monitor_stalls")

@@ -1,8 +1,8 @@
-"""Hosts with slow disks and slow links, on one machine. Needs root on x86-64 Linux.
+"""Simulates hosts with slow disks and links on one machine. Needs root on x86-64 Linux.
 
 Each host is a network namespace with a TUN device. A router in this process moves IP packets
 between the devices, and delays or drops them. A seccomp filter suspends each ``fsync`` and
-``fdatasync`` until the router lets it continue. Unlike ``LD_PRELOAD``, that also works for Go.
+``fdatasync`` until the router resumes it. Unlike ``LD_PRELOAD``, that also works for Go.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class Rig:
     def __init__(self, hosts: str) -> None:
         self.directory = Path(tempfile.mkdtemp(prefix="envelope-", dir="/dev/shm"))
         self.sync_time = 0.0
-        """Seconds that every sync takes."""
+        """Latency of every sync, in seconds."""
         self.isolated: set[str] = set()
         """Hosts whose packets are dropped."""
         self.syncs: Counter[str] = Counter()

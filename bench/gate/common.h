@@ -39,6 +39,7 @@ inline void pin(int cpu) {
   sched_setaffinity(0, sizeof set, &set);
 }
 
+// Prevents the compiler from optimizing away the computation of `value`.
 template <class T>
 inline void keep(T const &value) {
   asm volatile("" : : "r,m"(value) : "memory");

@@ -1,7 +1,6 @@
-// Benchmark of a drain: how long the holder needs to close its gate and wait for the last write,
-// and whether any write still runs after that. A second thread writes without a pause, and each
-// write lasts a known time. Samples in which that thread was preempted are left out of the times,
-// but not out of the count of late writes.
+// Measures drain latency, and checks that no write is in flight after a drain. A second thread
+// issues writes of a fixed duration back to back. Samples in which that thread was preempted are
+// excluded from the latencies, but not from the count of late writes.
 #include <thread>
 
 #include "common.h"
@@ -18,7 +17,7 @@ static void spin_ns(uint64_t ns) {
   }
 }
 
-// Reference design: one counter for all writers.
+// Baseline: one in-flight counter shared by all writers.
 struct Counter {
   static inline std::atomic<int64_t> n{0};
   static inline std::atomic<bool> shut{false};

@@ -1,6 +1,6 @@
-// Benchmark of the gate's hot path, in ns for each call, beside the designs that a C++ team would
-// write itself. All candidates run in turn, in slices of 0.2 ms, so that changes in the machine's
-// speed affect them alike. The results are medians over all rounds, on one thread and on two.
+// Compares the gate's hot path with hand-written alternatives, in nanoseconds per call. The cases
+// alternate in slices of 0.2 ms, so that changes in machine speed affect them equally. Results are
+// medians over all rounds, with one thread and with two.
 #include <barrier>
 #include <thread>
 

@@ -1,5 +1,5 @@
-// Benchmark of in-process locks through the C interface, against the locks of reference.cpp. Both
-// run in turn, in one process, in slices so short that most are not preempted on a shared machine.
+// Compares in-process locks through the C API with the baseline in reference.cpp. One process
+// alternates between them, in slices so short that most are not preempted on a shared machine.
 #include <sched.h>
 #include <time.h>
 
@@ -75,14 +75,14 @@ struct Ours {
     tenure_node_close(node, 0, nullptr);
     tenure_node_free(node);
   }
-  // With `flags` TENURE_LOCK_MANUAL nobody renews the grant, as in the reference. With 0, the
-  // default, the library renews and watches it.
+  // With TENURE_LOCK_MANUAL in `flags` the grant is not renewed, as in the baseline. With 0, the
+  // default, the library renews and monitors it.
   double slice(size_t id, uint64_t &seed, uint32_t flags) const {
     tenure_lock_opts opts = TENURE_LOCK_OPTS_INIT;
     opts.flags = flags;
     const uint64_t at = now_ns();
     for (size_t i = 0; i < kPairs; i++) {
-      // Each thread has its own half of the keys, so two threads never want the same lock.
+      // Each thread uses its own half of the keys, so locks are never contended.
       const tenure_bytes key = {&work[((rng(seed) % (work.size() / 4)) * 2 + id) * 2], 16};
       uint64_t token;
       must(tenure_session_try_acquire(session, key, &opts, &token, nullptr));
@@ -94,8 +94,9 @@ struct Ours {
 
 using Slice = std::function<double(size_t, uint64_t &)>;
 
-// Returns, for each table, the ns for an acquire and release on one thread, and on each of two. All
-// slices of one thread come first: after the others, half of a table is in another CPU's cache.
+// Returns the nanoseconds per acquire and release of each table, with one thread and with two. The
+// single-threaded slices run first, because the others leave half of a table in another CPU's
+// cache.
 std::vector<std::pair<double, double>> run(const std::vector<Slice> &tables, int rounds) {
   std::vector<std::vector<double>> one(tables.size()), two(tables.size());
   std::atomic<int> turn{0}, ready{0}, done{0};

@@ -1,6 +1,6 @@
-// Reference for the lock benchmark: the locks that a C++ team would write itself, with
-// unordered_map and mutex, in one shard or 64. Like the library, acquire reads the monotonic clock
-// once, checks the ttl of a current holder and returns a fencing token.
+// Baseline for the lock benchmark: an unordered_map and a mutex per stripe, with 1 or 64 stripes.
+// As in Tenure, acquire reads the monotonic clock once, checks whether the current holder has
+// expired, and returns a fencing token.
 #include <time.h>
 
 #include <array>
@@ -85,8 +85,7 @@ extern "C" void *reference_new(size_t shards, const uint64_t *held, const uint64
 
 extern "C" void reference_free(void *table) { delete static_cast<Table *>(table); }
 
-// Returns the mean time, in ns, of an acquire and release. Thread `id` uses its own half of the
-// keys.
+// Returns the mean nanoseconds per acquire and release. Thread `id` uses its own half of the keys.
 extern "C" double reference_slice(void *table, size_t id, uint64_t *seed, size_t pairs) {
   Table *t = static_cast<Table *>(table);
   uint64_t at = now_ns();

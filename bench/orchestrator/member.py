@@ -1,6 +1,7 @@
-"""Member of the cluster that is measured.
+"""A member process for the scheduler benchmark.
 
-Its argument is JSON. Each line of JSON on its input is a call, and is answered by a line.
+The argument is its settings, as JSON. It executes one JSON call per input line and prints the
+result.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ import tenure
 
 
 class Calls:
-    """Methods that the lines call."""
+    """The methods that the benchmark can call."""
 
     def __init__(self, node: tenure.Node) -> None:
         self.node = node

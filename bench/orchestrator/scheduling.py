@@ -1,4 +1,4 @@
-"""Measures the orchestrator on three member processes, and a year of it in virtual time."""
+"""Measures the orchestrator on three member processes, and over a year of virtual time."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def claims(members: list[Member]) -> None:
     spread(members, "put", [schedule(i, every=10) for i in range(BURST)])
     best = 0.0
     for _ in range(3):
-        # The counts stand still shortly before a tick. Then the burst comes.
+        # Read the counter just before a tick, when the previous burst has finished.
         while time.time() % 10 < 9:
             time.sleep(0.01)
         tick = (time.time() // 10 + 1) * 10
@@ -92,7 +92,7 @@ def claims(members: list[Member]) -> None:
 
 
 def lag(members: list[Member]) -> None:
-    """Measures how late runs start when one is due every few ms."""
+    """Measures start lag when a run is due every few milliseconds."""
     anchor = int(time.time())
     spread(
         members,
@@ -148,9 +148,7 @@ def gaps(members: list[Member], count: int, name: str) -> None:
 
 
 def wake(members: list[Member]) -> None:
-    """Measures runs that wait for one another: of one schedule, and of many that share a budget
-    of one.
-    """
+    """Measures the wake-up latency of runs queued on one schedule, and on a shared budget."""
     members[0].call(
         "put", [{"schedule_id": "one", "tasks": "timed", "scope": "singleton", "lease": 60}]
     )
@@ -221,7 +219,7 @@ def main() -> None:
             without = busy(members)
             for member in members:
                 member.call("open")
-            # The lag comes first, because it is counted since the start of the members.
+            # Measure lag first, because its percentiles are cumulative.
             lag(members)
             idle(members, without)
             wake(members)

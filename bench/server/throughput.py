@@ -1,4 +1,4 @@
-"""Runs redis-benchmark against one server, with its gate on and off in turn. Prints the medians."""
+"""Runs redis-benchmark against one server, alternating its gate on and off. Prints medians."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def cpu_seconds(server: Server) -> float:
 def pinned(processor: int) -> list[str]:
     """Returns the prefix that runs a command on one processor.
 
-    Server and load have a processor each, so that neither takes time from the other.
+    The server and the load generator use separate CPUs, so that they do not compete.
     """
     return ["taskset", "-c", str(processor)] if (os.cpu_count() or 1) > 1 else []
 
@@ -71,7 +71,7 @@ def compare(name: str, unit: str, on: list[float], off: list[float]) -> None:
         statistics.median(on),
         "the same server, gate disabled",
         statistics.median(off),
-        # The ratio is taken of neighbouring runs, so slow changes of the machine cancel out.
+        # Pairing adjacent runs cancels out drift in machine speed.
         ratio=statistics.median(a / b for a, b in zip(on, off, strict=True)),
         n=len(on),
     )
@@ -80,7 +80,7 @@ def compare(name: str, unit: str, on: list[float], off: list[float]) -> None:
 def main() -> None:
     rounds = int(sys.argv[1])
     with tempfile.TemporaryDirectory(prefix="kvgate-bench-") as directory:
-        # The server has all slots, so no client is redirected.
+        # The server owns all slots, so no client is redirected.
         server = Server(Path(directory), "a", workers="1").start()
         try:
             assert server.process is not None
@@ -95,8 +95,7 @@ def main() -> None:
                     on: list[Sample] = []
                     off: list[Sample] = []
                     for number in range(rounds + 1):
-                        # The two modes take turns in going first. The first round is only a
-                        # warm-up.
+                        # Alternate which mode runs first. Round 0 is a warm-up.
                         for samples, mode in ((on, "block-write"), (off, "disabled"))[
                             :: 1 if number % 2 else -1
                         ]:

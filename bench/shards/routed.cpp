@@ -1,6 +1,5 @@
-// Benchmark of the routed write, in ns for each: it finds the gate of a random shard first. The
-// gated write of the same run is the reference. Both run in turn, in short slices, so that changes
-// in the machine's speed affect them alike.
+// Compares a routed write, which first looks up the gate of a random shard, with a plain gated
+// write. They alternate in short slices, so that changes in machine speed affect them equally.
 #include "../gate/common.h"
 #include "tenure_route.h"
 
@@ -10,7 +9,7 @@ namespace {
 
 uint64_t state = 88172645463325252ull;
 
-// The same random shard is drawn in both loops, so that its cost is in both.
+// Both loops draw a random shard, so that its cost cancels out.
 inline uint32_t draw(uint32_t shards) {
   state ^= state << 13;
   state ^= state >> 7;

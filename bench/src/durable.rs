@@ -1,5 +1,5 @@
-//! Locks on a standalone node: one client against a bare `fdatasync` in the same directory, and 64
-//! clients, which share their syncs, against one.
+//! Durable locks on a standalone node. Compares one client with a bare `fdatasync` in the same
+//! directory, and 64 clients, which benefit from group commit, with one.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -25,7 +25,7 @@ fn lock_and_unlock(session: &Session, n: usize) {
     session.release(key.as_bytes(), token).unwrap();
 }
 
-/// A preallocated file whose blocks are written, as a log's.
+/// Creates a file whose blocks are preallocated and written, like a log segment.
 fn floor_file(path: &Path) -> File {
     let file = OpenOptions::new().create(true).truncate(true).write(true).open(path).unwrap();
     file.write_all_at(&vec![0; 16 << 20], 0).unwrap();
@@ -44,7 +44,7 @@ fn timed(into: &mut Vec<f64>, work: impl FnOnce()) {
     into.push(start.elapsed().as_secs_f64() * 1e6);
 }
 
-/// One client against the floor.
+/// Compares one client's latency with that of a bare sync.
 fn one_client(dir: &Path, session: &Session, rounds: usize) {
     let file = floor_file(&dir.join("floor"));
     let (mut bare, mut pairs) = (Vec::new(), Vec::new());

@@ -1,4 +1,4 @@
-//! Gates for the benchmarks: `Publisher` as a node drives it, without a node.
+//! Gates for the C++ benchmarks. A background thread drives each `Publisher` in place of a node.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -48,8 +48,9 @@ fn open(mode: &str, clock: &str) -> Result<Shared, Error> {
     Ok(Arc::new(Mutex::new(core)))
 }
 
-/// A gate with a lease. `clock`: 0 BOOTTIME, 1 TSC; `mode`: 0 disabled, 1 log-only, 2 block-write.
-/// NULL when the clock wanted does not come to count within a second.
+/// Opens a gate that holds a lease. `clock` is 0 for BOOTTIME or 1 for TSC. `mode` is 0 for
+/// disabled, 1 for log-only or 2 for block-write. Returns NULL if the clock is not in use within a
+/// second.
 #[unsafe(no_mangle)]
 pub extern "C" fn bench_gate_open(clock: u32, mode: u32) -> *const GateCell {
     let clock = if clock == 1 { "tsc" } else { "boottime" };
@@ -76,7 +77,7 @@ pub extern "C" fn bench_gate_open(clock: u32, mode: u32) -> *const GateCell {
     std::ptr::null()
 }
 
-/// Routes of `shards` shards, all of them open under this gate. NULL without memory.
+/// Creates a routing table of `shards` open shards behind this gate. Returns NULL on failure.
 ///
 /// # Safety
 /// `cell` is the result of [`bench_gate_open`].
@@ -85,7 +86,7 @@ pub unsafe extern "C" fn bench_routes_open(
     cell: *const GateCell,
     shards: u32,
 ) -> *const RouteCells {
-    // SAFETY: as the caller promises.
+    // SAFETY: the caller passes a cell from `bench_gate_open`, which is never freed.
     let Some(gate) = (unsafe { GateRef::from_raw(cell) }) else { return std::ptr::null() };
     let Ok(mut publisher) = RoutePublisher::new(shards) else { return std::ptr::null() };
     if publisher.set_gate(0, gate).is_err() {
@@ -103,7 +104,7 @@ fn find(cell: *const GateCell) -> Option<Shared> {
         .cloned()
 }
 
-/// Drains the gate. Nanoseconds that it took, or 0 when it failed.
+/// Drains the gate. Returns the elapsed nanoseconds, or 0 on failure.
 #[unsafe(no_mangle)]
 pub extern "C" fn bench_gate_drain(cell: *const GateCell) -> u64 {
     let Some(gate) = find(cell) else { return 0 };
@@ -121,7 +122,7 @@ pub extern "C" fn bench_gate_drain(cell: *const GateCell) -> u64 {
     }
 }
 
-/// Opens the gate again under the next epoch. 0 on success, else a status.
+/// Reopens the gate with the next epoch. Returns 0 or an error status.
 #[unsafe(no_mangle)]
 pub extern "C" fn bench_gate_reopen(cell: *const GateCell) -> i32 {
     let Some(gate) = find(cell) else { return Status::BadHandle as i32 };

@@ -1,4 +1,4 @@
-//! Time that the balancer takes for a plan: 10 000 shards on 100 nodes, with loads that differ.
+//! Measures balancer planning time for 10,000 shards on 100 unevenly loaded nodes.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -56,7 +56,7 @@ pub fn run() {
             format!("g{group}"),
             GroupLeader { node: format!("n{group}"), epoch: Token(1) },
         );
-        // The load of the nodes rises from the first to the last.
+        // Load increases with the node number.
         let load = |shard| ShardLoad {
             shard,
             bytes: 1 << 20,

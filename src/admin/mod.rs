@@ -11,7 +11,7 @@
 //! | `rows` | table contents |
 //! | `parameters` | session parameters (`SET`) |
 //! | `definitions` | DDL for catalog objects and schedules; transaction blocks |
-//! | `orders` | cluster administration commands |
+//! | `commands` | cluster administration commands |
 //! | `sqlstate` | errors and their SQLSTATE codes |
 #![deny(clippy::wildcard_enum_match_arm)]
 

@@ -40,7 +40,7 @@ thread_local! {
     static CALLER: Cell<Caller> = const { Cell::new(Caller::Patient) };
 }
 
-/// Runs `call`, interrupting its waits once `ask` returns [`CallerAnswer::Stop`].
+/// Runs `call`, interrupting its waits once `poll` returns [`CallerAnswer::Stop`].
 pub fn interruptible<T>(ask: fn() -> CallerAnswer, call: impl FnOnce() -> T) -> T {
     with(Caller::Asked(ask, None), call)
 }

@@ -72,7 +72,7 @@ pub struct RaftOptions {
     pub timeout: Duration,
     /// Log segment size in bytes.
     pub segment_bytes: u64,
-    /// Log growth that triggers a snapshot, in bytes. Capped at [`SNAPSHOT_AFTER`].
+    /// Log growth that triggers a snapshot, in bytes.
     pub snapshot_bytes: u64,
 }
 

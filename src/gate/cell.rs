@@ -77,7 +77,7 @@ pub enum DenialReason {
     /// The machine was restored from a snapshot, cloned or live-migrated, so another copy may hold
     /// the same lease. Only a higher epoch reopens the gate.
     Restored = 10,
-    /// The host has not sent a watchdog ping within `gate.beat_timeout_ms`.
+    /// The host has not sent a watchdog ping within `gate.watchdog_timeout_ms`.
     HostSilent = 11,
 }
 

@@ -68,7 +68,7 @@ pub enum HeartbeatRefusal {
     Expired,
     /// The gate is draining, or this epoch has already been drained.
     Draining,
-    /// The host's watchdog ping is overdue; see `gate.beat_timeout_ms`.
+    /// The host's watchdog ping is overdue; see `gate.watchdog_timeout_ms`.
     HostSilent,
 }
 

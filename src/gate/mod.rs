@@ -21,8 +21,8 @@
 //! - The holder starts its TTL timer before the granter does, and shortens the TTL by the maximum
 //!   clock drift. The lease therefore expires on the holder first.
 //! - Writers read the clock themselves, so expiry does not depend on another thread running.
-//! - A published deadline is never more than one refresh window (`gate.leash_ms`) ahead. The gate
-//!   closes if the node's keeper thread stops calling [`Publisher::tick`].
+//! - A published deadline is never more than one refresh window (`gate.refresh_window_ms`) ahead.
+//!   The gate closes if the node's keeper thread stops calling [`Publisher::tick`].
 //! - An epoch is persisted before the gate opens with it, and lower epochs are rejected.
 //!
 //! The unsafe options in [`GateOptions`] weaken these guarantees. The gate controls only admission

@@ -1,5 +1,5 @@
 //! Model checks of the gate protocol with loom, which explores every interleaving of a few threads
-//! and every load result that the memory model allows. Each mutant in [`PlantedMistake`] is enabled
+//! and every load result that the memory model allows. Each mutant in [`GateMutant`] is enabled
 //! in turn and must be detected.
 //!
 //! The process-wide barrier is modelled as a sequentially consistent fence on both sides, because

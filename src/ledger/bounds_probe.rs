@@ -37,7 +37,7 @@ pub(crate) struct BoundedField {
     pub op: fn(usize) -> Op,
 }
 
-/// The session that [`preparation`] opens.
+/// The session that [`setup_requests`] opens.
 pub(crate) const SESSION: SessionId = SessionId(1 << 24);
 /// The secret of that session.
 pub(crate) const SECRET: u128 = 1;
@@ -46,7 +46,7 @@ const LOCK: Token = Token(1);
 const RUN: u64 = 1;
 const ATTEMPT: Token = Token(2);
 
-/// Wraps `op` in a request from the session that [`preparation`] opens.
+/// Wraps `op` in a request from the session that [`setup_requests`] opens.
 pub(crate) fn asked(op: Op) -> Request {
     let of_nobody = matches!(op, Op::OpenSession { .. } | Op::TakeOver { .. } | Op::Tick);
     Request { session: if of_nobody { SessionId(0) } else { SESSION }, seq: 0, op }

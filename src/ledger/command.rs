@@ -43,7 +43,7 @@ pub enum LockMode {
     Exclusive,
     /// Any number of shared holders. Conflicts with an exclusive holder.
     Shared,
-    /// A counting semaphore: the grant takes `count` of its `limit` units. All users of the key
+    /// A counting semaphore: the grant takes `units` of its `limit` units. All users of the key
     /// must specify the same limit.
     Permits {
         /// Number of units that this grant takes; at least 1.

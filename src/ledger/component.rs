@@ -118,7 +118,7 @@ pub trait Component: Send {
     where
         Self: Sized;
 
-    /// Loads one part written by [`Component::image`].
+    /// Loads one part written by [`Component::write_snapshot`].
     fn load(&mut self, image: Self::Image)
     where
         Self: Sized;
@@ -141,7 +141,7 @@ pub trait Component: Send {
     }
 
     /// Returns whether the state references a terminated session. A component that overrides
-    /// [`Component::forget_session`] must also override this method, or `forget_session` is never
+    /// [`Component::remove_session`] must also override this method, or `remove_session` is never
     /// called.
     fn names_ended_session(&self, _lives: &dyn Fn(SessionId) -> bool) -> bool {
         false

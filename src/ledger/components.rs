@@ -128,21 +128,21 @@ macro_rules! components {
                 }
             }
 
-            /// Dispatches to [`Component::may_repeat`].
+            /// Dispatches to [`Component::is_idempotent`].
             pub(super) fn may_repeat(&self) -> bool {
                 match self {
                     $(ComponentOp::$name(op) => <$state>::may_repeat(op),)*
                 }
             }
 
-            /// Dispatches to [`Component::is_new_work`].
+            /// Dispatches to [`Component::grows_state`].
             pub(super) fn is_new_work(&self) -> bool {
                 match self {
                     $(ComponentOp::$name(op) => <$state>::is_new_work(op),)*
                 }
             }
 
-            /// Dispatches to [`Component::since`].
+            /// Dispatches to [`Component::feature_level`].
             pub(super) fn since(&self) -> FeatureLevel {
                 match self {
                     $(ComponentOp::$name(op) => <$state>::since(op),)*

@@ -5,7 +5,8 @@ use crate::base::codec::{self, Encode};
 /// Target size of a part, in bytes. A larger item is written as a part by itself.
 pub(super) const PART_BYTES: usize = 2 << 20;
 
-/// Passes `items` to `out` in order, in parts of at most `most` items and [`PART_BYTES`] bytes.
+/// Passes `items` to `out` in order, in parts of at most `max_items` items and [`PART_BYTES`]
+/// bytes.
 pub(super) fn split<T: Encode, E>(
     items: impl IntoIterator<Item = T>,
     most: usize,

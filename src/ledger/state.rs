@@ -174,7 +174,7 @@ impl Ledger {
         &self.common.watched
     }
 
-    /// Adopts the watch registry of `before`, the ledger that this one replaces.
+    /// Adopts the watch registry of `previous`, the ledger that this one replaces.
     pub fn watch_as(&mut self, before: &Ledger) {
         self.common.watched = before.common.watched.clone();
     }
@@ -266,8 +266,9 @@ impl Ledger {
 
     /// Makes the state safe to use after a forced recovery, which may have lost the latest entries.
     ///
-    /// - Future tokens exceed `known` by at least `steps` * 2^32, so they exceed any token that the
-    ///   lost entries can have issued. Session serial numbers skip 2^28 for the same reason.
+    /// - Future tokens exceed `last_known_token` by at least `steps` * 2^32, so they exceed any
+    ///   token that the lost entries can have issued. Session serial numbers skip 2^28 for the same
+    ///   reason.
     /// - All sessions are closed. Each held lock gets a lock-delay equal to its longest possible
     ///   lease plus its own lock-delay.
     /// - The routing table is frozen until an operator confirms it.
@@ -405,7 +406,7 @@ impl Ledger {
         self.common.sessions.infos(self.clock.now())
     }
 
-    /// Calls `look` with the orchestrator state.
+    /// Calls `read` with the orchestrator state.
     pub fn orch<R>(&self, look: impl FnOnce(&schedules::OrchestratorState) -> R) -> R {
         look(&lock(&self.common.components.schedules))
     }

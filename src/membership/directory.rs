@@ -7,7 +7,7 @@ use std::fmt;
 pub struct ListedHost {
     /// The node's name.
     pub name: String,
-    /// UDP address, as `participant:port`.
+    /// UDP address, as `host:port`.
     pub address: String,
     /// The process's session ID.
     pub session: u64,

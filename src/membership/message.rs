@@ -1,10 +1,10 @@
 //! Wire format of gossip messages. Each message is sent in one sealed datagram.
 //!
 //! ```text
-//! kind u8 | sender | incarnation u64 | rev u64 | number u32 | target (Ping, Ask) | n u8 | n claims
-//! claim: state u8 | name | incarnation u64 | accuser (Suspect)          names: length u8, bytes
+//! kind u8 | sender | incarnation u64 | rev u64 | seq u32 | target (pings) | n u8 | n updates
+//! update: state u8 | name | incarnation u64 | accuser (Suspect)          names: length u8, bytes
 //! ```
-//! A claim is a gossip update about one peer. Integers are little-endian. Decoding is strict: any
+//! Each gossip update describes one peer. Integers are little-endian. Decoding is strict: any
 //! deviation, including trailing bytes, is rejected.
 
 use super::peer::PeerState;
@@ -51,7 +51,7 @@ pub(super) struct MessageHead<'a> {
     pub(super) rev: u64,
     /// Probe sequence number, used to match responses to requests.
     pub(super) number: u32,
-    /// The peer to probe. Empty except in `Ping` and `Ask`.
+    /// The peer to probe. Empty except in `Ping` and `PingRequest`.
     pub(super) target: &'a str,
 }
 

@@ -32,10 +32,10 @@
 //! |---|---|
 //! | `directory`, `peer` | public types |
 //! | `detector` | inputs, outputs and timers |
-//! | `pings` | direct and indirect probes |
-//! | `hearsay` | merging gossip updates, suspicion and refutation |
+//! | `probes` | direct and indirect probes |
+//! | `updates` | merging gossip updates, suspicion and refutation |
 //! | `listing` | applying directory changes |
-//! | `table`, `rumours`, `suspicion` | peer table, broadcast queue and suspicion timeout |
+//! | `table`, `broadcast_queue`, `suspicion` | peer table, queued updates and suspicion timeout |
 //! | `message` | wire format |
 
 mod detector;

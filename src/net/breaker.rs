@@ -43,7 +43,7 @@ impl Default for BreakerSettings {
 }
 
 impl BreakerSettings {
-    /// Reads the `breaker_*` and `reach_*` settings.
+    /// Reads the `breaker_*` settings.
     ///
     /// # Errors
     /// Same as [`Config::number`].

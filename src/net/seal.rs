@@ -2,7 +2,7 @@
 //! key can create or read a datagram, and a receiver accepts each datagram at most once.
 //!
 //! ```text
-//! version u8 = 1 | key id u32 | boot u64 | counter u64 | sealed message | tag (16 bytes)
+//! version u8 = 1 | key id u32 | instance ID u64 | counter u64 | sealed message | tag (16 bytes)
 //! ```
 //! Integers are little-endian. The cipher is AES-256-GCM. Each sender derives its own key with
 //! HKDF-SHA256 from the cluster key and `boot`, a random ID of the sending process. The nonce is

@@ -67,7 +67,7 @@ impl Node {
     }
 
     /// Queries each member individually for its member list and for whether it can reach a quorum.
-    /// Waits up to `limit` per member. Clients only.
+    /// Waits up to `timeout` per member. Clients only.
     ///
     /// # Errors
     /// [`Status::Misuse`] unless the node is a client, and the common administration errors.
@@ -110,7 +110,7 @@ impl Node {
     /// if none is set.
     ///
     /// # Errors
-    /// [`Status::Forbidden`] unless a client has `operate`, or `read` on all names; the common
+    /// [`Status::Forbidden`] unless a client has `admin`, or `read` on all names; the common
     /// administration errors.
     pub fn rights(&self) -> Result<String> {
         self.way()?;
@@ -121,12 +121,12 @@ impl Node {
     }
 
     /// Replaces the client ACL and quotas on all members at once. Each line has the form
-    /// `CLIENT NAMES VERB...` or `CLIENT share PERCENT%`. Empty text reverts to each member's
-    /// `rights` setting. See `docs/security.md`.
+    /// `CLIENT PREFIX PERMISSION...` or `CLIENT quota N%`. Empty text reverts to each member's
+    /// `acl_file` setting. See `docs/security.md`.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`], naming the invalid line; [`Status::Forbidden`] if a client
-    /// lacks `operate`; the common administration errors.
+    /// lacks `admin`; the common administration errors.
     pub fn set_rights(&self, text: &str) -> Result<()> {
         self.way()?;
         RightsTable::parse(text)?;
@@ -144,7 +144,7 @@ impl Node {
     /// # Errors
     /// [`Status::InvalidArgument`] for an unknown key; [`Status::Unsafe`] if the key is in use;
     /// [`Status::Limit`] if there are already 4 keys; [`Status::Forbidden`] if a client lacks
-    /// `operate`; the common administration errors.
+    /// `admin`; the common administration errors.
     pub fn gossip_key(&self, change: GossipKeyChange) -> Result<u32> {
         self.way()?;
         let context = &self.0.context;

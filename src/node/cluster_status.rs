@@ -97,7 +97,7 @@ pub struct ClusterStatus {
     pub marked: BTreeMap<String, u64>,
     /// Member that a client is connected to.
     pub connected_to: Option<String>,
-    /// Network status. `security` is `tls`, `loopback` or the unsafe option `insecure`. `refused`
+    /// Network status. `security` is `tls`, `loopback` or the unsafe option `insecure`. `rejected`
     /// counts rejected connections and messages by reason.
     pub net: Option<NetStatus>,
 }

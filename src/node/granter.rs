@@ -138,7 +138,7 @@ impl Granter {
         Error::new(Status::Fenced, text).with_token(current.0)
     }
 
-    /// Assigns the lease `office` to `holder` and returns the new epoch: `epoch` if given,
+    /// Assigns the lease `key` to `holder` and returns the new epoch: `epoch` if given,
     /// otherwise the previous epoch plus 1. The holder may not act until it receives its first
     /// lease grant from [`Granter::heartbeat`].
     ///
@@ -147,7 +147,7 @@ impl Granter {
     ///   gives the time to wait on the ledger clock, including the drift margin. The error's token
     ///   is the previous epoch.
     /// - [`Status::Fenced`] if this granter has lost its lock.
-    /// - [`Status::InvalidArgument`] if `office` is not a valid lock name, `holder` is not a valid
+    /// - [`Status::InvalidArgument`] if `key` is not a valid lock name, `holder` is not a valid
     ///   node ID, or `epoch` does not exceed the previous epoch (which is then the error's token).
     /// - [`Status::Limit`] if the ledger cannot store another lease.
     /// - The common errors.

@@ -30,7 +30,7 @@ pub enum EventScope {
 pub struct RecentEvent {
     /// Time of the event, in Unix ms.
     pub at_ms: u64,
-    /// Severity: `ok`, `busy` (in progress), `warn` (warning), `bad` (critical) or `off` (neutral).
+    /// Severity: `ok`, `busy` (in progress), `warning`, `critical` or `info`.
     pub level: &'static str,
     /// Description, without the node's name.
     pub text: String,

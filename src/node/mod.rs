@@ -479,7 +479,7 @@ impl Node {
         self.0.core.open_session(name.to_owned(), options::ttl_ms(ttl)?, Some(takeover))
     }
 
-    /// Opens a gate. The `gate.*` settings in `over` override the node's.
+    /// Opens a gate. The `gate.*` settings in `overrides` override the node's.
     ///
     /// # Errors
     /// [`Status::Misuse`] if a gate with this name is already open; [`Status::InvalidArgument`] for
@@ -528,8 +528,8 @@ impl Node {
         self.session().orchestrator(options, manual)
     }
 
-    /// Sends a watchdog ping to every gate of this node; see the `gate.beat_timeout_ms` setting.
-    /// Cheap and non-blocking.
+    /// Sends a watchdog ping to every gate of this node; see the `gate.watchdog_timeout_ms`
+    /// setting. Cheap and non-blocking.
     pub fn beat(&self) {
         self.0.core.gates.iter().for_each(|g| g.beat());
     }

@@ -145,7 +145,7 @@ pub struct MoveOverview {
     pub from: String,
     /// Destination group or replica. Empty if there is none.
     pub to: String,
-    /// Current step: `copy`, `fence`, `clean`, `learn`, `replace` or `undo`.
+    /// Current step: `copy`, `fence`, `cleanup`, `catch_up`, `replace` or `rollback`.
     pub step: &'static str,
     /// Bytes copied so far, and the total as far as it is known.
     pub bytes: (u64, u64),
@@ -241,7 +241,7 @@ impl Node {
         of(&self.0.core)
     }
 
-    /// Requests a report from each other member individually, waiting up to `limit`. A client
+    /// Requests a report from each other member individually, waiting up to `timeout`. A client
     /// queries all members.
     ///
     /// # Errors

@@ -23,8 +23,7 @@ pub struct NodeStatus {
     pub ledger_level: Option<(u16, &'static str)>,
     /// The node ID.
     pub node_id: String,
-    /// Engine type: `memory`, `durable`, `raft` (cluster member), `client` or `plugged` (external
-    /// lock service).
+    /// Engine type: `memory`, `durable`, `raft` (cluster member), `client` or `lock_service`.
     pub form: &'static str,
     /// `running`, `poisoned`, `closed` or `forked`.
     pub state: &'static str,

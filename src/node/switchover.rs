@@ -108,8 +108,8 @@ impl Node {
     /// - [`Status::InvalidArgument`] if no gate holds such a lease, or `to` is not a candidate.
     /// - [`Status::Unsafe`] if there is no candidate.
     /// - [`Status::Busy`] if another switchover of this lease is in progress.
-    /// - [`Status::Misuse`] for a shard group's lease. Use the `lead` command instead.
-    /// - [`Status::Forbidden`] if a client lacks the `operate` permission.
+    /// - [`Status::Misuse`] for a shard group's lease. Use the `primary` command instead.
+    /// - [`Status::Forbidden`] if a client lacks the `admin` permission.
     ///
     /// After the command has been issued: [`Status::Cancelled`], with the holder's reason, if the
     /// transfer failed, and [`Status::Timeout`] if the holder did not respond.

@@ -1,5 +1,5 @@
-//! Alert rules, shared by the status page, `tenure status`, the `tenure_attention` metric and the
-//! alerts based on that metric. `docs/operations.md` has a section for each rule.
+//! Alert rules, shared by the status page, `tenure status`, the `tenure_alerts` metric and the
+//! Prometheus rules based on it. `docs/operations.md` has a section for each rule.
 
 use std::collections::{BTreeMap, BTreeSet};
 

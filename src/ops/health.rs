@@ -16,7 +16,7 @@ fn line(reason: NotReady) -> &'static str {
     }
 }
 
-/// Readiness probe. With `majority=any`, a missing quorum is ignored. This is needed when each
+/// Readiness probe. With `quorum=any`, a missing quorum is ignored. This is needed when each
 /// member is started only after the previous one is ready, because the first has no quorum alone.
 pub(super) fn ready(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
     let any_majority = request.parameter("majority").as_deref() == Some("any");

@@ -11,7 +11,7 @@
 //! | `status` | process or cluster status, built from member reports |
 //! | `view` | JSON schema of the status |
 //! | `events` | cluster event history |
-//! | `attention` | alert rules |
+//! | `alerts` | alert rules |
 //! | `metrics` | Prometheus metrics |
 //! | `page` | status page |
 
@@ -44,7 +44,7 @@ const LOCKS: usize = 50;
 pub struct OpsRequest<'a> {
     /// The method, in upper case.
     pub method: &'a str,
-    /// Path and query, such as `/health/ready?majority=any`.
+    /// Path and query, such as `/health/ready?quorum=any`.
     pub target: &'a str,
     /// The `Host` header.
     pub host: Option<&'a str>,

@@ -120,7 +120,7 @@ fn make(node: &Node, whole_cluster: bool, past: &mut PastLooks) -> StatusView {
     status
 }
 
-/// Builds the member part of the status from member reports. `answers` is `None` if the other
+/// Builds the member part of the status from member reports. `responses` is `None` if the other
 /// members were not queried.
 fn of_members(
     own: &ReportedNode,

@@ -22,7 +22,7 @@ pub struct StatusView {
     pub node_id: String,
     /// Library version of the responding process.
     pub version: String,
-    /// Engine type: `memory`, `durable`, `raft`, `client` or `plugged`.
+    /// Engine type: `memory`, `durable`, `raft`, `client` or `lock_service`.
     pub form: String,
     /// Wall-clock time of the responding process, in Unix milliseconds.
     pub now_ms: u64,
@@ -94,7 +94,7 @@ pub struct MemberRow {
     pub address: String,
     /// `leader`, `voter` or `learner`.
     pub role: String,
-    /// `answers` (healthy), `silent` (unreachable), or `unknown` if the member was not queried.
+    /// `healthy`, `unreachable`, or `unknown` if the member was not queried.
     pub state: String,
     /// Round-trip time of the status query in microseconds, or 0 for the responding process.
     pub rtt_us: Option<u64>,
@@ -299,7 +299,7 @@ pub struct ShardMap {
 pub struct MigrationRow {
     /// Migration ID.
     pub id: u64,
-    /// Shard ranges such as `7` or `0-4095`, or `member` for a replica migration.
+    /// Shard ranges such as `7` or `0-4095`, or `replica` for a replica migration.
     pub shard: String,
     /// Source group or node.
     pub from: String,

@@ -78,7 +78,7 @@ impl AvailableCapacity {
         self.workers.iter().any(|worker| ask.suits(worker))
     }
 
-    /// Chooses a worker with a free slot in `room` and returns its index.
+    /// Chooses a worker with a free slot in `free_slots` and returns its index.
     fn place(&self, wish: &RunProposal, room: &[u32]) -> Option<usize> {
         place(&self.workers, &wish.placement_request(), |at| {
             (room[at] > 0).then_some(self.load[at])
@@ -199,7 +199,7 @@ impl ProposalBacklog {
         oldest.find(owed).map(|(rank, _)| rank)
     }
 
-    /// Returns whether a budget is reserved for a starving proposal that outranks `wish`.
+    /// Returns whether a budget is reserved for a starving proposal that outranks `proposal`.
     fn reserved(
         &self,
         name: &str,

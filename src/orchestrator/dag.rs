@@ -69,7 +69,7 @@ pub fn advance(schedule: &Schedule, steps: &mut [TaskStage], stop: bool) -> DagD
     DagDecision::Start(if halted { Vec::new() } else { ready.into_iter().take(room).collect() })
 }
 
-/// Returns the backoff before retry `n` (1-based), in ms. `lot` is a random number for the jitter.
+/// Returns the backoff before retry `n` (1-based), in ms. `random` determines the jitter.
 pub fn pause_ms(task: &Task, n: u32, lot: u64) -> u64 {
     let retry = &task.retry;
     let full = u64::from(retry.base_ms)

@@ -20,8 +20,8 @@ pub struct DueTicks {
     pub again_ms: Option<i64>,
 }
 
-/// Evaluates the ticks strictly between `mark` and `end_ms`, as of `now_ms`. The cost is bounded
-/// regardless of how many ticks were missed.
+/// Evaluates the ticks strictly between `watermark` and `end_ms`, as of `now_ms`. The cost is
+/// bounded regardless of how many ticks were missed.
 pub fn judge(
     schedule: &Schedule,
     calendar: &Calendar,

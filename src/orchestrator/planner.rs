@@ -92,7 +92,8 @@ pub struct Planner {
     copies: BTreeMap<String, ScheduleCopy>,
     /// Schedule ID of each active run.
     homes: BTreeMap<u64, String>,
-    /// Timer queue: (next evaluation time, schedule ID). `look_at` indexes the same entries by ID.
+    /// Timer queue: (next evaluation time, schedule ID). `timer_index` indexes the same entries by
+    /// ID.
     looks: BTreeSet<(i64, String)>,
     look_at: BTreeMap<String, i64>,
     /// Proposals blocked on a resource.
@@ -127,7 +128,7 @@ impl Planner {
         self.workers.iter().map(|w| w.name.as_str()).collect::<BTreeSet<_>>().len()
     }
 
-    /// Returns the number of blocked starts per resource: `room`, `start` or `budget NAME`.
+    /// Returns the number of blocked starts per resource: `worker`, `start` or `budget NAME`.
     pub fn waiting(&self) -> BTreeMap<String, usize> {
         self.waits.counts()
     }
@@ -269,7 +270,7 @@ impl Planner {
         Plan { ops, next_ms: self.looks.first().map(|(at, _)| *at).into_iter().chain(starts).min() }
     }
 
-    /// Pops up to `most` schedules whose evaluation time has arrived.
+    /// Pops up to `limit` schedules whose evaluation time has arrived.
     fn due(&mut self, now_ms: i64, most: usize) -> Vec<String> {
         let mut ids = Vec::new();
         while let Some((_, id)) =
@@ -308,7 +309,7 @@ impl Planner {
         }
     }
 
-    /// Backs off the schedule of a rejected proposal for `rest_ms` and returns its ID.
+    /// Backs off the schedule of a rejected proposal for `backoff_ms` and returns its ID.
     fn refused(&mut self, op: &OrchOp, now_ms: i64, rest_ms: i64) -> Option<String> {
         let id = self.about(op)?;
         self.waits.forget(&id);

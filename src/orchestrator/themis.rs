@@ -122,8 +122,8 @@ fn hour(name: &str, hour: u16) -> Result<u16> {
     }
 }
 
-/// Converts a frequency to a cron expression that fires at `hour`. `own` is the expression for the
-/// `custom` frequency.
+/// Converts a frequency to a cron expression that fires at `hour`. `custom` is the expression for a
+/// custom frequency.
 fn cron(frequency: &str, hour: u16, own: &str) -> Result<String> {
     Ok(match frequency {
         "daily" => format!("0 {hour} * * *"),

@@ -65,7 +65,7 @@ impl BalanceModel {
         self.table.nodes.get_mut(name).unwrap()
     }
 
-    /// Creates the group `g{number}` with replicas on the nodes `members`.
+    /// Creates the group `g{number}` with replicas on the nodes `replicas`.
     fn group(&mut self, number: u32, members: &[u64], shards: std::ops::Range<u32>) {
         let member = |number: &u64| GroupMember {
             node: format!("n{number}"),

@@ -114,7 +114,7 @@ impl LoadBins<'_> {
         targets.filter(|at| self.traffic.takes(self.bins[*at].node))
     }
 
-    /// Returns whether `load` can move between two bins. Their gap must exceed `least`.
+    /// Returns whether `load` can move between two bins. Their gap must exceed `min_gap`.
     pub(super) fn fits(&self, from: usize, to: usize, load: f64, least: f64) -> bool {
         load > 0.0
             && self.bins[to].takes
@@ -129,7 +129,7 @@ impl LoadBins<'_> {
         self.filled(from) - self.filled(to) - DEVIATIONS * (noise(from) + noise(to)).sqrt()
     }
 
-    /// Returns the largest transfer that leaves `to` fuller than `from` by at most `least`.
+    /// Returns the largest transfer that leaves `to` fuller than `from` by at most `min_gap`.
     pub(super) fn most(&self, from: usize, to: usize, least: f64) -> f64 {
         let change = 1.0 / self.bins[from].capacity + 1.0 / self.bins[to].capacity;
         (self.gap(from, to) + least) / change
@@ -161,8 +161,8 @@ impl LoadBins<'_> {
         }
     }
 
-    /// Moves load out of the fullest bins. `has_begun` carries the hysteresis state between rounds.
-    /// `find` chooses a transfer from the given bin to one that is emptier by more than the given
+    /// Moves load out of the fullest bins. `is_active` carries the hysteresis state between rounds.
+    /// `choose` chooses a transfer from the given bin to one that is emptier by more than the given
     /// gap.
     pub(super) fn even_out(
         mut self,

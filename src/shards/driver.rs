@@ -1,7 +1,7 @@
 //! [`ShardDriver`]: a node's copy of the routing table, and the state machines that act on it.
 //!
-//! Each state machine is called a *duty*. A node has one `GroupDuty` per replica, and one
-//! `MoveDuty` per shard migration out of a group whose primary it is.
+//! A node has one `ReplicaMachine` per replica, and one `MigrationMachine` per shard migration out
+//! of a group whose primary it is.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,8 +62,8 @@ struct ParkedShards {
     pace: DutyPace<()>,
 }
 
-/// Flow control for a duty: at most one call in flight, and no new call until the local table
-/// reflects the duty's last change. `K` identifies the kind of call.
+/// Flow control for a state machine: at most one call in flight, and no new call until the local
+/// table reflects the machine's last change. `K` identifies the kind of call.
 #[derive(Debug)]
 pub(super) struct DutyPace<K> {
     /// The call in flight. Its kind is `None` if the result is to be ignored.
@@ -99,7 +99,7 @@ impl<K> DutyPace<K> {
     }
 }
 
-/// Context of one poll: the state that the duties read, and the commands that they issue.
+/// Context of one poll: the state that the machines read, and the commands that they issue.
 pub(super) struct DriverView<'a> {
     pub(super) name: &'a str,
     pub(super) options: &'a ShardOptions,
@@ -111,20 +111,20 @@ pub(super) struct DriverView<'a> {
     /// Number of switchovers in progress on this node.
     pub(super) handovers: usize,
     pub(super) commands: Vec<DriverCommand>,
-    /// The duty that is currently running.
+    /// The state machine that is currently running.
     owner: CallOwner,
     calls: &'a mut BTreeMap<CallId, PendingCall>,
     last_call: &'a mut CallId,
     /// ID of the last successful `Refresh` call.
     read: CallId,
-    /// True if a duty is waiting for a `Refresh`.
+    /// True if a state machine is waiting for a `Refresh`.
     wants_table: bool,
-    /// Earliest wake-up time that any duty has requested.
+    /// Earliest wake-up time that any state machine has requested.
     wake_us: u64,
 }
 
 impl DriverView<'_> {
-    /// Returns whether a duty may issue a call now. Schedules a wake-up if it is backing off.
+    /// Returns whether a machine may issue a call now. Schedules a wake-up if it is backing off.
     pub(super) fn is_free<K>(&mut self, pace: &DutyPace<K>) -> bool {
         if pace.retry_us > self.now_us {
             self.wake_at(pace.retry_us);

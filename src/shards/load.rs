@@ -57,8 +57,8 @@ pub struct LoadReport {
 }
 
 impl LoadReport {
-    /// Summarizes the load of a node that is primary for the shards `led` and a replica for the
-    /// shards `followed`. Both lists must be sorted.
+    /// Summarizes the load of a node that is primary for `primary_shards` and a replica for
+    /// `replica_shards`. Both lists must be sorted.
     pub fn new(load: &NodeLoad, led: &[ShardRun], followed: &[ShardRun]) -> LoadReport {
         let known: u64 = load.shards.iter().map(|shard| shard.bytes).sum();
         let unknown = (count(led) + count(followed)).saturating_sub(load.shards.len() as u64);
@@ -117,7 +117,8 @@ impl LoadReport {
     }
 }
 
-/// Returns `value * of / all` without intermediate overflow. Treats an `all` of 0 as 1.
+/// Returns `value * numerator / denominator` without intermediate overflow. Treats a denominator of
+/// 0 as 1.
 fn part(value: u64, of: u64, all: u64) -> u64 {
     (u128::from(value) * u128::from(of) / u128::from(all.max(1))) as u64
 }

@@ -1,4 +1,4 @@
-//! Sharding logic of a node: failover (`office`), shard migration (`moving`), rebalancing
+//! Sharding logic of a node: `failover`, shard `migration`, rebalancing
 //! (`balance`) and reads on replicas (`reads`).
 //!
 //! This module has no threads, clocks or I/O. [`ShardDriver`] takes routing table rows, call

@@ -112,7 +112,7 @@ struct CopyWatch {
     progress: CopyProgress,
     /// Time of the last poll result; 0 before the first.
     polled_us: u64,
-    /// True if `is_ripe` has not evaluated the last poll result yet.
+    /// True if `should_fence` has not evaluated the last poll result yet.
     is_news: bool,
     /// Peak throughput so far, in bytes/s.
     speed: u64,
@@ -342,7 +342,7 @@ impl MoveDuty {
         view.commands.push(DriverCommand::Report(news));
     }
 
-    /// Issues the next call. `office` is this node's epoch if it is the source's primary.
+    /// Issues the next call. `primary_epoch` is this node's epoch if it is the source's primary.
     pub(super) fn step(&mut self, office: Option<Token>, view: &mut DriverView<'_>) {
         let table = view.table;
         let row = table.moves.get(&self.id);
@@ -358,7 +358,8 @@ impl MoveDuty {
         if let Some(fault) = table.fault(row)
             && !mutant!("bad-row-driven")
         {
-            // Leave the migration untouched. `is_due` ignores it, so it blocks no other migration.
+            // Leave the migration untouched. `may_start` ignores it, so it blocks no other
+            // migration.
             self.pace.retry_us = view.now_us + RECORD_US;
             if !std::mem::replace(&mut self.is_faulty, true) {
                 tracing::error!(fault, "a move cannot go on");
@@ -386,7 +387,7 @@ impl MoveDuty {
         true
     }
 
-    /// Finishes the duty after the migration has finished or the lease has been lost.
+    /// Stops the state machine after the migration has finished or the lease has been lost.
     fn end(&mut self, office: Option<Token>, view: &mut DriverView<'_>) {
         self.over = true;
         if office != Some(self.epoch) {

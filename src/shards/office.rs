@@ -119,8 +119,8 @@ struct LearnerAdmission {
     /// Position that the learner must acknowledge. It covers all writes that did not wait for the
     /// learner.
     want: Option<u64>,
-    /// True once the learner has acknowledged `want`. From then on it has every acknowledged write,
-    /// and writes must keep waiting for it until the ledger has decided on the admission.
+    /// True once the learner has acknowledged `required`. From then on it has every acknowledged
+    /// write, and writes must keep waiting for it until the ledger has decided on the admission.
     confirmed: bool,
 }
 
@@ -137,8 +137,8 @@ struct UnwillingHeir {
 struct AckWatch {
     /// Position that the replica must acknowledge.
     want: u64,
-    /// Number of consecutive polls in which `want` was unacknowledged. Counting polls instead of
-    /// time keeps a stall of this process from being blamed on the replica.
+    /// Number of consecutive polls in which `required` was unacknowledged. Counting polls instead
+    /// of time keeps a stall of this process from being blamed on the replica.
     missed: u32,
 }
 
@@ -497,7 +497,7 @@ impl GroupDuty {
     }
 
     /// Proposes to exclude an in-sync replica that has no session, or has lagged for more than
-    /// `patience` consecutive polls. Returns whether it did.
+    /// `max_missed_polls` consecutive polls. Returns whether it did.
     fn exclude_laggard(
         &mut self,
         group: &GroupRow,
@@ -520,8 +520,8 @@ impl GroupDuty {
         true
     }
 
-    /// Advances a requested switchover, replica migration or drain. Returns whether it issued a
-    /// call.
+    /// Advances a requested switchover, replica migration or evacuation. Returns whether it issued
+    /// a call.
     fn pass_on(&mut self, group: &GroupRow, epoch: Token, view: &mut DriverView<'_>) -> bool {
         if !group.successor.is_empty() {
             if self.may_take_over(group, &group.successor, view) {

@@ -46,7 +46,7 @@ pub struct ShardOptions {
     /// Imbalance above which load balancing starts: the difference between the highest and the
     /// lowest load, as a fraction of the mean load.
     pub balance_begin: f64,
-    /// Imbalance at which load balancing stops. Must not exceed `balance_begin`.
+    /// Imbalance at which load balancing stops. Must not exceed `balance_start`.
     pub balance_end: f64,
     /// Maximum number of concurrent migrations from a node, and to a node.
     pub balance_moves: u32,

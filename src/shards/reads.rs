@@ -93,7 +93,7 @@ pub struct ReadPoints {
 }
 
 impl ReadPoints {
-    /// Records the primary's response to a read-index request sent at `asked_us`.
+    /// Records the primary's response to a read-index request sent at `sent_us`.
     pub fn heard(&mut self, group: u32, asked_us: u64, position: u64, rev: u64) {
         let points = self.points.entry(group).or_default();
         // Responses can arrive out of order.
@@ -104,8 +104,8 @@ impl ReadPoints {
         }
     }
 
-    /// Decides whether to serve a read that started at `began_us`. The replica has applied the log
-    /// up to `applied`, and its routing table is at revision `rev`.
+    /// Decides whether to serve a read that started at `started_us`. The replica has applied the
+    /// log up to `applied`, and its routing table is at revision `rev`.
     ///
     /// `gained_us` is when the replica last saw the group gain shards. Responses to earlier
     /// requests are ignored, because their positions may not cover the migrated data.

@@ -325,7 +325,7 @@ impl LoadSpreader {
         groups: &[LoadedGroup<'_>],
     ) {
         let mut bins = self.node_bins(round);
-        // `kept` lists the groups on each node, and `members` the nodes of each group.
+        // `hosted` lists the groups on each node, and `replicas` the nodes of each group.
         let (mut kept, mut members) = (vec![Vec::new(); bins.len()], Vec::new());
         for (place, group) in groups.iter().enumerate() {
             let change = round.changes.get(&group.row.number);
@@ -397,8 +397,8 @@ fn order_move(plan: &mut BalancePlan, shards: &[u32], to: &GroupRow) {
     }
 }
 
-/// Chooses shards to migrate from the sorted list `free`: the largest shard with a load of at most
-/// `most`, then more shards while the total stays within both `surplus` and `most`.
+/// Chooses shards to migrate from the sorted list `movable`: the largest shard with a load of at
+/// most `max_load`, then more shards while the total stays within both `surplus` and `max_load`.
 fn choose_shards(loads: &ShardLoads, free: &[u32], most: f64, surplus: f64) -> Vec<u32> {
     let load = |shard: &u32| f64::from(loads.of(*shard).mean);
     let mut largest: Vec<u32> = free.iter().filter(|shard| load(shard) <= most).copied().collect();

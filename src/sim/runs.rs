@@ -96,9 +96,9 @@ fn sweep(usual: Range<u64>, members: usize, calm: bool, kinds: &[Fault]) {
 }
 
 // Checked continuously: I-01, I-02, I-03, I-05, I-07, I-10, I-12, I-13, I-15, I-18, I-19, I-20,
-// I-22, I-37 (`judge.rs`, `raft.rs`, `load.rs`, `net.rs`, `faults.rs`, `world.rs`), and I-26, I-27
-// for the orchestrator (`ticks.rs`). Checked at the end: I-04, I-11, I-16, I-33 (`mod.rs`) and
-// I-17 (`linear.rs`). Checked on the simulation itself: I-35, I-36.
+// I-22, I-37 (`invariants.rs`, `raft.rs`, `workload.rs`, `net.rs`, `faults.rs`, `world.rs`), and
+// I-26, I-27 for the orchestrator (`schedule_checks.rs`). Checked at the end: I-04, I-11, I-16,
+// I-33 (`mod.rs`) and I-17 (`linear.rs`). Checked on the simulation itself: I-35, I-36.
 #[test]
 fn three_members() {
     sweep(0..6, 3, true, &[Fault::Kill, Fault::PowerCut]);

@@ -1,4 +1,4 @@
-//! Compiles the C program whose calls are a target, too.
+//! Compiles the C API fuzz target.
 
 fn main() {
     let root = std::path::Path::new("../..");

@@ -28,12 +28,12 @@ fn key(n: u64) -> Vec<u8> {
 }
 
 fn say(line: &str) {
-    // One write a line, so that lines of different threads stay whole in the pipe. Nobody listens
-    // any more: then we are about to be killed.
+    // One write per line keeps the output of different threads from interleaving. A write error
+    // means that the parent is about to kill this process.
     let _ = std::io::stdout().lock().write_all(format!("@{line}\n").as_bytes());
 }
 
-/// In the process that is killed: says what it was told, each time before it goes on.
+/// Runs in the child process. Reports each grant before sending the next request.
 fn victim(path: &Path) {
     let node = node(path).unwrap();
     let session = node.open_session("victim", HOUR).unwrap();
@@ -59,8 +59,8 @@ fn victim(path: &Path) {
     });
 }
 
-/// Starts the victim, which is [`NAME`] in a process of its own, kills it after `lines` lines, and
-/// returns all that it said.
+/// Runs the test [`NAME`] in a child process, kills it after `lines` lines of output, and returns
+/// the parsed lines.
 fn run_victim(path: &Path, lines: u64) -> Vec<(String, u64, u64)> {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", NAME, "--nocapture"])
@@ -72,7 +72,7 @@ fn run_victim(path: &Path, lines: u64) -> Vec<(String, u64, u64)> {
     let mut said = Vec::new();
     for line in BufReader::new(child.stdout.take().unwrap()).lines() {
         let line = line.unwrap();
-        // A line that the kill cut short was not said.
+        // Skip harness output and lines truncated by the kill.
         let Some(words) = line.split_once('@').map(|(_, l)| l.split(' ').collect::<Vec<_>>())
         else {
             continue;
@@ -131,7 +131,7 @@ fn a_killed_process_loses_no_grant_and_no_token_is_given_twice() {
         let last_token = node.status().last_token;
         assert!(last_token >= highest);
         highest = last_token;
-        // Frees half of the locks, so that the next process has some to take.
+        // Release half of the locks, so that the next process can acquire some.
         held.clear();
         for lock in node.locks(b"", 10_000).unwrap() {
             let n: u64 = std::str::from_utf8(lock.key.as_bytes()).unwrap()[4..].parse().unwrap();
@@ -162,13 +162,13 @@ fn a_node_finds_its_name_its_locks_and_its_epochs_again() {
     let gate = first.gate("g", &Config::new()).unwrap();
     gate.hold(b"office", scaled(Duration::from_secs(10))).unwrap();
     let epoch = wait_until("the gate opens", || gate.check().ok());
-    // The next segment and the ballast are made behind our back; a copy must not meet them half
-    // made.
+    // The next segment and the ballast file are created in the background. Wait for them, so that
+    // the copy below does not include a partial file.
     let made = |name: &str| path.join(name).exists();
     wait_until("the preallocated files", || {
         made("ballast") && made("wal-0000000000000002") && !made("wal.new")
     });
-    // As if killed: nothing is closed in good order.
+    // Copying the directory of a running node simulates a crash.
     let killed = path.with_extension("killed");
     std::fs::create_dir(&killed).unwrap();
     std::fs::set_permissions(&killed, std::os::unix::fs::PermissionsExt::from_mode(0o700)).unwrap();
@@ -191,7 +191,8 @@ fn a_node_finds_its_name_its_locks_and_its_epochs_again() {
     let next = again.session().try_acquire_token(b"new", &LockOptions::default()).unwrap();
     assert!(next.0 > epoch && next > token);
     again.close(*LIMIT).unwrap();
-    // Closed in good order, it may be opened again at once; removed, it is not made anew.
+    // The directory can be reopened immediately after a graceful close. A deleted directory is not
+    // recreated.
     node(&killed).unwrap().close(*LIMIT).unwrap();
     std::fs::remove_dir_all(&killed).unwrap();
     let lost = node(&killed).err().unwrap();

@@ -1,5 +1,4 @@
-//! Nodes over a real etcd, started here on the loopback with a directory of its own. Run by `make
-//! test-etcd`.
+//! Tests against a real etcd server on the loopback interface. Run with `make test-etcd`.
 
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -95,7 +94,7 @@ fn locks_in_etcd_are_locks() {
             assert_eq!(mine.release(b"k\x00\xff", token).unwrap_err().status(), Status::NotHolder);
         }
     }
-    // A name that begins with another is another lock.
+    // Keys that share a prefix are independent locks.
     let short = one.try_acquire_token(b"a", &options).unwrap();
     let long = two.try_acquire_token(b"a/b", &options).unwrap();
     one.release(b"a", short).unwrap();
@@ -195,7 +194,7 @@ fn waiters_of_three_nodes_are_served_in_order_and_one_at_a_time() {
     }
 }
 
-/// Keys of ours in the server.
+/// Counts the lock keys in etcd.
 fn keys(server: &Server) -> i64 {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
@@ -218,7 +217,7 @@ fn a_gate_is_closed_in_time_when_etcd_is_gone() {
     server.process.kill().unwrap();
     server.process.wait().unwrap();
     let gone = Instant::now();
-    // Time before the last look that found it open: a pause of this thread adds nothing to it.
+    // The time is read before each check, so that a pause of this thread cannot inflate it.
     let mut open = gone;
     wait_until("it closes", || {
         let looked = Instant::now();

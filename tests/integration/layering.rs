@@ -56,7 +56,7 @@ fn layer(path: &Path) -> Option<String> {
         .then(|| inside.components().next().unwrap().as_os_str().to_str().unwrap().to_owned())
 }
 
-/// The layers named after `crate::` in the code, comments left out.
+/// Returns the names that follow `crate::`, ignoring comments.
 fn used(text: &str) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for line in text.lines().filter(|l| !l.trim_start().starts_with("//")) {
@@ -127,7 +127,7 @@ const RESTRICTED: &[(&str, &[&str])] = &[
     ("redb::", &["src/store/"]),
     ("openraft::", &["src/consensus/"]),
     ("hyper::", &["src/ops/"]),
-    // I-29. Gossip is a hint, and decides nothing: only look-ups of leaders and people see it.
+    // I-29. Gossip is only a hint, for looking up primaries and for operators.
     ("membership::", &["src/membership/", "src/node/mod.rs", "src/node/peers/", "src/fuzz.rs"]),
     ("Datagrams", &["src/net/", "src/node/peers/"]),
     ("NodePeers", &["src/node/core.rs", "src/node/mod.rs", "src/node/peers/", "src/node/shards/"]),
@@ -152,7 +152,7 @@ fn restricted_names_stay_in_their_modules() {
     }
 }
 
-/// Names that two types share, each the plain word in its layer's interface.
+/// Type names that two layers may each define.
 const SHARED_NAMES: &[&str] = &["Event"];
 
 #[test]

@@ -1,4 +1,4 @@
-//! Status, metrics and attention through the public Rust API: one node, and three members.
+//! Status, metrics and alerts, on a single node and on a three-member cluster.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -38,7 +38,7 @@ fn promtool(arguments: &[&str], input: &str) -> Option<String> {
     Some(text)
 }
 
-/// Ids of the items that somebody has to see to. Weaker modes depend on the machine.
+/// Returns the IDs of the warning and critical alerts. Informational alerts depend on the machine.
 fn ids(status: &Value) -> Vec<&str> {
     let items = status["attention"].as_array().unwrap().iter();
     items.filter(|i| i["level"] != "off").map(|i| i["id"].as_str().unwrap()).collect()
@@ -68,7 +68,7 @@ fn a_node_in_memory_tells_what_it_holds() {
     let gate = v.node.gate("orders", &Config::new()).unwrap();
     beat(&gate, 7);
 
-    // Nothing is made anew within a quarter of a second.
+    // The status is cached for 250 ms.
     assert_eq!(status(&v.node, true), first);
     v.clock.advance(300 * MS);
     let later = status(&v.node, true);
@@ -233,6 +233,6 @@ fn members_and_clients_report_unreachable_members() {
         assert_eq!(alone["counts"]["locks"], Value::Null);
         assert_eq!(alone["health"]["level"], "bad");
     }
-    // The others are gone, so that nobody records the end of its session.
+    // Without quorum the session cannot be closed, so ignore the error.
     let _ = members.remove(0).close(Duration::from_millis(100));
 }

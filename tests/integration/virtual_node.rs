@@ -1,4 +1,4 @@
-//! A node whose time is moved by the test.
+//! A node that runs in virtual time.
 
 use std::sync::{Arc, Mutex};
 
@@ -31,7 +31,7 @@ impl Virtual {
         Virtual { node, clock, events }
     }
 
-    /// Time passes in small steps, as it does for a node whose thread is running.
+    /// Advances the clock in 10 ms increments, and steps the node after each.
     pub fn pass(&self, total_ms: u64) {
         for _ in 0..total_ms.div_ceil(10) {
             self.freeze(10);
@@ -39,12 +39,12 @@ impl Virtual {
         }
     }
 
-    /// Time passes and the node does not run: it was stopped.
+    /// Advances the clock without stepping the node, as if the process were paused.
     pub fn freeze(&self, total_ms: u64) {
         self.clock.advance(total_ms * 1_000_000);
     }
 
-    /// What the host was told since the last look.
+    /// Returns the events delivered since the last call.
     pub fn told(&self) -> Vec<Event> {
         self.node.dispatch(1_000).unwrap();
         std::mem::take(&mut *self.events.lock().unwrap())

@@ -1,5 +1,4 @@
-//! What is asked of etcd, by its Rust client: gRPC, up to eight connections over the three servers,
-//! one thread.
+//! The etcd workloads. One thread drives up to eight gRPC connections, spread over three servers.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -15,7 +14,7 @@ use super::{Res, latencies, wrong};
 const LIMIT: Duration = Duration::from_secs(60);
 const TTL_S: i64 = 60;
 
-/// Waits until every server answers a linearizable read.
+/// Waits until every server serves a linearizable read.
 pub async fn wait(etcd: &Etcd) -> Res<()> {
     let start = Instant::now();
     for address in &etcd.addresses {
@@ -51,7 +50,7 @@ async fn clients(etcd: &Etcd, count: usize, own_lease: bool) -> Res<Vec<(Client,
     Ok(all)
 }
 
-/// Puts the key if nobody has.
+/// Builds a transaction that creates the key only if it does not exist.
 fn take(key: &str, lease: Option<i64>) -> Txn {
     let options = lease.map(|l| PutOptions::new().with_lease(l));
     Txn::new()
@@ -102,7 +101,7 @@ async fn gather(local: LocalSet, mut tasks: JoinSet<Res<Vec<u64>>>) -> Res<Vec<u
         .await
 }
 
-/// From the release to the next of `count` waiters' having the lock; etcd's own queue.
+/// Measures lock handoff: the time from a release until the next waiter in etcd's queue acquires.
 pub async fn handoff(etcd: &Etcd, waiters: usize, count: u64) -> Res<Load> {
     let all = clients(etcd, waiters + 1, true).await?;
     let (base, key) = (Instant::now(), format!("hand/{waiters}"));
@@ -165,7 +164,7 @@ pub async fn renewals(etcd: &Etcd, count: usize, seconds: f64) -> Res<f64> {
     Ok(gather(local, tasks).await?.len() as f64 / start.elapsed().as_secs_f64())
 }
 
-/// Puts so many keys, 100 in a transaction, without leases: with them it would take hours.
+/// Creates `keys` keys, 100 per transaction. They have no leases, because that would take hours.
 pub async fn fill(etcd: &Etcd, keys: u64) -> Res<()> {
     let mut tasks = JoinSet::new();
     let local = LocalSet::new();
@@ -195,7 +194,7 @@ pub async fn read(etcd: &Etcd) -> Res<()> {
     if found.count() == 0 { Err(wrong("the keys are gone")) } else { Ok(()) }
 }
 
-/// Ends or stops the leader; how long it takes until another server puts a key, ms.
+/// Sends `signal` to the leader. Returns the milliseconds until another server commits a write.
 pub async fn outage(etcd: &mut Etcd, signal: &str) -> Res<f64> {
     let (mut clients, mut leader) = (Vec::new(), None);
     for (i, address) in etcd.addresses.iter().enumerate() {
@@ -215,7 +214,7 @@ pub async fn outage(etcd: &mut Etcd, signal: &str) -> Res<f64> {
     let start = Instant::now();
     super::ours::send(signal, etcd.processes()[leader])?;
     for attempt in 0.. {
-        // Several at once, as a request that was on its way to the old leader may wait for long.
+        // Each attempt has a short timeout, because a request sent to the old leader may hang.
         let mut tasks = JoinSet::new();
         let mut client = other.clone();
         tasks.spawn(async move {

@@ -1,4 +1,4 @@
-//! One member, opened as a host opens it; it does what its standard input says.
+//! A member process. It executes one command per line of standard input and prints the result.
 
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};
@@ -64,7 +64,7 @@ pub fn run(settings: &[&str]) -> Res<()> {
     Ok(())
 }
 
-/// Tried until it is granted, as somebody who waits for a new leader does.
+/// Retries until the lock is granted, as a client does during a failover.
 fn grant(node: &Node, key: &str) -> Res<String> {
     let (session, start) = (node.session(), Instant::now());
     while start.elapsed() < LIMIT {
@@ -80,7 +80,7 @@ fn now_us() -> u64 {
     clock.monotonic_ns() / 1_000
 }
 
-/// Waits for the office; when the first write was let in, us of a clock that all processes share.
+/// Waits for the gate to open. Returns the monotonic time of the first write, in microseconds.
 fn serves(gate: Option<&Gate>) -> Res<String> {
     let (gate, start) = (gate.ok_or_else(|| wrong("no gate"))?, Instant::now());
     while start.elapsed() < LIMIT {
@@ -92,8 +92,8 @@ fn serves(gate: Option<&Gate>) -> Res<String> {
     Err(wrong("not in office within a minute"))
 }
 
-/// Hands the office over while another thread writes; when its last write was acknowledged. Then it
-/// queues up again.
+/// Transfers the lease to `to` while another thread writes, then campaigns again. Returns the
+/// monotonic time of the last acknowledged write, in microseconds.
 fn resign(gate: Option<&Gate>, to: &str, office: &str) -> Res<String> {
     let gate = gate.ok_or_else(|| wrong("no gate"))?;
     let stop = AtomicBool::new(false);
@@ -133,13 +133,13 @@ impl Tally {
         all.1 = all.1.take().or(failure);
         drop(all);
         if self.left.fetch_sub(1, SeqCst) == 1 {
-            // Nobody listens when the process was told to end.
+            // The receiver is gone if it timed out.
             let _ = self.tell.send(());
         }
     }
 }
 
-/// A chain of pairs, each begun by the answer to the one before.
+/// A closed-loop client: each completion callback submits the next acquire or release.
 struct Chain {
     session: Session,
     key: Vec<u8>,
@@ -230,7 +230,7 @@ fn told(ns: Vec<u64>, elapsed: Duration) -> String {
     format!("{rate} {} {}", load.p50, load.p99)
 }
 
-/// `waiters` stand in the queue while one more holds the lock, each with a session of its own.
+/// Measures lock handoff with one holder and `waiters` waiters, each in its own session.
 fn handoff(node: &Node, waiters: usize, count: u64) -> Res<String> {
     let key = format!("hand/{waiters}");
     let (released, done, base) = (AtomicU64::new(0), AtomicU64::new(0), Instant::now());
@@ -248,7 +248,7 @@ fn handoff(node: &Node, waiters: usize, count: u64) -> Res<String> {
             std::thread::sleep(Duration::from_millis(5));
             released.store(now(), SeqCst);
             session.release(key.as_bytes(), token)?;
-            // Lets another in first: who gave the lock back is the last in the queue.
+            // Wait for the handoff, so that this thread rejoins at the back of the queue.
             while released.load(SeqCst) != 0 && done.load(SeqCst) < count + 20 {
                 std::thread::sleep(Duration::from_millis(1));
             }
@@ -264,7 +264,7 @@ fn handoff(node: &Node, waiters: usize, count: u64) -> Res<String> {
     Ok(format!("{} {}", load.p50, load.p99))
 }
 
-/// Renewals of grants that their callers renew one by one.
+/// Measures the throughput of manual renewals.
 fn renewals(node: &Node, clients: usize, seconds: f64) -> Res<String> {
     let done = AtomicU64::new(0);
     let (start, time) = (Instant::now(), Duration::from_secs_f64(seconds));
@@ -285,7 +285,7 @@ fn renewals(node: &Node, clients: usize, seconds: f64) -> Res<String> {
     Ok(format!("{}", done.load(SeqCst) as f64 / start.elapsed().as_secs_f64()))
 }
 
-/// Renews one lock while so many of somebody else's end.
+/// Measures renewal latency while another session's `locks` locks expire.
 fn expire(node: &Node, locks: u64) -> Res<String> {
     let session = node.session();
     let options = LockOptions { renew: Renew::Manual, ..LockOptions::default() };
@@ -308,8 +308,8 @@ fn expire(node: &Node, locks: u64) -> Res<String> {
     Err(wrong("the locks did not end"))
 }
 
-/// Takes the locks of these numbers, 2 048 at a time, and keeps them. What is uncertain after a
-/// change of leader is asked for again.
+/// Acquires and keeps the locks numbered `from..to`, with up to 2,048 requests in flight. Retries
+/// requests whose outcome is unknown after a leader change.
 fn fill(node: &Node, from: u64, to: u64) -> Res<String> {
     const AT_ONCE: u64 = 2048;
     let (tell, answers) = mpsc::channel::<(u64, tenure::base::Result<Token>)>();
@@ -330,7 +330,7 @@ fn fill(node: &Node, from: u64, to: u64) -> Res<String> {
     while left > 0 {
         match answers.recv_timeout(LIMIT)? {
             (i, Err(e)) if e.status() == Status::Unavailable => ask(i)?,
-            // It was applied the first time.
+            // `Busy` on a retry means that the first attempt succeeded.
             (_, Ok(_)) => left -= 1,
             (_, Err(e)) if e.status() == Status::Busy => left -= 1,
             (_, Err(e)) => return Err(wrong(e.to_string())),

@@ -1,5 +1,4 @@
-//! Three members in three processes on this machine, beside three etcd and three ZooKeeper servers
-//! on the same directory.
+//! Compares a three-member cluster with three etcd and three ZooKeeper servers on the same disk.
 //!
 //! All servers are child processes and are measured alternately. Results are medians of the rounds.
 
@@ -21,7 +20,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::{Failure, Res};
 
-/// An error that is nothing but its text.
+/// Creates an error from a message.
 pub fn wrong(why: impl Into<String>) -> Failure {
     why.into().into()
 }
@@ -54,7 +53,7 @@ async fn cluster(dir: &Path, rounds: usize, seconds: f64) -> Res<()> {
     idle(dir)?;
     disks(dir, rounds, seconds)?;
     let mut ours = Members::start(3, &dir.join("ours"), Kind::Default)?;
-    // Before any peer is started, whose disk and processor time would be part of the tail.
+    // Measure handoffs first: the disk and CPU load of the reference servers would inflate the p99.
     let mut handoffs = Vec::new();
     for _ in 0..rounds {
         for waiters in [2usize, 16] {
@@ -66,7 +65,7 @@ async fn cluster(dir: &Path, rounds: usize, seconds: f64) -> Res<()> {
     let versions = (etcd.version.clone(), zookeeper.as_ref().map(|z| z.version.clone()));
     let mut results = Medians::default();
     if let Some(zookeeper) = &zookeeper {
-        // Lets the JVM compile.
+        // Warm up the JIT compiler.
         zk::pairs(zookeeper, 64, 6.0).await?;
     }
     for _ in 0..rounds {
@@ -113,14 +112,14 @@ async fn cluster(dir: &Path, rounds: usize, seconds: f64) -> Res<()> {
     expire(dir)
 }
 
-/// Our members without any peer beside them, to compare two builds in turn.
+/// Measures Tenure without reference servers, for comparing two builds.
 fn alone(dir: &Path, rounds: usize, seconds: f64) -> Res<()> {
     idle(dir)?;
     without_peers("alone", Members::start(3, &dir.join("alone"), Kind::Default)?, rounds, seconds)
 }
 
-/// Our members as if each had a disk of its own, as in production. On one disk the followers' syncs
-/// wait for the leader's. Here their files are in memory, and a sync takes [`SYNC`].
+/// Simulates a dedicated disk per member, as in production: the files are in memory, and a sync
+/// takes [`SYNC`]. On a shared disk, the followers' syncs would queue behind the leader's.
 fn disks(dir: &Path, rounds: usize, seconds: f64) -> Res<()> {
     let memory = Path::new("/dev/shm").join(dir.file_name().ok_or_else(|| wrong("no directory"))?);
     let members = Members::start(3, &memory, Kind::OwnDisk { sync: SYNC });
@@ -129,7 +128,7 @@ fn disks(dir: &Path, rounds: usize, seconds: f64) -> Res<()> {
     done
 }
 
-/// Time for a small write and its `fdatasync` on a solid-state disk that nobody else uses.
+/// Latency of a small write and its `fdatasync` on a dedicated SSD.
 const SYNC: Duration = Duration::from_micros(140);
 
 /// The targets of docs/performance.md for results that are not compared with etcd or ZooKeeper.
@@ -162,7 +161,7 @@ fn without_peers(prefix: &str, mut ours: Members, rounds: usize, seconds: f64) -
     Ok(())
 }
 
-/// What members cost that have nothing to do.
+/// Measures the CPU and memory use of idle members.
 fn idle(dir: &Path) -> Res<()> {
     let members = Members::start(3, &dir.join("idle"), Kind::Default)?;
     std::thread::sleep(Duration::from_secs(2));
@@ -176,7 +175,7 @@ fn idle(dir: &Path) -> Res<()> {
     Ok(())
 }
 
-/// Memory and restart with many locks held.
+/// Measures memory use and restart time while `locks` locks are held.
 async fn full(dir: &Path, locks: u64, peer: bool) -> Res<()> {
     let name = if locks >= 1_000_000 {
         format!("{}m", locks / 1_000_000)
@@ -245,7 +244,7 @@ async fn full(dir: &Path, locks: u64, peer: bool) -> Res<()> {
     Ok(())
 }
 
-/// A million locks whose holder is killed, and what others notice while they end.
+/// Kills the holder of a million locks. Measures their expiry and its effect on other sessions.
 fn expire(dir: &Path) -> Res<()> {
     let dir = dir.join("expire");
     let mut members = Members::start(3, &dir, Kind::Default)?;
@@ -257,8 +256,8 @@ fn expire(dir: &Path) -> Res<()> {
     Ok(())
 }
 
-/// Planned switches of an office between the members, under writes. Without a hand-over a successor
-/// waits for the lease to end.
+/// Measures write downtime in planned switchovers. The reference is the lease TTL, which a
+/// successor would otherwise have to wait out.
 fn switch(dir: &Path) -> Res<()> {
     const TTL_US: f64 = 3e6;
     let mut members = Members::start(3, &dir.join("switch"), Kind::Default)?;
@@ -310,7 +309,7 @@ fn latencies(mut all: Vec<u64>) -> Load {
     Load { rate: 0.0, p50: at(0.5), p99: at(0.99), cpu: 0.0 }
 }
 
-/// Unused ports of the loopback interface.
+/// Returns unused loopback ports.
 fn ports(count: usize) -> Res<Vec<u16>> {
     let held = (0..count)
         .map(|_| std::net::TcpListener::bind("127.0.0.1:0"))

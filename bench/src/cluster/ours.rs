@@ -1,4 +1,4 @@
-//! Our members as child processes.
+//! Runs Tenure members as child processes.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -8,15 +8,15 @@ use std::time::{Duration, Instant};
 use super::stats::{self, Load};
 use super::{Res, ports, wrong};
 
-/// How the members are set.
+/// Configuration preset for the members.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Default,
-    /// Shorter elections, for machines that keep up.
+    /// Short election timeouts, for lightly loaded machines.
     Tuned,
-    /// Sessions that outlive a restart.
+    /// A session TTL long enough to survive a restart.
     Patient,
-    /// Files in memory, which take this long to sync.
+    /// In-memory files with a simulated sync latency.
     OwnDisk {
         sync: Duration,
     },
@@ -55,12 +55,12 @@ impl Drop for Member {
     }
 }
 
-/// A cluster of ours. Its processes end with it.
+/// A Tenure cluster. Dropping it kills the processes.
 pub struct Members {
     members: Vec<Member>,
     commands: Vec<Vec<String>>,
     kind: Kind,
-    /// Whose process the load runs in.
+    /// Index of the Raft leader, whose process also generates the load.
     leader: usize,
 }
 
@@ -136,8 +136,8 @@ impl Members {
         Err(wrong("no leader within a minute"))
     }
 
-    /// Hands an office around; from the last write that the one acknowledged to the first that the
-    /// next let in, us.
+    /// Performs `count` switchovers. Returns the microseconds from each old holder's last
+    /// acknowledged write to the new holder's first write.
     pub fn switches(&mut self, count: usize) -> Res<Vec<u64>> {
         let number = |words: Vec<String>| -> Res<u64> {
             Ok(words.first().ok_or_else(|| wrong("no answer"))?.parse()?)
@@ -199,14 +199,14 @@ impl Members {
         Ok(rate)
     }
 
-    /// The first member takes the locks; so what they cost a member and what they cost their holder
-    /// can be told apart.
+    /// Acquires all locks on the first member, so that the holder's memory cost can be measured
+    /// separately from that of replication.
     pub fn fill(&mut self, locks: u64) -> Res<()> {
         self.members[0].ask(&format!("fill 0 {locks}")).map(drop)
     }
 
-    /// A member that does not lead takes the locks and is killed; from the first lock that ends to
-    /// the last, s, and how long renewals take on the leader meanwhile.
+    /// Acquires the locks on a follower, then kills it. Returns the seconds from the first expiry
+    /// to the last, and the renewal latency on the leader during that time.
     pub fn expire(&mut self, locks: u64) -> Res<(f64, Load)> {
         let (leader, holder) = (self.leader, (self.leader + 1) % self.members.len());
         self.members[holder].ask(&format!("fill 0 {locks}"))?;
@@ -220,13 +220,13 @@ impl Members {
         Ok((took, Load { p50, p99, ..Load::default() }))
     }
 
-    /// Of the member that [`Members::fill`] has hold locks, and of the others together.
+    /// Returns the memory of the first member, which holds the locks, and the total of the others.
     pub fn memories(&self) -> Res<(u64, u64)> {
         let all = self.processes();
         Ok((stats::memory(&all[..1])?, stats::memory(&all[1..])?))
     }
 
-    /// Reads the last of so many locks, as of now.
+    /// Checks with a linearizable read that the last of the `locks` locks is still held.
     pub fn count(&mut self, locks: u64) -> Res<()> {
         match self.members[0].ask(&format!("held held-lock-{:09}", locks - 1))?.first() {
             Some(held) if held == "true" => Ok(()),
@@ -234,7 +234,7 @@ impl Members {
         }
     }
 
-    /// As [`Members::memories`], when the last snapshot is made.
+    /// Returns [`Members::memories`] once it is stable, that is, after the last snapshot.
     pub fn settled(&self) -> Res<(u64, u64)> {
         let (mut last, mut same) = (self.memories()?, 0);
         while same < 3 {
@@ -246,7 +246,7 @@ impl Members {
         Ok(last)
     }
 
-    /// Ends or stops the leader; how long it takes until another member is granted a lock, ms.
+    /// Sends `signal` to the leader. Returns the milliseconds until another member acquires a lock.
     pub fn outage(&mut self, signal: &str) -> Res<f64> {
         let (leader, other) = (self.leader, (self.leader + 1) % self.members.len());
         for i in 0..20 {
@@ -260,7 +260,7 @@ impl Members {
     }
 }
 
-/// Sends a signal to a process that this one has started.
+/// Sends a signal to a child process.
 pub fn send(signal: &str, process: u32) -> Res<()> {
     let sent = Command::new("kill").args([&format!("-{signal}"), &process.to_string()]).status()?;
     if sent.success() { Ok(()) } else { Err(wrong("a signal was not sent")) }

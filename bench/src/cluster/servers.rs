@@ -1,4 +1,4 @@
-//! The peers' servers as child processes.
+//! Runs the reference servers, etcd and ZooKeeper, as child processes.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::stats;
 use super::{Res, ports, wrong};
 
-/// Three processes. They end with it.
+/// A cluster of three server processes. Dropping it kills them.
 pub trait Servers {
     fn processes(&self) -> Vec<u32>;
 
@@ -72,7 +72,7 @@ impl Servers for Etcd {
 }
 
 impl Etcd {
-    /// `timing`: heartbeat and election time, ms.
+    /// `timing` is the heartbeat interval and the election timeout, in milliseconds.
     pub async fn start(dir: &Path, timing: (u32, u32)) -> Res<Etcd> {
         std::fs::create_dir_all(dir)?;
         let output = Command::new("etcd").arg("--version").output()?;
@@ -143,7 +143,7 @@ impl Servers for Zookeeper {
 impl Zookeeper {
     const JAR: &str = "/usr/share/java/zookeeper.jar";
 
-    /// None where it is not installed.
+    /// Returns `None` if ZooKeeper is not installed.
     pub async fn start(dir: &Path) -> Res<Option<Zookeeper>> {
         if !Path::new(Zookeeper::JAR).exists() {
             eprintln!(
@@ -152,7 +152,7 @@ impl Zookeeper {
             );
             return Ok(None);
         }
-        // Beside it stands the same under a name with the version.
+        // The same directory has the JAR under a versioned name.
         let numbered = |name: &str| {
             name.strip_prefix("zookeeper-")?
                 .strip_suffix(".jar")

@@ -2,7 +2,8 @@
 
 use tenure_bench::report::{Reference, median, report};
 
-/// What a load gave: pairs/s, latency of a pair and processor time of the servers for a pair, us.
+/// Result of a workload: acquire-release pairs per second, and the latency and server CPU time per
+/// pair, in microseconds.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Load {
     pub rate: f64,
@@ -48,7 +49,7 @@ impl Medians {
         }
     }
 
-    /// Adds every metric of a load. The name of the metric replaces `{}` in `name`.
+    /// Adds every metric of a workload. The name of the metric replaces `{}` in `name`.
     pub fn load(&mut self, name: &str, ours: &Load, theirs: &Load, label: &str) {
         for ((metric, unit, us), (.., them)) in ours.metrics().into_iter().zip(theirs.metrics()) {
             self.add(&name.replace("{}", metric), unit, us, Some((label, them)));
@@ -63,7 +64,7 @@ impl Medians {
     }
 }
 
-/// Processor time of these processes, us.
+/// Returns the total CPU time of the processes, in microseconds.
 pub fn cpu_us(processes: &[u32]) -> std::io::Result<u64> {
     let mut sum = 0;
     for pid in processes {
@@ -81,7 +82,7 @@ pub fn cpu_us(processes: &[u32]) -> std::io::Result<u64> {
     Ok(sum)
 }
 
-/// Resident memory of these processes that belongs to no file, bytes.
+/// Returns the total anonymous resident memory of the processes, in bytes.
 pub fn memory(processes: &[u32]) -> std::io::Result<u64> {
     let mut sum = 0;
     for pid in processes {

@@ -1,5 +1,5 @@
-//! ZooKeeper's protocol, as much as creating and deleting takes; one connection a client, one
-//! thread.
+//! A minimal ZooKeeper client that creates and deletes znodes. Each simulated client has its own
+//! connection, and all share one thread.
 
 use std::time::{Duration, Instant};
 
@@ -64,7 +64,7 @@ impl Connection {
         Ok(bytes)
     }
 
-    /// The error number of the answer, 0 for none.
+    /// Sends a request. Returns the error code of the response; 0 means success.
     async fn ask(&mut self, what: i32, rest: &[u8]) -> Res<i32> {
         self.number += 1;
         let mut body = Vec::new();
@@ -100,7 +100,7 @@ impl Connection {
     }
 }
 
-/// `leader` or `follower`, once it is one.
+/// Returns the server's role, which is `leader` or `follower` once it has joined the quorum.
 pub async fn mode(address: &str) -> Res<String> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(b"srvr").await?;

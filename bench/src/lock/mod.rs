@@ -1,8 +1,8 @@
-//! The rows "in-process lock" of the performance targets: ours and the references in turn, in one
-//! process, in short slices most of which are not preempted on a shared machine; medians.
+//! In-process locks. One process alternates between Tenure and the reference tables, in slices so
+//! short that most are not preempted on a shared machine. Results are medians.
 //!
-//! `keys` locks are held by others all the while; each pair takes and gives back one of `keys`
-//! other names, at random.
+//! Another session holds `keys` locks throughout. Each pair acquires and releases one of `keys`
+//! other locks, chosen at random.
 
 mod scale;
 pub mod tables;
@@ -16,8 +16,7 @@ use tenure_bench::report::{median, report, target};
 use crate::Res;
 
 fn pin(cpu: usize) {
-    // SAFETY: the set is a live, zeroed cpu_set_t; a refusal only means that the thread is not
-    // pinned.
+    // SAFETY: `set` is a valid, zeroed `cpu_set_t`. A failure only leaves the thread unpinned.
     unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
         libc::CPU_SET(cpu, &mut set);
@@ -31,10 +30,10 @@ fn summarize(samples: &mut [f64]) -> f64 {
     if std::env::var_os("BENCH_MIN").is_some() { samples[samples.len() / 50] } else { middle }
 }
 
-/// Pairs in a slice.
+/// Acquire-release pairs per slice.
 const PAIRS: usize = 400;
 
-/// For each table: ns a pair on one thread, and on each of two.
+/// Returns the nanoseconds per pair of each table, with one thread and with two.
 fn measure(tables: &[&dyn Table], rounds: usize) -> Vec<(f64, f64)> {
     let (bar, ready, stop) = (Barrier::new(2), AtomicU32::new(0), AtomicBool::new(false));
     let (which, other) = (AtomicU32::new(0), AtomicU64::new(0));
@@ -86,10 +85,10 @@ fn resident_bytes() -> u64 {
     pages * 4096
 }
 
-/// A million keys: what a lock costs in memory, and where cache misses decide.
+/// Measures memory per lock, and latency when cache misses dominate.
 fn million(rounds: usize) {
     let work = Work::new(1_000_000);
-    // First, while nothing else has been allocated.
+    // Measure memory before the reference tables are allocated.
     let before = resident_bytes();
     let ours = Ours::new(&work);
     let each = (resident_bytes() - before) as f64 / work.held.len() as f64;

@@ -1,5 +1,4 @@
-//! A million locks: how fast they come back from a snapshot, and how fast they go when all of them
-//! end at once.
+//! Snapshot, restore and simultaneous expiry of a million locks.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -43,7 +42,7 @@ fn acquire(session: SessionId, n: u64, spec: &Spec) -> Request {
     }
 }
 
-/// Snapshot and restore of a ledger with a million locks of a thousand sessions.
+/// Measures snapshot and restore of a million locks held by a thousand sessions.
 pub fn restore() {
     let mut ledger = Ledger::new(Params::default());
     let (mut outcomes, mut events, mut index) = (Vec::new(), Vec::new(), 0);
@@ -106,8 +105,8 @@ fn ms(d: Duration) -> f64 {
     d.as_secs_f64() * 1e3
 }
 
-/// A million locks that end in the same millisecond, once with leases of their own and once with
-/// their sessions, in slices between which others go on.
+/// Expires a million locks in the same millisecond, first by their own TTLs and then with their
+/// sessions. Expiry runs in slices, so that other requests can proceed.
 pub fn expire() {
     for (what, renew) in [
         ("each with a lease of its own", RenewalMode::Manual),
@@ -130,7 +129,7 @@ pub fn expire() {
         while engine.next_tick() == Some(Duration::ZERO) {
             engine.tick().expect("open");
             slices += 1;
-            // Between slices whoever waits for a shard goes on; a renewal does not wait at all.
+            // Requests that wait for a stripe proceed between slices. Renewals never wait.
             let renewed = engine.execute(&Request { session: alive, seq: 0, op: Op::RenewSession });
             assert!(matches!(renewed, Ok(Outcome::Renewed { .. })));
         }

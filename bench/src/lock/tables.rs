@@ -1,4 +1,4 @@
-//! The lock tables that are compared.
+//! The lock tables under comparison.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry as Bucket;
@@ -11,12 +11,13 @@ use tenure::ledger::{Event, Op, Outcome, Params, Request, Spec};
 
 pub type Name = [u64; 2];
 
-/// Does `pairs` pairs on this thread's half of the names; nanoseconds a pair.
+/// A lock table. `slice` runs `pairs` acquire-release pairs on thread `id`'s half of the names, and
+/// returns the nanoseconds per pair.
 pub trait Table: Sync {
     fn slice(&self, id: usize, seed: &mut u64, pairs: usize) -> f64;
 }
 
-/// The names that are held, and those that are taken and given back.
+/// Lock names: `held` stay locked, and `names` are acquired and released.
 pub struct Work {
     pub held: Vec<Name>,
     pub names: Vec<Name>,
@@ -62,7 +63,7 @@ fn timed(
     (now_ns() - at) as f64 / pairs as f64
 }
 
-/// Through the engine's Rust interface, the name made into a key each time.
+/// Tenure's in-memory engine. The timing includes converting each name to a `Key`.
 pub struct Ours {
     engine: MemoryEngine,
     session: SessionId,
@@ -70,7 +71,7 @@ pub struct Ours {
     spec: Spec,
 }
 
-/// Hears nothing.
+/// Discards all events.
 pub struct Deaf;
 
 impl EventSink for Deaf {
@@ -129,7 +130,7 @@ struct Entry {
     token: u64,
 }
 
-/// What a Rust team would write itself.
+/// Rust baseline: a `HashMap` behind a mutex.
 pub struct RustMap {
     table: parking_lot::Mutex<(HashMap<Name, Entry>, u64)>,
     names: Vec<Name>,
@@ -195,15 +196,15 @@ unsafe extern "C" {
     fn reference_slice(table: *mut c_void, id: usize, seed: *mut u64, pairs: usize) -> f64;
 }
 
-/// What a C++ team would write itself.
+/// C++ baseline: an `unordered_map` and a mutex per stripe.
 pub struct Cpp(*mut c_void);
 
-// SAFETY: the table behind the pointer locks its shards.
+// SAFETY: the C++ table protects each stripe with a mutex.
 unsafe impl Sync for Cpp {}
 
 impl Cpp {
     pub fn new(work: &Work, shards: usize) -> Cpp {
-        // SAFETY: both arrays hold that many names; the function copies them.
+        // SAFETY: both arrays have `work.held.len()` names, which the function copies.
         Cpp(unsafe {
             reference_new(shards, work.held.as_ptr(), work.names.as_ptr(), work.held.len())
         })
@@ -212,14 +213,14 @@ impl Cpp {
 
 impl Drop for Cpp {
     fn drop(&mut self) {
-        // SAFETY: made by `reference_new`, freed once.
+        // SAFETY: the pointer came from `reference_new` and is freed only here.
         unsafe { reference_free(self.0) };
     }
 }
 
 impl Table for Cpp {
     fn slice(&self, id: usize, seed: &mut u64, pairs: usize) -> f64 {
-        // SAFETY: the table lives as long as `self`; the seed is this thread's own.
+        // SAFETY: the table lives as long as `self`, and `seed` is borrowed exclusively.
         unsafe { reference_slice(self.0, id, seed, pairs) }
     }
 }

@@ -1,4 +1,4 @@
-//! The command line, in the form of that of `tenure`.
+//! Command-line parsing. The options follow the conventions of `tenure`.
 
 use std::path::PathBuf;
 
@@ -23,10 +23,10 @@ Answers psql, drivers and Grafana with the tables of a cluster.
                            input, CLASS is viewer, operator or owner
   --version, --help";
 
-/// Address at which the program listens. PostgreSQL itself has the port before it.
+/// Default listen address, one port above PostgreSQL's.
 const LISTEN: &str = "127.0.0.1:5433";
 
-/// Task of the program.
+/// The action that the command line selects.
 #[derive(Debug)]
 pub enum Command {
     Help,
@@ -35,26 +35,26 @@ pub enum Command {
     Serve(Box<ServeArguments>),
 }
 
-/// User whose line is printed.
+/// The argument of `--add-user`.
 #[derive(Debug)]
 pub struct NewUser {
     pub name: String,
     pub class: UserClass,
 }
 
-/// Arguments of the server.
+/// Options for running the server.
 #[derive(Debug)]
 pub struct ServeArguments {
-    /// Settings of the client of the cluster.
+    /// Settings of the cluster client.
     pub client: Config,
     pub listen: String,
     pub options: ServerOptions,
 }
 
-/// Reads the arguments after the program's name.
+/// Parses the arguments that follow the program name.
 ///
 /// # Errors
-/// The text says what is wrong.
+/// Returns a usage error message.
 pub fn parse(arguments: impl Iterator<Item = String>) -> Result<Command, String> {
     let mut arguments = arguments.flat_map(|argument| match argument.split_once('=') {
         Some((name, value)) if name.starts_with("--") => vec![name.to_owned(), value.to_owned()],

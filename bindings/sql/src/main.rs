@@ -1,4 +1,4 @@
-//! `tenure-sql`: a cluster as tables, over the protocol of PostgreSQL.
+//! `tenure-sql` serves a cluster as SQL tables over the PostgreSQL wire protocol.
 
 mod arguments;
 
@@ -14,9 +14,9 @@ use tenure_sql::{Listener, Verifier, report};
 
 use arguments::{Command, HELP, NewUser, ServeArguments};
 
-/// Exit status for wrong usage, as of the `tenure` command.
+/// Exit status for usage errors, the same as that of `tenure`.
 const EX_USAGE: u8 = 64;
-/// Longest end in good order, of the connections and of the client of the cluster each.
+/// Graceful shutdown timeout. It applies to the connections and to the cluster client separately.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn main() -> ExitCode {
@@ -40,7 +40,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Answers until a signal comes.
+/// Serves connections until SIGINT or SIGTERM.
 fn serve(arguments: ServeArguments) -> Result<(), String> {
     let mut signals = Signals::new([SIGINT, SIGTERM]).map_err(|e| format!("no signals: {e}"))?;
     let node = Node::open(&arguments.client).map_err(|error| error.message().to_owned())?;
@@ -50,12 +50,12 @@ fn serve(arguments: ServeArguments) -> Result<(), String> {
     writeln!(io::stdout(), "{text}").map_err(|e| e.to_string())?;
     signals.forever().next();
     listener.stop(CLOSE_TIMEOUT);
-    // A client that gets no answer leaves its session to expire.
+    // If the cluster is unreachable, the session expires on its own.
     let _ = node.close(CLOSE_TIMEOUT);
     Ok(())
 }
 
-/// Prints the line of a user, whose password is the first line of the input.
+/// Reads a password from standard input and prints an entry for the user file.
 fn add_user(user: &NewUser) -> Result<(), String> {
     let mut password = String::new();
     io::stdin().lock().read_line(&mut password).map_err(|error| error.to_string())?;

@@ -29,7 +29,7 @@ pub struct CatalogHost {
     pub(super) applied: u64,
     /// Oldest superseded version that the host's leases still use, by family ID.
     pub(super) old: BTreeMap<u64, u64>,
-    /// Ledger time at which `old` became non-empty, in ms.
+    /// Ledger time at which `old_versions` became non-empty, in ms.
     pub(super) old_since: u64,
     pub(super) trouble: String,
     /// True if the host checks changes and is reachable through the cluster member named `name`.
@@ -62,7 +62,7 @@ impl CatalogHost {
     /// version.
     fn follows(&self, family: u64, change: &FamilyChange) -> bool {
         let uses_older = self.old.get(&family).is_some_and(|used| *used < change.version);
-        // A host grants no leases below `from`, so earlier changes need not wait for it.
+        // A host grants no leases below `start_version`, so earlier changes need not wait for it.
         self.applied.max(self.from) >= change.since
             && (!uses_older || mutant!("old-versions-ignored"))
     }

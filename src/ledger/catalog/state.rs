@@ -202,7 +202,7 @@ impl CatalogState {
         Ok(CatalogOutcome::Opened { version, reset })
     }
 
-    /// Returns the host if registration `opened` is current and open.
+    /// Returns the host if registration `registration` is current and open.
     fn host(
         &mut self,
         session: SessionId,
@@ -224,7 +224,7 @@ impl CatalogState {
         }
     }
 
-    /// Executes an `Open`, `Seen` or `Close` operation.
+    /// Executes an `Open`, `Report` or `Close` operation.
     fn hear(&mut self, op: &CatalogOp, asker: (SessionId, String), now: u64) -> CatalogAnswer {
         let version = self.head.version;
         match op {

@@ -196,8 +196,9 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         self.stripes.stripe(home).acquire(&mut self.cx, &probe, asks, spec, wait)
     }
 
-    /// Reserves capacity for `n` records in stripe `home`, reclaiming unused reservations from the
-    /// other stripes if necessary. Returns false if the whole ledger has room for fewer than `n`.
+    /// Reserves capacity for `n` records in stripe `stripe_index`, reclaiming unused reservations
+    /// from the other stripes if necessary. Returns false if the whole ledger has room for fewer
+    /// than `n`.
     fn gather_places(&mut self, home: usize, n: u64) -> bool {
         if self.stripes.stripe(home).need(&self.cx, n) {
             return true;
@@ -351,7 +352,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
     pub(crate) fn serve_groups(&mut self) {
         while let Some(first) = self.cx.ready.iter().copied().min() {
             self.serve_group(first);
-            // `serve_group` has checked all keys of this multi-key request, so also drop any
+            // `process_group` has checked all keys of this multi-key request, so also drop any
             // duplicates that it has just added to `ready`.
             self.cx.ready.retain(|other| *other != first);
         }
@@ -446,8 +447,8 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
 
     // ---- expiry --------------------------------------------------------------------------------
 
-    /// Expires up to [`super::super::Params::slice`] overdue items, in deadline order. Returns
-    /// whether more work remains.
+    /// Expires up to [`super::super::Params::expiry_batch_size`] overdue items, in deadline order.
+    /// Returns whether more work remains.
     pub(crate) fn expire(&mut self) -> bool {
         let now = self.cx.now();
         let common = self.common();
@@ -513,7 +514,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
     }
 
     /// Removes the grants and waiters of terminated sessions, in record ID order within each
-    /// session. Each removal decrements `left`, and the function stops when `left` reaches 0.
+    /// session. Each removal decrements `budget`, and the function stops when `budget` reaches 0.
     pub(crate) fn reap(&mut self, left: &mut u32) {
         while *left > 0 {
             let Some(EndedSession(session)) = self.common().sessions.index().dying.front().copied()

@@ -46,7 +46,7 @@ impl LedgerAccess for Common {
 }
 
 impl OpContext<'_> {
-    /// Locks a component and calls `act` with it and its context. Then registers the component's
+    /// Locks a component and calls `action` with it and its context. Then registers the component's
     /// deadline and converts its side effects into events.
     fn with_component<C: Component + ?Sized, R>(
         &mut self,

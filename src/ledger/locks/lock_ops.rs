@@ -200,7 +200,7 @@ impl Stripe {
     }
 
     /// Returns whether a grant belongs to `session` and, if the clock has been read, is unexpired.
-    /// `of` is the slot index of the grant's owner.
+    /// `owner_slot` is the slot index of the grant's owner.
     #[inline]
     fn is_current(
         cx: &OpContext<'_>,

@@ -186,7 +186,8 @@ impl Stripe {
     }
 
     /// Returns the number of waiters for keys with this prefix, and the `limit` keys with the
-    /// longest queues, each with its queue length. With `all`, keys without waiters fill the list.
+    /// longest queues, each with its queue length. With `include_uncontended`, keys without waiters
+    /// fill the list.
     pub(crate) fn busiest(&self, prefix: &[u8], limit: usize, all: bool) -> (u64, Vec<(u32, Key)>) {
         let range = KeyRange::prefix(prefix);
         let contended = || {

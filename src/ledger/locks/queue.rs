@@ -54,8 +54,8 @@ impl Stripe {
         extra.limit = limit;
     }
 
-    /// Appends a grant to the key's holder list. For a semaphore, call [`Stripe::use_permits`]
-    /// first.
+    /// Appends a grant to the key's holder list. For a semaphore, call
+    /// [`Stripe::add_semaphore_user`] first.
     #[inline]
     pub(crate) fn add_hold(&mut self, entry: u32, record: u32) {
         let key = &mut self.entries[entry];
@@ -359,7 +359,7 @@ impl Stripe {
                 || cx.common.sessions.judge(slot, now);
             let r = &self.records[first];
             let (group, over) = (r.is(GROUP), r.since <= now);
-            // A multi-key request can span stripes, so defer it to `serve_groups`.
+            // A multi-key request can span stripes, so defer it to `process_groups`.
             if group
                 && (!alive
                     || over

@@ -40,7 +40,7 @@ const BRANCHES: usize = 1 << (SLOT_BITS - BRANCH_BITS - PAGE_BITS);
 /// that arrives after its cancellation.
 const CANCELLED_MAX: usize = 64;
 
-/// Set in [`SessionSlot::life`] when the session has terminated. The other bits hold the
+/// Set in [`SessionSlot::liveness`] when the session has terminated. The other bits hold the
 /// termination time, or are all ones if the session was closed.
 const ENDED: u64 = 1 << 63;
 const CLOSED: u64 = u64::MAX;
@@ -90,7 +90,7 @@ pub(crate) struct SessionSlot {
     ttl: AtomicU32,
     /// Lower bound on the TTLs of the grants that this session's renewals extend, in ms.
     shortest: AtomicU32,
-    /// The length of `body.cancelled`, so that acquisitions can skip the mutex when it is empty.
+    /// The length of `details.cancelled`, so that acquisitions can skip the mutex when it is empty.
     cancelled: AtomicU32,
     /// Index of the session's name in [`SessionNames`].
     name: AtomicU32,
@@ -423,7 +423,7 @@ impl Sessions {
     fn end(&self, slot: &SessionSlot, from: u64, to: u64) -> bool {
         debug_assert!(from & ENDED == 0 && to & ENDED != 0, "a session ends once");
         // Lock first, so that holders of the index never see a terminated session that is missing
-        // from `dying`.
+        // from `terminated`.
         let mut index = self.index();
         let ended = slot.life.compare_exchange(from, to, AcqRel, Acquire).is_ok();
         if ended {
@@ -550,7 +550,7 @@ impl Sessions {
         index.dying = dying.into();
     }
 
-    /// Returns the raw value of [`SessionSlot::life`], for snapshots.
+    /// Returns the raw value of [`SessionSlot::liveness`], for snapshots.
     pub(crate) fn life_word(slot: &SessionSlot) -> u64 {
         slot.life.load(Acquire)
     }
@@ -629,7 +629,7 @@ impl SessionIndex {
             }
             let id = SessionId(id);
             match sessions.find(id).map_or(0, SessionSlot::deadline) {
-                // The timer is stale: termination has already queued the session in `dying`.
+                // The timer is stale: termination has already queued the session in `terminated`.
                 0 => drop(self.timers.pop()),
                 deadline if deadline > at => {
                     self.timers.pop();

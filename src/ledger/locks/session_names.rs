@@ -11,10 +11,10 @@ use super::super::rights::ClientUsage;
 /// Session and record counts, by session name.
 #[derive(Default)]
 pub(crate) struct SessionNames {
-    /// For each name, its index in `uses` and its sessions.
+    /// For each name, its index in `usages` and its sessions.
     by_name: BTreeMap<Vec<u8>, (u32, BTreeSet<SessionId>)>,
     uses: Vec<ClientUsage>,
-    /// Unused indexes in `uses`.
+    /// Unused indexes in `usages`.
     free: Vec<u32>,
 }
 
@@ -54,7 +54,7 @@ impl SessionNames {
         }
     }
 
-    /// Returns the sessions whose name is in `range` or equals `also`.
+    /// Returns the sessions whose name is in `range` or equals `own_name`.
     pub(crate) fn sessions(&self, range: &KeyRange<'_>, also: Option<&str>) -> BTreeSet<SessionId> {
         let extra = also.and_then(|name| self.by_name.get(name.as_bytes()));
         let names = range.scan(&self.by_name).map(|(_, value)| value).chain(extra);

@@ -158,7 +158,7 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
             // deadline is overdue.
             //
             // This block must have no other effects (I-13). A replica restored from a snapshot can
-            // have a higher `shortest()` bound and skip the block.
+            // have a higher `min_ttl()` bound and skip the block.
             for (_, home, record) in self.records_of(session) {
                 let stripe = self.stripes.stripe(home);
                 let (entry, renewed) =

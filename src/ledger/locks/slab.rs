@@ -131,7 +131,7 @@ impl<T: SlabItem, F: FirstChunk<T>> Slab<T, F> {
         self.clear_and_give(at, |_| ());
     }
 
-    /// Like [`Slab::give`], but first calls `clear` on the item.
+    /// Like [`Slab::release`], but first calls `clear` on the item.
     #[inline]
     pub(crate) fn clear_and_give(&mut self, at: u32, clear: impl FnOnce(&mut T)) {
         let free = std::mem::replace(&mut self.free, at);
@@ -198,7 +198,7 @@ pub(crate) struct LockRecord {
 /// Out-of-line fields, which a plain exclusive grant does not need.
 struct LockRecordDetails {
     meta: Box<[u8]>,
-    /// When the record was granted or queued; [`SAME`] if equal to [`LockRecord::since`].
+    /// When the record was granted or queued; [`SAME_AS_SINCE`] if equal to [`LockRecord::since`].
     at: u64,
     delay: u32,
     revocation: Option<Revocation>,
@@ -547,7 +547,7 @@ pub(crate) struct KeyDetails {
     pub(crate) holders: u32,
     /// Number of semaphore units in use.
     pub(crate) used: u32,
-    /// The semaphore's capacity. Valid only while `permit_users` is nonzero.
+    /// The semaphore's capacity. Valid only while `semaphore_users` is nonzero.
     pub(crate) limit: u32,
     /// Number of semaphore holders and waiters.
     pub(crate) permit_users: u32,

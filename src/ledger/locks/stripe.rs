@@ -116,7 +116,7 @@ impl Stripe {
         if at == NONE {
             at = self.extras.take();
             let first = self.entries[entry].holds;
-            // The slot's timer may still be in the heap, so `armed` must survive slot reuse.
+            // The slot's timer may still be in the heap, so `timer_at` must survive slot reuse.
             let armed = self.extras[at].armed;
             let holders = u32::from(first != NONE);
             self.extras[at] =
@@ -251,7 +251,7 @@ impl Stripe {
         (self.idle, self.hot) = (0, NONE);
     }
 
-    /// Creates a record for `asker` on `entry` and appends it to the session's list. The caller
+    /// Creates a record for `requester` on `entry` and appends it to the session's list. The caller
     /// must link the record to the key.
     #[inline(always)]
     pub(crate) fn record(

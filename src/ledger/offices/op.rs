@@ -76,8 +76,8 @@ pub enum PromiseOutcome {
         current: Token,
     },
     /// The epoch is stale, and nothing was changed. `Promote` requires an epoch above the current
-    /// one. `Extend` and `Settle` require the current epoch, and `Extend` also requires that the
-    /// holder has not stepped down.
+    /// one. `Extend` and `Acknowledge` require the current epoch, and `Extend` also requires that
+    /// the holder has not stepped down.
     Stale {
         /// The current epoch; 0 if the lease has never had a holder.
         epoch: u64,

@@ -1,4 +1,4 @@
-//! [`Offices`]: the ledger component that stores granter-issued leases.
+//! [`IssuedLeases`]: the ledger component that stores granter-issued leases.
 
 use std::collections::BTreeMap;
 

@@ -25,7 +25,7 @@ use super::table::{RightsTable, Verb};
 const ALL: &[u8] = b"";
 
 impl RightsTable {
-    /// Checks that a client has permission `verb` on `name`. An empty name requires the permission
+    /// Checks that a client has `permission` on `name`. An empty name requires the permission
     /// on all names.
     ///
     /// # Errors
@@ -136,7 +136,7 @@ impl RightsTable {
         !self.allows(client, Verb::Read, key.as_bytes())
     }
 
-    /// Authorizes a query. Most list queries are always allowed, and [`Ledger::query_of`] filters
+    /// Authorizes a query. Most list queries are always allowed, and [`Ledger::query_as`] filters
     /// their results instead.
     ///
     /// # Errors
@@ -270,7 +270,7 @@ impl Ledger {
     }
 }
 
-/// Checks that the client keeps its `operate` permission under the new ACL. Otherwise a mistyped
+/// Checks that the client keeps its `admin` permission under the new ACL. Otherwise a mistyped
 /// name could lock out all operators.
 ///
 /// # Errors

@@ -6,7 +6,7 @@ use crate::base::codec::{Decode, Encode};
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RightsOp {
     /// Replaces the entire ACL text. If the text is empty, each member falls back to its own
-    /// `rights` setting.
+    /// `acl_file` setting.
     Set(String),
 }
 

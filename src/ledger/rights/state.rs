@@ -1,4 +1,4 @@
-//! [`Rights`]: the ledger component that stores the ACL.
+//! [`Acl`]: the ledger component that stores the ACL.
 
 use std::sync::Arc;
 

@@ -17,7 +17,7 @@ const CLIENT_MAX: usize = 255;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verb {
     /// View locks, leases, schedules and sessions. Implied by every other permission except
-    /// [`Verb::Operate`].
+    /// [`Permission::Admin`].
     Read,
     /// Acquire locks, and issue leases as a granter.
     Lock,
@@ -99,12 +99,12 @@ impl RightsTable {
     /// Parses an ACL text, which has one permission or quota rule per line:
     ///
     /// ```text
-    /// # client   names     may
+    /// # client   prefix    permissions
     /// web*       orders/   lock
     /// metrics    *         read
-    /// ops        *         revoke schedule operate
-    /// # client   share of each limit
-    /// batch      share     50%
+    /// ops        *         revoke schedule admin
+    /// # client   quota, as a percentage of each limit
+    /// batch      quota     50%
     /// ```
     ///
     /// A trailing `*` in a client name matches any suffix. The second column is always a prefix:
@@ -116,7 +116,7 @@ impl RightsTable {
     ///
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`] for a malformed line, with its line number. Also
-    /// returned if the text is too long, or if it has permission rules but none grants `operate`,
+    /// returned if the text is too long, or if it has permission rules but none grants `admin`,
     /// because nobody could then change the ACL.
     pub fn parse(text: &str) -> Result<RightsTable> {
         if text.len() > RIGHTS_MAX {
@@ -212,7 +212,7 @@ impl RightsTable {
         self.rights.is_empty()
     }
 
-    /// Returns whether a client has permission `verb` on `name`. `client` is the name in its
+    /// Returns whether a client has `permission` on `name`. `client` is the name in its
     /// certificate, or `None` if it has no certificate. An empty `name` requires the permission on
     /// all names.
     pub(crate) fn allows(&self, client: Option<&str>, verb: Verb, name: &[u8]) -> bool {

@@ -11,7 +11,7 @@ use crate::base::mutant::mutant;
 use crate::base::{SessionId, Token};
 
 impl RouteChange<'_> {
-    /// Applies an operation from `name`, the primary that holds the group lock `office`. For a
+    /// Applies an operation from `name`, the primary that holds the group lock `lock`. For a
     /// cutover, `target` is the current primary of the target group.
     pub(super) fn drive(
         &mut self,
@@ -168,7 +168,7 @@ impl RouteChange<'_> {
         Ok(self.done())
     }
 
-    /// Advances the migration that added `member`, now that this replica is in sync.
+    /// Advances the migration that added `replica`, now that this replica is in sync.
     pub(super) fn finish_learning(&mut self, group: u32, member: &str) {
         let Some(row) = self.table().member_move(group).cloned() else { return };
         let MoveKind::Member { node, replaces, .. } = &row.kind else { return };

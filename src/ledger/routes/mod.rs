@@ -5,19 +5,19 @@
 //! which have every acknowledged write. The other replicas are *learners* (unrelated to Raft
 //! learners).
 //!
-//! The primary is not stored in the table: it is the holder of the group's lock ([`office_of`]).
-//! The lock's fencing token is the primary's *epoch*. Every change that a primary proposes carries
-//! its epoch, so the ledger rejects changes from a deposed primary.
+//! The primary is not stored in the table: it is the holder of the group's lock
+//! ([`group_lock_key`]). The lock's fencing token is the primary's *epoch*. Every change that a
+//! primary proposes carries its epoch, so the ledger rejects changes from a deposed primary.
 //!
-//! This module is the ledger's side of failover and migration. `shards::office` and
-//! `shards::moving` describe the two protocols and implement the node's side.
+//! This module is the ledger's side of failover and migration. `shards::failover` and
+//! `shards::migration` describe the two protocols and implement the node's side.
 //!
 //! Invariants after every operation:
 //! - A shard has at most one owner and at most one migration that has not reached cutover.
 //! - Only an in-sync replica is granted the group's lock.
 //! - A learner joins the in-sync set only when the primary admits it, or when an operator accepts
 //!   data loss.
-//! - From `Fence` until `Cut` or `Unfence`, a migrating shard stays fenced against writes, even
+//! - From `Fence` until `Cutover` or `Unfence`, a migrating shard stays fenced against writes, even
 //!   across a failover.
 //! - A group that owns shards cannot be deleted, nor can a node that has replicas.
 

@@ -60,14 +60,14 @@ pub enum RouteOp {
         /// The change.
         step: DriveOp,
     },
-    /// Executes a command from the elected rebalancer. Only `Move`, `Member`, `Lead` and `Abort`
-    /// are allowed.
+    /// Executes a command from the elected rebalancer. Only `Migrate`, `ChangeReplica`,
+    /// `Switchover` and `Abort` are allowed.
     Rebalance {
         /// The [`super::BALANCER`] lock and its holder's token.
         office: GranterLock,
         /// The command.
         order: RouteOrder,
-        /// Revision on which the command is based, as in [`RouteOp::Order`].
+        /// Revision on which the command is based, as in [`RouteOp::Command`].
         expected: u64,
     },
 }
@@ -79,7 +79,7 @@ pub struct GroupOrder {
     pub name: String,
     /// Nodes of the initial replicas, in order of preference for becoming primary.
     pub members: Vec<String>,
-    /// Target number of replicas; 0 for the length of `members`.
+    /// Target number of replicas; 0 for the length of `replicas`.
     pub size: u32,
     /// Minimum number of in-sync replicas required to acknowledge writes; 0 for half of `size`,
     /// rounded up.
@@ -125,7 +125,7 @@ pub enum RouteOrder {
         /// Node that is to become primary.
         node: String,
     },
-    /// Drains a node: it hands over the groups that it is primary of, and becomes primary only if
+    /// Evacuates a node: it transfers its primary roles, and from then on becomes primary only if
     /// no other replica can.
     Drain(String),
     /// Makes a node active again.

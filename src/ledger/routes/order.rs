@@ -15,7 +15,7 @@ use crate::base::{NodeId, SessionId, Token};
 
 impl RouteChange<'_> {
     /// Registers a node under its session. Its replicas in groups that changed after revision
-    /// `seen` are not activated yet.
+    /// `seen_rev` are not activated yet.
     pub(super) fn join(&mut self, node: NodeRow, seen: u64, data: &KeptData) -> RouteAnswer {
         let known = self.table().nodes.get(&node.name);
         if known.is_none() && self.table().nodes.len() >= NODES_MAX {
@@ -52,8 +52,8 @@ impl RouteChange<'_> {
         Ok(self.done())
     }
 
-    /// Executes a command. `has_leader` is whether the target group of a shard migration has a
-    /// primary. `number` allocates a migration ID.
+    /// Executes a command. `has_primary` is whether the target group of a shard migration has a
+    /// primary. `next_id` allocates a migration ID.
     pub(super) fn order(
         &mut self,
         order: &RouteOrder,
@@ -418,7 +418,7 @@ impl RouteChange<'_> {
     fn set_state(&mut self, name: &str, state: NodeState) -> RouteAnswer {
         let node = self.table().nodes.get(name).cloned().ok_or(RouteObjection::NoNode)?;
         if state == NodeState::Draining && node.state != NodeState::Active {
-            // Decommissioning already implies draining.
+            // Decommissioning already implies evacuation.
             return if node.state == NodeState::Gone {
                 Err(RouteObjection::NodeGone)
             } else {

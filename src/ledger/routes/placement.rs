@@ -29,7 +29,7 @@ pub struct Placement<'a> {
 }
 
 impl<'a> Placement<'a> {
-    /// Creates a placement that treats the nodes in `going` as removed.
+    /// Creates a placement that treats the nodes in `removed` as removed.
     pub fn new(table: &'a RouteTable, going: impl IntoIterator<Item = &'a str>) -> Placement<'a> {
         let here = table.nodes.values().filter(|node| node.state != NodeState::Gone);
         let zones = here.map(NodeRow::zone).filter(|zone| !zone.is_empty()).collect();
@@ -64,7 +64,7 @@ impl<'a> Placement<'a> {
     }
 
     /// Returns the best node for a new replica of `group`, given that its other replicas are on the
-    /// nodes in `beside`.
+    /// nodes in `other_nodes`.
     pub fn choose(&self, group: &GroupRow, beside: &[&str]) -> Option<&'a NodeRow> {
         let members = beside.iter().filter_map(|name| self.table.nodes.get(*name));
         let taken: BTreeSet<&str> =
@@ -97,7 +97,7 @@ impl<'a> Placement<'a> {
         self.replace_in(self.table.groups.values())
     }
 
-    /// Like [`Placement::replace`], but only for `groups`.
+    /// Like [`Placement::plan_replacements`], but only for `groups`.
     pub fn replace_in(
         &mut self,
         groups: impl Iterator<Item = &'a GroupRow>,

@@ -37,9 +37,9 @@ pub enum NodeState {
     Active,
     /// The node transfers its primary roles, and becomes primary only if no other replica can.
     Draining,
-    /// The node is being decommissioned: it is drained, and its replicas migrate to other nodes.
+    /// The node is being decommissioned: it is evacuated, and its replicas migrate to other nodes.
     Leaving,
-    /// The node is decommissioned. Its name cannot register again until an operator undrains it.
+    /// The node is decommissioned. Its name cannot register again until an operator restores it.
     Gone,
 }
 

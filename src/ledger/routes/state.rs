@@ -32,7 +32,7 @@ const CHANGES: usize = 4_096;
 const PAGE_BYTES: usize = 256 << 10;
 /// Maximum size of a response to `RouteQuery::Changes`.
 const CHANGES_BYTES: usize = 512 << 10;
-/// Added to the election rank of a replica on a drained node, so that it ranks behind all others.
+/// Added to the election rank of a replica on an evacuated node, so that it ranks last.
 const DRAINED: u32 = 1 << 16;
 /// A forced recovery adds this to the revision. It exceeds the number of changes that the recovery
 /// can have lost, so no revision is reused.
@@ -616,7 +616,7 @@ impl Component for Routes {
         Eligibility::Rank(match self.table.may_lead(member) {
             true if member.node == group.successor => 0,
             true => place,
-            // A drained node becomes primary only if no other replica can.
+            // An evacuated node becomes primary only if no other replica can.
             false => DRAINED + place,
         })
     }
@@ -641,7 +641,7 @@ impl Component for Routes {
 
 impl RouteTable {
     /// Dry run: returns the table that would result from a command, using the ledger's own rules.
-    /// `has_leader` is whether the target group of a shard migration has a primary.
+    /// `has_primary` is whether the target group of a shard migration has a primary.
     ///
     /// # Errors
     /// The reason for which the ledger would reject the command.

@@ -72,7 +72,7 @@ impl RouteTable {
         })
     }
 
-    /// Splits `runs` into ranges with one owner, each with that owner. Skips shards that do not
+    /// Splits `ranges` into ranges with one owner, each with that owner. Skips shards that do not
     /// exist.
     pub fn parts(&self, runs: &[ShardRun]) -> impl Iterator<Item = (ShardRun, u32)> {
         runs.iter().flat_map(|run| self.parts_of(*run))

@@ -181,7 +181,7 @@ impl OrchestratorState {
         if expected.is_some_and(|e| e != entry.revision) {
             return OrchAnswer::StaleRevision { current: entry.revision };
         }
-        // Clear the buffer first, or `end` would create runs for the buffered ticks.
+        // Clear the buffer first, or `finish_run` would create runs for the buffered ticks.
         entry.buffer.clear();
         for run in entry.active.clone() {
             self.end(run, RunState::Cancelled, "the schedule was removed", self.present(), cx);
@@ -217,7 +217,7 @@ impl OrchestratorState {
         }
         let budget = self.budgets.entry(name.to_owned()).or_insert(RunBudget { limit, used: 0 });
         budget.limit = limit;
-        // A removed budget stays until its last unit is released; see `give_back`.
+        // A removed budget stays until its last unit is released; see `release_budgets`.
         if limit == 0 && budget.used == 0 {
             self.budgets.remove(name);
         }

@@ -102,7 +102,7 @@ impl OrchestratorState {
     }
 
     /// Loads one snapshot part and rebuilds the derived fields `changes`, `leases` and
-    /// `text_bytes`.
+    /// `definition_bytes`.
     pub(super) fn read_part(&mut self, part: OrchImage) {
         match part {
             OrchImage::Common { numbers, nominal_ms, counts, paused } => {

@@ -43,7 +43,7 @@ pub struct Claim {
     pub schedule: String,
     /// Node or shard name; empty for a singleton.
     pub target: String,
-    /// Schedule revision from which the proposer computed `tick_ms` and `view`.
+    /// Schedule revision from which the proposer computed `tick_ms` and `window`.
     pub revision: u64,
     /// Expected watermark of the target, in Unix ms; `i64::MIN` for none. The proposer guarantees
     /// that no other tick lies between the watermark and `tick_ms`.
@@ -198,7 +198,7 @@ pub enum OrchOp {
     Assign {
         /// Run ID.
         run: u64,
-        /// Schedule revision from which the proposer computed `view`.
+        /// Schedule revision from which the proposer computed `window`.
         revision: u64,
         /// Session of the worker that receives the run.
         worker: SessionId,

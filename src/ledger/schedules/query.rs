@@ -89,7 +89,7 @@ pub struct ScheduleInfo {
     pub updated_ms: i64,
     /// Set if this schedule is paused.
     pub paused: Option<Pause>,
-    /// See [`ScheduleEntry::marks`].
+    /// See [`ScheduleEntry::watermarks`].
     pub watermarks: BTreeMap<String, i64>,
     /// Number of ticks that are buffered behind an active run.
     pub waiting: u64,

@@ -410,7 +410,7 @@ impl OrchestratorState {
         self.text_bytes
     }
 
-    /// Returns whether `more` additional bytes fit within [`TEXT_BYTES_MAX`].
+    /// Returns whether `additional` additional bytes fit within [`TEXT_BYTES_MAX`].
     pub(super) fn has_room(&self, more: u64) -> bool {
         self.text_bytes.saturating_add(more) <= TEXT_BYTES_MAX
     }

@@ -168,8 +168,8 @@ impl OrchestratorState {
         }
     }
 
-    /// Rewinds the state after cluster time has stepped back to `present`. Skipped ticks that are
-    /// now in the future become due again.
+    /// Rewinds the state after cluster time has stepped back to `current_ms`. Skipped ticks that
+    /// are now in the future become due again.
     fn rewind_all(&mut self, present: i64) {
         let latest = present.saturating_add(STEP_MS);
         self.nominal_ms = self.nominal_ms.min(present);
@@ -268,7 +268,7 @@ impl OrchestratorState {
         runs.map(|run| run.tick_ms).chain(waiting).collect()
     }
 
-    /// Removes the history records and counts of a target's skipped ticks after `mark`.
+    /// Removes the history records and counts of a target's skipped ticks after `watermark`.
     fn undo(&mut self, id: &str, target: &str, mark: Option<i64>) {
         let Some(entry) = self.schedules.get_mut(id) else { return };
         let counts = &mut self.counts;
@@ -329,6 +329,6 @@ impl OrchestratorState {
 
 struct ResumePoint {
     mark: Option<i64>,
-    /// Ticks after `mark` that were already started.
+    /// Ticks after `watermark` that were already started.
     started: BTreeSet<i64>,
 }

@@ -66,7 +66,7 @@ fn end(open: &Mutex<Vec<OpenCheck>>, change: (u128, &[CatalogStep])) -> Vec<Chec
 }
 
 impl HostChecks {
-    /// Creates the pool. A check that runs longer than `limit` counts as hung.
+    /// Creates the pool. A check that runs longer than `hang_timeout` counts as hung.
     pub fn new(limit: Duration) -> HostChecks {
         HostChecks { pool: WorkerPool::new("tenure-check", THREADS), open: Arc::default(), limit }
     }

@@ -154,7 +154,7 @@ impl CatalogCore {
         lock(&self.progress.progress).news
     }
 
-    /// Waits up to `timeout` for `is_wanted` to hold. Returns whether it holds.
+    /// Waits up to `timeout` for `condition` to hold. Returns whether it holds.
     fn wait(&self, timeout: Duration, is_wanted: impl Fn(&CatalogProgress) -> bool) -> bool {
         let ProgressSignal { progress, turned } = &*self.progress;
         let progress = lock(progress);
@@ -165,7 +165,7 @@ impl CatalogCore {
         is_wanted(&progress)
     }
 
-    /// Waits until the notification counter differs from `news`.
+    /// Waits until the notification counter differs from `generation`.
     pub(super) fn wait_for_news(&self, news: u64, timeout: Duration) {
         self.wait(timeout, |progress| progress.news != news);
     }

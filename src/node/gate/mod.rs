@@ -215,8 +215,9 @@ impl Gate {
         })
     }
 
-    /// Watchdog ping: reports that the host is alive (see the `gate.beat_timeout_ms` setting). Call
-    /// it from code that stops if the host hangs, such as the main loop. Cheap and non-blocking.
+    /// Watchdog ping: reports that the host is alive (see the `gate.watchdog_timeout_ms` setting).
+    /// Call it from code that stops if the host hangs, such as the main loop. Cheap and
+    /// non-blocking.
     pub fn beat(&self) {
         self.state.beat();
     }

@@ -1,8 +1,9 @@
 //! Per-gate state: drives the publisher and the campaign, and applies hard fencing (a watchdog
 //! device or a process abort).
 //!
-//! Lock order: `office`, then `publisher`. Opening the gate under a grant and releasing that grant
-//! both hold `office`, so a late response cannot reopen the gate after its lease was released.
+//! Lock order: `campaign`, then `publisher`. Opening the gate under a grant and releasing that
+//! grant both hold `campaign`, so a late response cannot reopen the gate after its lease was
+//! released.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};

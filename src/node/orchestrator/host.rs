@@ -1,4 +1,4 @@
-//! Host callbacks for the orchestrator: run preconditions (`HostGate`) and the shard topology.
+//! Host callbacks for the orchestrator: run preconditions and the shard topology.
 //!
 //! Callbacks run on separate threads with no lock held. If a precondition times out, the run is
 //! postponed. If the topology callback times out, the last known shards stay in use.

@@ -55,7 +55,7 @@ impl RunNow {
 }
 
 impl Orchestrator {
-    /// Executes the query named by `what` and returns the result as JSON:
+    /// Executes the query named by `kind` and returns the result as JSON:
     /// - `schedule`: the schedule with ID `name`.
     /// - `schedules`: up to `number` schedules with IDs after `name`, sorted by ID.
     /// - `history`: the latest `number` history records of schedule `name`.
@@ -96,14 +96,14 @@ impl Orchestrator {
     /// of [`crate::ledger::schedules::OrchestratorStatus`], plus:
     /// - `node`, `drives` (whether this node is the driver), `running` (its number of attempts)
     ///   and `closed`.
-    /// - `figures`: this node's metrics.
+    /// - `metrics`: this node's metrics.
     /// - `start_lag`, `claim_latency` and `run_duration`, each with the suffixes `_p50_ms` and
     ///   `_p99_ms`: this node's quantiles, rounded up to a histogram bucket boundary.
-    /// - `waiting` (driver only): the number of blocked starts per resource (`room`, `start`,
+    /// - `waiting` (driver only): the number of blocked starts per resource (`worker`, `start`,
     ///   `budget NAME`).
     /// - `shards` (driver only): the last topology lookup result of each schedule.
     /// - `warnings`: run locks whose TTL is too short for their runs.
-    /// - `weaker_modes`: the unsafe options that are enabled.
+    /// - `unsafe_options`: the unsafe options that are enabled.
     /// - `zone_data`: the version of the time zone database.
     ///
     /// # Errors

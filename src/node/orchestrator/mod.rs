@@ -60,7 +60,7 @@ const LONGEST: Duration = Duration::from_secs(1);
 /// Host callback that returns a schedule's shards, each with the names of the nodes that hold it,
 /// or an error message.
 pub type HostTopology = dyn Fn(&Schedule) -> std::result::Result<ShardList, String> + Send + Sync;
-/// Host precondition for starting a run; unrelated to write gates. Receives the schedule and the
+/// Host precondition for starting a run. Receives the schedule and the
 /// target. Returns `None` to allow the start, or the reason to postpone it.
 pub type HostGate = dyn Fn(&Schedule, &str) -> Option<String> + Send + Sync;
 

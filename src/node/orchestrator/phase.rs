@@ -1,12 +1,12 @@
 //! State machine of an attempt on this node.
 //!
 //! ```text
-//! Confirming -> AskingGates -> TakingLock -> Running -> Stopping -> ReleasingLock -> Reporting
+//! Confirming -> CheckingPreconditions -> AcquiringLock -> Running -> Stopping -> ReleasingLock
+//!     -> Reporting
 //! ```
 //!
 //! An attempt skips the phases that it does not need. An attempt that loses its lease is dropped
-//! without reporting an outcome. "Gates" in identifiers here are host preconditions, not write
-//! gates.
+//! without reporting an outcome.
 
 use std::sync::Arc;
 

@@ -23,7 +23,7 @@ const LIST_MAX: u32 = 100_000;
 pub(super) struct ChangeRateLimiter(HashMap<String, (u64, u64)>);
 
 impl ChangeRateLimiter {
-    /// Counts a change to a schedule. Fails if the current window already has `most` changes; 0
+    /// Counts a change to a schedule. Fails if the current window already has `limit` changes; 0
     /// means no limit.
     fn count(&mut self, id: &str, most: u64, now_ms: u64) -> Result<()> {
         self.0.retain(|_, (since, _)| now_ms.saturating_sub(*since) < INTERVAL_MS);

@@ -42,7 +42,7 @@ pub(super) struct AcquireRequest {
     pub(super) session: SessionId,
     /// Request ID known to the caller.
     pub(super) number: u64,
-    /// Request ID known to the ledger. Differs from `number` during a probe for inherited locks.
+    /// Request ID known to the ledger. Differs from `caller_id` during a probe for inherited locks.
     pub(super) req: u64,
     pub(super) options: LockOptions,
     /// The request is for the lease of a gate.

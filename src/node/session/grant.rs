@@ -49,7 +49,7 @@ impl Grant {
         self.session.renew(self.key.as_bytes(), self.token, ttl)
     }
 
-    /// Fails unless the grant has at least `left` remaining. See [`Session::ensure`].
+    /// Fails unless the grant has at least `min_ttl` remaining. See [`Session::ensure`].
     ///
     /// # Errors
     /// See [`Session::ensure`].

@@ -2,8 +2,8 @@
 //!
 //! A session is backed by one ledger session at a time. The keeper renews it at a third of the
 //! shortest TTL in use. If the ledger session expires, all its grants are reported lost and the
-//! keeper opens a new one under a new ID. See `grants` for the holder's view of a lease, and `heir`
-//! for session takeover.
+//! keeper opens a new one under a new ID. See `grants` for the holder's view of a lease, and
+//! `takeover` for session takeover.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering::SeqCst};
@@ -494,7 +494,7 @@ impl SessionState {
     }
 
     /// Explains why the session is not open. Returns the cluster's rejection if there was one, and
-    /// otherwise an error with the status `unanswered`.
+    /// otherwise an error with the status `fallback`.
     #[cold]
     pub(super) fn unopened_error(&self, unanswered: Status) -> Error {
         self.refusal().unwrap_or_else(|| Error::new(unanswered, self.context.explain_unopened()))

@@ -133,8 +133,8 @@ impl Session {
         self.state.take_inherited()
     }
 
-    /// Fails unless the grant has at least `left` remaining in the holder's view, and returns the
-    /// remaining time (see [`Session::remaining`]). Call it before work that takes that long.
+    /// Fails unless the grant has at least `min_ttl` remaining in the holder's view, and returns
+    /// the remaining time (see [`Session::remaining`]). Call it before work that takes that long.
     ///
     /// # Errors
     /// [`Status::Expired`] if the grant is lost or has too little time left;

@@ -22,10 +22,10 @@ pub(super) struct TableView<'a> {
 const SUBJECTS: &str = "ranges, route, groups, nodes, moves, why, plan";
 
 impl TableView<'_> {
-    /// Returns the JSON view of the subject `what`.
+    /// Returns the JSON result of the query `kind`.
     ///
     /// # Errors
-    /// [`crate::base::Status::InvalidArgument`] for an unknown subject or shard.
+    /// [`crate::base::Status::InvalidArgument`] for an unknown query or shard.
     pub(super) fn answer(&self, what: &str, name: &str, number: u64) -> Result<Value> {
         Ok(match what {
             "ranges" => self.table.runs(0).map(|(run, owner)| self.range(run, owner)).collect(),
@@ -134,7 +134,7 @@ impl TableView<'_> {
     }
 }
 
-/// Returns whether a node's drain or decommission is complete.
+/// Returns whether a node's evacuation or decommission is complete.
 pub(super) fn has_settled(view: &TableView<'_>, node: &str) -> bool {
     let leads = view.leaders.values().any(|leader| leader.node == node);
     match view.table.nodes.get(node).map(|node| node.state) {

@@ -6,7 +6,7 @@
 //! on. The ledger therefore rejects commands from a deposed rebalancer, and commands whose rows
 //! have changed since.
 //!
-//! The work runs in *turns* on the shard worker pool, because calls to the host and the ledger may
+//! The work runs as tasks on the shard worker pool, because calls to the host and the ledger may
 //! block.
 
 use std::collections::BTreeMap;
@@ -32,7 +32,7 @@ use crate::shards::{BalancePlan, Balancer, GroupLeader, LoadReport};
 /// Debounce delay between a topology change and the next plan. Also the interval at which the other
 /// nodes try to become the rebalancer.
 const SOON_US: u64 = 2_000_000;
-/// Minimum delay between the end of a turn and the next plan.
+/// Minimum delay between the end of a task and the next plan.
 const PAUSE_US: u64 = 200_000;
 /// Page size for reading load reports.
 const REPORTS: usize = 1_000;
@@ -53,12 +53,12 @@ pub(super) struct BalanceDuty {
     report: Mutex<Option<(Token, Vec<u8>)>>,
 }
 
-/// Schedule of turns, on the node's monotonic clock.
+/// Schedule of tasks, on the node's monotonic clock.
 #[derive(Default)]
 struct BalanceTimes {
     is_running: bool,
     is_closed: bool,
-    /// True if this node was the rebalancer in its last turn.
+    /// True if this node was the rebalancer in its last task.
     is_elected: bool,
     /// Time of the next plan or election attempt.
     plan_us: u64,
@@ -90,7 +90,7 @@ impl PlannedState {
     }
 }
 
-/// Guard for one turn. Dropping it allows the next turn, whether or not this one ran.
+/// Guard for one task. Dropping it allows the next task, whether or not this one ran.
 pub(super) struct BalanceTurn(Arc<ShardsCore>);
 
 impl Drop for BalanceTurn {
@@ -131,7 +131,7 @@ impl BalanceDuty {
         }
     }
 
-    /// Returns a turn if one is due, and the time at which to call again, in microseconds.
+    /// Returns a task if one is due, and the time at which to call again, in microseconds.
     pub(super) fn turn(
         core: &Arc<ShardsCore>,
         table: &RouteTable,
@@ -153,7 +153,7 @@ impl BalanceDuty {
         (Some(BalanceTurn(core.clone())), u64::MAX)
     }
 
-    /// Releases the rebalancer and load locks, now or when the running turn finishes.
+    /// Releases the rebalancer and load locks, now or when the running task finishes.
     pub(super) fn close(&self, session: &Session) {
         let is_running = {
             let mut times = lock(&self.times);
@@ -341,11 +341,11 @@ fn log_refusal(op: &RouteOp, answer: &Result<RouteOutcome>) {
 }
 
 impl ShardsCore {
-    /// Returns the plan that the rebalancer would make now, or after `order` if one is given, and
+    /// Returns the plan that the rebalancer would make now, or after `command` if one is given, and
     /// the table revision that the plan is based on.
     ///
     /// # Errors
-    /// The inner error is the reason for rejecting `order`. The outer error is one of the common
+    /// The inner error is the reason for rejecting `command`. The outer error is one of the common
     /// errors.
     pub(super) fn dry_run(
         &self,

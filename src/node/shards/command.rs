@@ -59,7 +59,7 @@ const COMMANDS: [(&str, &[&str]); 15] = [
 ];
 
 impl ShardCommand {
-    /// Parses a command such as `{"move":"0-4095","to":"g4"}`. `docs/shards.md` lists them.
+    /// Parses a command such as `{"migrate":"0-4095","to":"g4"}`. `docs/shards.md` lists them.
     ///
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`] naming the field that is missing, mistyped,

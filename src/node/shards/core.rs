@@ -76,7 +76,7 @@ pub(super) struct ShardsState {
     free_numbers: Vec<u32>,
     /// Groups whose campaign failed to start, each with its retry time in microseconds.
     unopened: BTreeMap<String, u64>,
-    /// Table revision and `gate_changes` at which the routing entries were last published.
+    /// Table revision and `gate_generation` at which the routing entries were last published.
     published: Option<(u64, u64)>,
     /// Incremented whenever a gate is added to `gates`.
     gate_changes: u64,
@@ -121,7 +121,7 @@ pub(super) struct ShardsCore {
     /// Replicas that must acknowledge a write, by group name.
     acks: RwLock<HashMap<String, Arc<Vec<String>>>>,
     inputs: Mutex<Vec<DriverInput>>,
-    /// Random process ID, with which the ledger distinguishes a restart from a new session.
+    /// Random instance ID, with which the ledger distinguishes a restart from a new session.
     process: u64,
     /// Watch on the routing table.
     changes: Mutex<LockFeed>,
@@ -198,7 +198,7 @@ impl ShardsCore {
         self.session.context.clock.monotonic_ns() / 1_000
     }
 
-    /// Waits for the first read of the table, then calls `look` with the state.
+    /// Waits for the first read of the table, then calls `read` with the state.
     ///
     /// # Errors
     /// If the table has not been read within the request timeout: the last read error, or else
@@ -239,7 +239,7 @@ impl ShardsCore {
         lock(&self.state).driver.may_copy(id, epoch)
     }
 
-    /// Waits up to `most` for the next round.
+    /// Waits up to `timeout` for the next round.
     fn wait_turn(&self, state: MutexGuard<'_, ShardsState>, most: Duration) -> Result<()> {
         drop(self.turned.wait_timeout(state, most.min(Duration::from_millis(200))));
         interrupt::check()
@@ -315,7 +315,7 @@ impl ShardsCore {
         if lock(&self.inputs).is_empty() { Duration::from_millis(next_ms) } else { Duration::ZERO }
     }
 
-    /// Starts a rebalancer turn if one is due. Returns the time until the next call, in ms.
+    /// Starts a rebalancer task if one is due. Returns the time until the next call, in ms.
     fn balance(self: &Arc<Self>, now_us: u64) -> u64 {
         let (turn, next_us) = {
             let state = lock(&self.state);
@@ -650,7 +650,7 @@ impl ShardsCore {
         }
     }
 
-    /// Runs `act` on the group's gate in the worker pool, and queues the result for the driver.
+    /// Runs `action` on the group's gate in the worker pool, and queues the result for the driver.
     fn with_gate(
         self: &Arc<Self>,
         call: CallId,

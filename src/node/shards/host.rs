@@ -21,7 +21,7 @@ use crate::shards::{CopyProgress, LoadWeights, NodeLoad, ShardCopy, ShardOptions
 /// retried too, but repeated errors abort a migration. Callbacks must be idempotent: they may be
 /// retried after a crash.
 pub trait ShardHost: Send + Sync {
-    /// Starts replicating a group from its primary, `leader`, and discards log entries that the
+    /// Starts replicating a group from its primary, `primary`, and discards log entries that the
     /// primary does not have. Must reject an epoch below the highest one seen.
     ///
     /// # Errors

@@ -261,7 +261,7 @@ impl Shards {
         }
     }
 
-    /// Waits until a draining node is no longer the primary of any group, or until a node's
+    /// Waits until an evacuated node is no longer the primary of any group, or until a node's
     /// decommission is complete.
     ///
     /// # Errors
@@ -285,10 +285,10 @@ impl Shards {
         Ok(Error::new(Status::Timeout, format!("{what} is not done: {}", reasons.join("; "))))
     }
 
-    /// Runs a query and returns JSON. `what` is one of:
-    /// - `ranges`, `groups`, `nodes` or `moves`: the contents of the routing table.
+    /// Runs a query and returns JSON. `kind` is one of:
+    /// - `ranges`, `groups`, `nodes` or `migrations`: the contents of the routing table.
     /// - `route`: the route of the shard `number`.
-    /// - `why`: what blocks the group or node `name`, or the migration `number`.
+    /// - `explain`: what blocks the group or node `name`, or the migration `number`.
     /// - `plan`: the result of [`Shards::plan`] for the JSON command in `name`, which may be empty.
     ///
     /// # Errors

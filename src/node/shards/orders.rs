@@ -42,8 +42,8 @@ fn named_group(order: &RouteOrder) -> Option<&str> {
     }
 }
 
-/// Converts a rejection into an error. `order` is the rejected command, if the operation was a
-/// command. `texts` describes the groups that it would leave with too few nodes.
+/// Converts a rejection into an error. `command` is the rejected command, if the operation was a
+/// command. `details` describes the groups that it would leave with too few nodes.
 pub(super) fn refused(
     why: RouteObjection,
     order: Option<&RouteOrder>,

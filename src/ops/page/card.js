@@ -1,9 +1,9 @@
-/** The frame that all sections of the page share. */
+/** Layout shared by all sections. */
 
 import { html, nothing } from "./lit-html/lit-html.js";
 import { ui } from "./controls.js";
 
-/** Rows of a list in the answer; none if the list is not known. */
+/** Returns the non-null rows, or none if the list is missing. */
 export const list = (rows) => (Array.isArray(rows) ? rows.filter((row) => row != null) : []);
 
 export const card = (id, title, note, content) => html`<section class="card" id=${id}
@@ -13,10 +13,7 @@ export const card = (id, title, note, content) => html`<section class="card" id=
 
 export const words = (text) => html`<div class="empty">${text}</div>`;
 
-/**
- * Table of a section, or the words instead of it: `unknown` if the answer has no such list,
- * `empty` if nothing is in it, or that the reader's search has found nothing.
- */
+/** Renders a table, or a placeholder if the list is missing, empty or filtered out. */
 export function table({ all, shown, unknown, empty, head, row }) {
   if (!Array.isArray(all)) return words(unknown ?? "Not known.");
   if (!all.length) return words(empty);

@@ -1,4 +1,4 @@
-/** Sections about the cluster as a whole: the answer in words, and who takes part. */
+/** Cluster sections: health summary, alerts, members and events. */
 
 import { html, nothing } from "./lit-html/lit-html.js";
 import { card, list, table, words } from "./card.js";

@@ -1,24 +1,23 @@
-/** The reader's choices on the page, and the controls that change them. */
+/** UI state and the controls that change it. */
 
 import { html, nothing } from "./lit-html/lit-html.js";
 
-/** Choices of the reader. */
 export const ui = {
-  /** Text to look for; empty: everything is shown. */
+  /** Search text. Empty shows everything. */
   find: "",
-  /** Ids of the rows that are open. */
+  /** IDs of the expanded rows. */
   open: new Set(),
-  /** Set once all locks of the answer are to be shown, not only the first. */
+  /** Whether the lock list is expanded. */
   allLocks: false,
-  /** Command that was copied last. */
+  /** The last command copied. */
   copied: "",
-  /** Instant at which the page was paused, by `performance.now()`; `null` while it is live. */
+  /** When the page was paused, by `performance.now()`; `null` while live. */
   pausedAt: null,
 };
 
 let redraw = () => {};
 
-/** Sets the function that draws the page. */
+/** Registers the function that renders the page. */
 export const onChange = (draw) => {
   redraw = draw;
 };
@@ -29,7 +28,7 @@ export function change(choices) {
   redraw();
 }
 
-/** Returns whether one of these texts contains what the reader looks for. */
+/** Returns whether any of `texts` contains the search text. */
 export function matches(...texts) {
   const wanted = ui.find.toLowerCase();
   return texts.some((text) => String(text ?? "").toLowerCase().includes(wanted));
@@ -56,11 +55,11 @@ export const more = (id, columns, inside) =>
 function copy(event, text) {
   event.stopPropagation();
   getSelection().selectAllChildren(event.currentTarget.previousElementSibling);
-  // The newer `navigator.clipboard` needs HTTPS, which the operations endpoint does not speak.
+  // `navigator.clipboard` requires HTTPS, which the operations endpoint does not support.
   if (document.execCommand("copy")) change({ copied: text });
 }
 
-/** Command that the reader may copy. */
+/** A command with a copy button. */
 export const command = (text) => html`<span class="command"><code>${text}</code><button
   aria-label="Copy ${text}" @click=${(event) => copy(event, text)}>${
     ui.copied === text ? "copied" : "copy"

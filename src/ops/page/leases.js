@@ -1,4 +1,4 @@
-/** Sections about leases: who may write, and who holds which lock. */
+/** Gate and lock sections. */
 
 import { html, nothing } from "./lit-html/lit-html.js";
 import { repeat } from "./lit-html/directives/repeat.js";
@@ -14,7 +14,7 @@ const PHASES = {
   unknown: ["off", "not heard"],
 };
 
-/** State of a gate: its level and word. */
+/** Returns a gate's level and label. */
 function phase(gate, all) {
   const elsewhere = all.some((g) => g !== gate && g.name === gate.name && g.phase === "open");
   if (gate.phase === "closed" && elsewhere) return ["off", "stands by"];
@@ -78,7 +78,7 @@ function lockRow(lock) {
     ${more(id, 6, () => lockInside(lock, waiters))}`;
 }
 
-/** Locks of the answer, and those that the server has found for the reader's search. */
+/** Renders the locks in the status, merged with the server's search results. */
 export function locks(all, found, total) {
   const known = new Map([...list(found), ...list(all)].map((lock) => [lock.key, lock]));
   const rows = [...known.values()].filter((lock) => list(found).includes(lock) ||

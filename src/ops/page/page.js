@@ -1,7 +1,4 @@
-/**
- * The status page. It asks its server once a second while somebody can see it, counts down in
- * between, and changes nothing: what there is to do is a command to copy.
- */
+/** Read-only status page. Polls the server while visible, and ages leases between polls. */
 
 import { html, nothing, render, svg } from "./lit-html/lit-html.js";
 import { list } from "./card.js";
@@ -20,9 +17,9 @@ const GIVE_UP_AFTER_MS = 5000;
 const MOST_LOCKS = 50;
 const TOKEN = "tenure-token";
 
-/** What the page knows of its server. All instants are those of `performance.now()`. */
+/** Last known server state. Times are from `performance.now()`. */
 const server = {
-  /** Last answer, and the instant at which it came. */
+  /** Last response, and when it arrived. */
   status: null,
   heardAt: null,
   /** Locks that the server has found for the reader's search. */
@@ -35,14 +32,14 @@ const server = {
   locked: false,
 };
 
-/** Token of the operations endpoint. It is kept as long as this tab, if the browser lets it. */
+/** Bearer token, kept in session storage if available. */
 const token = {
   value: "",
   load() {
     try {
       this.value = sessionStorage.getItem(TOKEN) ?? "";
     } catch {
-      // The browser keeps nothing: the page asks for the token after each reload.
+      // Without storage, the page prompts for the token after each reload.
     }
   },
   set(value) {
@@ -50,7 +47,7 @@ const token = {
     try {
       sessionStorage.setItem(TOKEN, value);
     } catch {
-      // The same.
+      // As above.
     }
   },
 };
@@ -169,7 +166,7 @@ const door = () => html`<main><form class="card door" @submit=${unlock}>
   <label>Token <input name="token" type="password" autocomplete="off" required autofocus></label>
   <button class="tool">Show the status</button></form></main>`;
 
-/** Page for a status; `missing` replaces the verdict while the server does not answer. */
+/** Renders a status. `missing` replaces the summary while the server is unreachable. */
 const page = (s, missing) => html`<main class=${missing ? "stale" : ""}>
   ${verdict(missing ?? s.health, s.counts)}${missing ? nothing : attention(s.attention, s.now_ms)}
   ${gates(s.gates)}<div class="pair">${members(s.members)}${events(s.events, s.now_ms)}</div>
@@ -183,7 +180,7 @@ const MARKS = { ok: "●", busy: "●", warn: "▲", bad: "■" };
 
 function title(status, health) {
   const name = status?.cluster_id ?? "Tenure";
-  // Nobody asks while the tab is hidden: its title must not go on saying that all is well.
+  // A hidden tab does not poll, so its title must not keep reporting health.
   if (document.hidden) return `○ ${name}, as of ${clock(Date.now(), Date.now())}`;
   return `${MARKS[health?.level] ?? "○"} ${name}: ${health?.headline ?? "status"}`;
 }
@@ -201,7 +198,7 @@ function draw() {
     : status ? page(status, missing) : html`<main>${verdict(first)}</main>`}`, document.body);
 }
 
-/** Shows this status as if the server had just given it. Tests use it. */
+/** Renders `status` as if the server had just returned it. For tests. */
 export function show(status) {
   Object.assign(server, { status, heardAt: performance.now(), askedAt: null, refusal: "" });
   draw();

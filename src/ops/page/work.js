@@ -1,4 +1,4 @@
-/** Sections about work and data: schedules, and shards with their moves. */
+/** Schedule and shard sections. */
 
 import { html, nothing } from "./lit-html/lit-html.js";
 import { card, list, table, words } from "./card.js";
@@ -15,7 +15,7 @@ function scheduleState({ paused, run, trouble }) {
   return trouble ? state("bad", "failed") : state("off", "waits");
 }
 
-/** Time until a schedule fires, ms. */
+/** Returns the time until the next tick, in ms. */
 function untilNext({ next, far_ms }, now) {
   if (next?.every_ms) return next.every_ms - (now % next.every_ms);
   const time = Array.isArray(next) ? next.find((t) => t >= now) : undefined;
@@ -87,10 +87,7 @@ function memberOfShards(map, m, silent) {
     <td>${shardRow(cells, map.load ?? [], `${copies} copies`)}</td></tr>`;
 }
 
-/**
- * Map of shards; beyond 64 of them the server names groups, and each column is one. A server that
- * has no shards sends no map.
- */
+/** Renders the shard map, if any. Above 64 shards, each column is a group. */
 export function shards(map, moves, all) {
   if (!map) return nothing;
   const names = Array.isArray(map.members) ? map.members : [];

@@ -1,5 +1,5 @@
-//! One libFuzzer program for all targets of `tenure::fuzz`, and for the C functions as sequences of
-//! calls: `TENURE_FUZZ_TARGET` names the one to run. See `scripts/fuzz.sh`.
+//! A single libFuzzer binary for the targets in `tenure::fuzz`, the C API and the SQL engine.
+//! `TENURE_FUZZ_TARGET` selects the target. See `scripts/fuzz.sh`.
 #![no_main]
 
 use std::sync::LazyLock;
@@ -10,11 +10,11 @@ unsafe extern "C" {
     fn tenure_fuzz_calls(data: *const u8, size: usize) -> i32;
 }
 
-/// `tests/c/fuzz.c`: the bytes choose which function is called next, and with what.
+/// `tests/c/fuzz.c`: the input selects a sequence of C API calls and their arguments.
 const CALLS: FuzzTarget = FuzzTarget {
     name: "calls",
     run: |data| {
-        // SAFETY: it reads `size` bytes there and keeps nothing of them.
+        // SAFETY: the function reads only `size` bytes from `data` and does not retain the pointer.
         unsafe { tenure_fuzz_calls(data.as_ptr(), data.len()) };
     },
     seeds: || (1..9).map(|n| (0..600_u32).map(|i| (i.wrapping_mul(2_654_435_761).wrapping_mul(n) >> 11) as u8).collect()).collect(),
@@ -33,7 +33,7 @@ static TARGET: LazyLock<&FuzzTarget> = LazyLock::new(|| {
 
 libfuzzer_sys::fuzz_target!(
     init: {
-        // The inputs that reach deep go into the directory that libFuzzer collects in.
+        // Write the seed inputs to libFuzzer's corpus directory.
         if let Ok(dir) = std::env::var("TENURE_FUZZ_SEEDS") {
             for (n, seed) in (TARGET.seeds)().iter().enumerate() {
                 std::fs::write(format!("{dir}/seed-{n}"), seed).expect("writing the seeds");

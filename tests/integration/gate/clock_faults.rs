@@ -1,5 +1,5 @@
-//! What a lease cannot allow for: suspends, set clocks, slow clocks, restored machines, hosts that
-//! are stuck; and the hard fences.
+//! Faults that a lease alone does not cover: suspends, clock steps, clock drift, VM restores and
+//! hung hosts. Also covers the hardware watchdog.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ fn a_suspend_closes_the_gate_until_the_lease_is_confirmed() {
     gate.hold(b"office", TTL).unwrap();
     v.pass(50);
     let permit = gate.enter().unwrap();
-    // Far less than the lease has left, and yet.
+    // Even a suspend much shorter than the remaining lease closes the gate.
     v.clock.suspend(300 * MS);
     v.node.step();
     v.node.step();
@@ -61,9 +61,10 @@ fn a_suspend_closes_the_gate_until_the_lease_is_confirmed() {
         ]
     );
     assert_eq!((v.node.status().clock.suspends, gate.status().distrusts), (1, 1));
-    // The ledger has confirmed the office: the same epoch goes on.
+    // The ledger has confirmed the lease, so the gate reopens in the same epoch.
     assert_eq!((gate.check().unwrap(), permit.finish()), (1, Verdict::Held));
-    // One that is fed by heartbeats waits for the next; a nonce from before is void.
+    // A heartbeat-driven gate waits for the next heartbeat. Nonces issued before the suspend are
+    // invalid.
     let fed = v.node.gate("fed", &Config::new()).unwrap();
     let old = Some(fed.next_nonce().unwrap());
     assert!(beat(&fed, 4, 60_000));
@@ -96,11 +97,11 @@ fn a_wall_clock_that_is_set_closes_nothing_and_hurries_a_renewal() {
     assert_eq!((v.node.status().clock.wall_jumps, gate.check().unwrap()), (2, 1));
 }
 
-/// A machine whose own clocks run slow against the one that the ledger is stamped with.
+/// A clock that runs slow relative to the ledger clock.
 #[derive(Clone, Debug)]
 struct Slow {
     clock: VirtualClock,
-    /// Added to what the ledger sees, ns.
+    /// Offset added to the time that the ledger sees, in nanoseconds.
     ahead: Arc<AtomicU64>,
 }
 
@@ -136,10 +137,10 @@ fn a_clock_that_is_slow_against_the_ledgers_closes_the_gate_until_it_agrees_agai
     };
     pass(10_000, 0);
     assert_eq!((gate.check().unwrap(), node.status().clock.anomalies), (1, 0));
-    // Within the margin of both clocks.
+    // Drift within the combined margin of both clocks.
     pass(20_000, 1);
     assert_eq!((gate.check().unwrap(), node.status().clock.anomalies), (1, 0));
-    // Beyond it, but not so far that the lock is lost meanwhile.
+    // Drift beyond the margin, but too small to expire the lock.
     pass(6_000, 10);
     assert!(node.status().clock.anomalies > 0);
     assert_eq!(gate.status().reason, Some(DenialReason::Clock));
@@ -148,7 +149,7 @@ fn a_clock_that_is_slow_against_the_ledgers_closes_the_gate_until_it_agrees_agai
     assert!(node.session().holder(b"office").unwrap().is_none());
     pass(10_000, 10);
     assert!(gate.check().is_err());
-    // It agrees again: the office is acquired anew, under another epoch.
+    // Once the drift stops, the node reacquires the lease in a new epoch.
     pass(20_000, 0);
     assert!(gate.check().unwrap() > 1);
 }
@@ -196,16 +197,16 @@ fn a_restored_machine_needs_a_higher_epoch() {
         (fed.status().reason, node.status().clock.restores),
         (Some(DenialReason::Restored), 1)
     );
-    // Another copy may act under the epoch that this one had.
+    // A clone of this VM may be using the old epoch.
     assert!(!beat(&fed, 5, 60_000) && fed.check().is_err());
     assert!(beat(&fed, 6, 60_000) && fed.check().is_ok());
-    // The session is given up with all that it held; the office comes back when the old one has run
-    // out.
+    // The node abandons its session and locks. It reacquires the lease after the old session
+    // expires.
     pass(5_000);
     assert!(held.check().unwrap() > before);
     node.dispatch(1_000).unwrap();
     assert_eq!(*lost.lock().unwrap(), [LossReason::Restored]);
-    // Moved to another machine while it runs.
+    // Live migration to another machine.
     std::fs::write(&boot, "boot-2").unwrap();
     pass(1_100);
     assert_eq!(
@@ -213,7 +214,7 @@ fn a_restored_machine_needs_a_higher_epoch() {
         (Some(DenialReason::Restored), 2)
     );
 
-    // Found out at the opening: the data directory remembers.
+    // A restore is also detected at startup, from the IDs stored in the data directory.
     let data = dir.join("data");
     let mut durable = config(&settings);
     durable.set("data_dir", text(&data)).unwrap();
@@ -244,10 +245,10 @@ fn a_host_that_is_stuck_renews_nothing() {
         v.node.beat();
     }
     let before = gate.check().unwrap();
-    // The host hangs; the library's thread does not.
+    // The host hangs while the library's background thread keeps running.
     v.pass(1_300);
     assert!(gate.enter().unwrap_err().message().ends_with("host_silent"));
-    // The lock runs out although the process lives: a successor is served.
+    // The lock expires although the process is alive, so a successor can acquire it.
     let other = v.node.open_session("other", Duration::from_secs(60)).unwrap();
     assert_eq!(
         other.try_acquire_token(b"office", &LockOptions::default()).unwrap_err().status(),
@@ -261,7 +262,7 @@ fn a_host_that_is_stuck_renews_nothing() {
     assert!(beat(&fed, 1, 60_000));
     v.pass(1_300);
     assert!(!beat(&fed, 1, 60_000) && fed.check().is_err());
-    // It is heard of again.
+    // The host recovers.
     gate.beat();
     fed.beat();
     v.pass(500);
@@ -310,7 +311,7 @@ fn the_steps_down_are_told_in_order() {
         // When refusals are summed up is another matter.
         events.iter().map(kind).filter(|kind| *kind != "refused").collect()
     };
-    // A write is in flight: nothing is drained yet.
+    // A write is in flight, so the gate has not drained yet.
     assert_eq!(kinds(&gate_events(&v)), ["granted", "at_risk", "lost", "overrun"]);
     assert_eq!(permit.finish(), Verdict::Uncertain);
     v.pass(50);
@@ -336,18 +337,18 @@ fn the_watchdog_is_fed_while_the_gate_is_open_and_disarmed_in_good_order() {
     v.pass(500);
     let some = fed();
     assert!(some.len() > 10 && some.iter().all(|b| *b == 0));
-    // The lease ends under a write: whatever is left of the process is to be reset.
+    // The lease expires during a write. Pings stop, so that the watchdog resets the machine.
     let permit = gate.enter().unwrap();
     v.pass(700);
     let last = fed();
     v.pass(2_000);
     assert_eq!(fed(), last);
     assert_eq!(last.last(), Some(&0));
-    // The write has ended: nothing is left to be fenced.
+    // The write has finished, so the watchdog is disarmed.
     drop(permit);
     v.pass(50);
     assert_eq!(fed().last(), Some(&b'V'));
-    // Armed again by the next office, disarmed by the close.
+    // The next lease rearms the watchdog, and closing the gate disarms it.
     std::fs::write(&device, "").unwrap();
     assert!(beat(&gate, 2, 1_000));
     v.pass(100);
@@ -368,7 +369,7 @@ fn many_gates_live_on_one_renewal_stream() {
     let before: Vec<u64> = gates.iter().map(|g| g.status().renewals).collect();
     v.pass(10_000);
     for (gate, before) in gates.iter().zip(before) {
-        // A third of the ttl is the session's period: one renewal in it serves them all.
+        // The session is renewed every third of the TTL, and each renewal covers all gates.
         let renewals = gate.status().renewals - before;
         assert!((9..=11).contains(&renewals), "{}: {renewals}", gate.name());
         assert!(gate.check().is_ok());

@@ -1,5 +1,4 @@
-//! The granter's side through the public Rust API: promises, promotion, who may extend, what
-//! survives.
+//! The granter API: issued leases, promotion, fencing of replaced granters, and durability.
 
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ fn granter(node: &Node) -> Granter {
     node.granter(b"controller", Duration::from_secs(10), NOW).unwrap()
 }
 
-/// A node that serves under a gate, with a clock of its own.
+/// A node with a gate and an independent clock.
 struct Server {
     node: Node,
     gate: Gate,
@@ -66,7 +65,7 @@ fn nobody_is_promoted_while_the_former_holder_may_act() {
     assert_eq!(granter.promote(b"shard", "a", None).unwrap(), 1);
     let order = granter.heartbeat(b"shard", TTL, Some(a.gate.next_nonce().unwrap())).unwrap();
     assert_eq!((order.epoch, order.holder.as_str(), order.ttl), (1, "a", TTL));
-    // More than the ttl: the holder's clock and the ledger's may each be wrong by 1 %.
+    // The reservation exceeds the TTL because each of the two clocks may drift by 1%.
     assert!(
         order.promised > TTL * 102 / 100 && order.promised < TTL * 103 / 100,
         "{:?}",
@@ -77,7 +76,7 @@ fn nobody_is_promoted_while_the_former_holder_may_act() {
     let early = granter.promote(b"shard", "b", None).unwrap_err();
     assert_eq!((early.status(), early.token()), (Status::TooEarly, 1));
     assert_eq!(Duration::from_millis(early.retry_after_ms()), order.promised);
-    // Waiting for as long as the error says is enough, and 20 ms less is not.
+    // `retry_after_ms` is accurate: 20 ms less is too early.
     let wait = early.retry_after_ms();
     for _ in 0..wait - 20 {
         v.clock.advance(MS);
@@ -119,8 +118,8 @@ fn a_replaced_granter_extends_nothing_and_its_promises_bind_the_next() {
     let first = granter(&v.node);
     first.promote(b"shard", "a", None).unwrap();
     let order = first.heartbeat(b"shard", TTL, Some(a.gate.next_nonce().unwrap())).unwrap();
-    // Its lock is taken away and given to another while it is stopped, between the ledger and the
-    // sending.
+    // The granter is paused after recording the lease but before sending it, and is replaced during
+    // the pause.
     assert!(v.node.session().force_release(b"controller", Duration::ZERO).unwrap());
     let second = granter(&v.node);
     assert!(second.term() > first.term());
@@ -133,12 +132,12 @@ fn a_replaced_granter_extends_nothing_and_its_promises_bind_the_next() {
     }
     let early = second.promote(b"shard", "b", None).unwrap_err();
     assert_eq!(early.status(), Status::TooEarly);
-    // The stopped granter goes on and sends what it had: late, but within what was promised.
+    // The old granter resumes and sends the lease. It arrives late, but within the reservation.
     a.clock.advance(2_000 * MS);
     v.pass(2_000);
     assert!(a.take(&order) && a.serves());
     assert_eq!(second.promote(b"shard", "b", None).unwrap_err().status(), Status::TooEarly);
-    // And after that: it grants nothing.
+    // After the reservation expires, the same message is rejected.
     a.clock.advance(1_100 * MS);
     v.pass(1_100);
     assert_eq!(second.promote(b"shard", "b", None).unwrap(), 2);
@@ -192,9 +191,9 @@ fn promises_survive_a_restart() {
 }
 
 // I-03.
-/// Two servers with clocks that are wrong by up to 1 %, granters that are replaced at any time,
-/// messages that are late, doubled and out of order: never do two serve, and sooner or later each
-/// does.
+/// Simulates two servers with up to 1% clock drift, granters that are replaced at random, and
+/// delayed, duplicated and reordered messages. The servers never serve at the same time, and each
+/// serves eventually.
 #[test]
 fn two_servers_never_serve_at_once() {
     let base: u64 = std::env::var("TENURE_SEED").ok().and_then(|s| s.parse().ok()).unwrap_or(1);
@@ -223,7 +222,7 @@ fn two_servers_never_serve_at_once() {
                     let to = usize::from(holder.as_deref() == Some("b"));
                     let nonce = servers[to].gate.next_nonce().unwrap();
                     let by = &granters[pick(granters.len() as u64) as usize];
-                    // An order that was not granted goes nowhere.
+                    // Only a lease that the ledger recorded is sent.
                     if let Ok(order) =
                         by.heartbeat(b"shard", Duration::from_millis(100 + pick(900)), Some(nonce))
                     {

@@ -1,5 +1,5 @@
-//! `include/tenure_gate.h` and `include/tenure_route.h` against the library: layout, numbers,
-//! cleanliness under every compiler at hand, and what they need of the linker.
+//! Checks `include/tenure_gate.h` and `include/tenure_route.h`: struct layout, constants, compiler
+//! warnings and linker dependencies.
 
 use std::collections::BTreeMap;
 use std::mem::offset_of;
@@ -16,7 +16,7 @@ const STRICT: [&str; 6] = ["-Wall", "-Wextra", "-Wpedantic", "-Werror", "-Wconve
 
 #[test]
 fn the_header_is_clean_in_every_language_version() {
-    // It includes the other one.
+    // This header includes `tenure_gate.h`.
     let header = root().join("include/tenure_route.h");
     let header = header.to_str().unwrap();
     let c = [("gcc", "c"), ("clang", "c"), ("g++", "c++"), ("clang++", "c++")];
@@ -39,13 +39,12 @@ fn the_header_is_clean_in_every_language_version() {
     assert!(compiled >= 7, "a C and a C++ compiler are needed");
 }
 
-/// What the header says, by the C compiler.
+/// Returns the offsets and constants of the headers, as the C compiler sees them.
 fn declared() -> BTreeMap<String, usize> {
     let dir = tempfile::tempdir().unwrap();
     let program = dir.path().join("layout");
     let source = root().join("tests/c/gate_layout.c");
-    // Optimised, the unused functions of the header stay out, and with them their references to the
-    // library.
+    // Optimization drops the unused inline functions, so the program links without the library.
     compile("cc", &["-std=c99", "-O1", source.to_str().unwrap(), "-o", program.to_str().unwrap()]);
     let out = Command::new(program).output().unwrap();
     String::from_utf8(out.stdout)

@@ -1,4 +1,4 @@
-//! Gates through the public Rust API: heartbeats and offices, on virtual and on real time.
+//! The gate API with heartbeats and lock-backed leases, in virtual and real time.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::mpsc;
@@ -14,7 +14,7 @@ use crate::waiting::{LIMIT, wait_until};
 
 const MS: u64 = 1_000_000;
 
-/// Opens the gate `master` with these settings of its own.
+/// Opens the gate `master` with the given setting overrides.
 fn open(v: &Virtual, settings: &[(&str, &str)]) -> Gate {
     let mut over = Config::new();
     for (name, value) in settings {
@@ -81,8 +81,8 @@ fn a_heartbeat_that_waited_in_a_socket_renews_nothing() {
     let v = Virtual::new();
     let gate = open(&v, &[]);
     let nonce = Some(gate.next_nonce().unwrap());
-    // The process is stopped; the heartbeat waits; its replacement is promoted; the process goes
-    // on.
+    // The process is paused while the heartbeat waits in its socket, long enough for a successor to
+    // be promoted.
     v.clock.advance(5_000 * MS);
     let late = Heartbeat { epoch: 1, ttl_ns: 1_000 * MS, nonce };
     let reply = gate.heartbeat(&late).unwrap();
@@ -117,7 +117,7 @@ fn epochs_never_go_back() {
     assert!(beat(&gate, 6, 1_000));
     gate.reset().unwrap();
     assert!(gate.enter().unwrap_err().message().ends_with("never_granted"));
-    // Closing and opening the gate again forgets nothing.
+    // The highest epoch survives closing and reopening the gate.
     gate.close().unwrap();
     let again = open(&v, &[]);
     assert_eq!(again.status().epoch_seen, 6);
@@ -185,8 +185,8 @@ fn an_office_opens_its_gate_and_lives_with_the_session() {
     v.pass(5_000);
     let permit = gate.enter().unwrap();
     assert_eq!((permit.epoch(), permit.finish()), (epoch, Verdict::Held));
-    // Stopped for longer than the lease: closed the moment it goes on, then elected anew under a
-    // higher epoch.
+    // After a pause longer than the lease, the gate is closed immediately. The node then reacquires
+    // the lease in a higher epoch.
     v.clock.advance(30_000 * MS);
     assert!(gate.enter().is_err());
     v.pass(1_000);
@@ -318,7 +318,7 @@ fn an_office_is_handed_to_the_node_that_was_named() {
     assert_eq!(told().unwrap().0, "b");
 }
 
-/// Runs rounds of the keeper until a call on another thread has returned. No virtual time passes.
+/// Steps the node until `call` returns on another thread. No virtual time passes.
 fn while_stepping<R: Send>(v: &Virtual, call: impl FnOnce() -> R + Send) -> R {
     std::thread::scope(|s| {
         let called = s.spawn(call);
@@ -352,7 +352,7 @@ fn operator_switchover_transfers_the_lease() {
     let same = switch(b"master", Some("n1"), *LIMIT).unwrap();
     assert_eq!((same.epoch, same.refused), (first, Duration::ZERO), "it holds the office already");
 
-    // A write that does not end in time keeps the office where it is.
+    // A write that outlasts the timeout cancels the switchover.
     let permit = gate.enter().unwrap();
     let kept = switch(b"master", None, Duration::from_millis(50)).unwrap_err();
     assert_eq!(kept.status(), Status::Cancelled);
@@ -393,7 +393,7 @@ fn a_reset_gives_the_office_back_and_no_renewal_reopens_the_gate() {
     assert!(gate.enter().unwrap().epoch() > theirs.0);
 }
 
-/// Counts rounds of the keeper and not time.
+/// Counts node steps instead of measuring time.
 #[test]
 fn four_thousand_gates_are_held_in_one_round_and_lost_one_by_one() {
     const GATES: usize = 4_096;
@@ -409,7 +409,7 @@ fn four_thousand_gates_are_held_in_one_round_and_lost_one_by_one() {
     assert_eq!(held(), 0);
     v.pass(10);
     assert_eq!(held(), GATES);
-    // Longer than the ttl, in which the session is renewed a few times.
+    // Run for longer than the TTL, so that the session is renewed several times.
     for _ in 0..15 {
         v.freeze(1_000);
         v.node.step();
@@ -420,7 +420,7 @@ fn four_thousand_gates_are_held_in_one_round_and_lost_one_by_one() {
     gates.iter().for_each(|gate| gate.close().unwrap());
     assert_eq!((held(), v.node.status().gates.len()), (0, 0));
     assert!(v.node.locks(b"shard-", GATES).unwrap().iter().all(|lock| lock.holders.is_empty()));
-    // The names are free again.
+    // The names can be reused.
     v.node.gate("shard-7", &Config::new()).unwrap();
     gates[7].close().unwrap();
     assert_eq!(v.node.status().gates.len(), 1, "closed twice, it leaves its successor");
@@ -438,7 +438,7 @@ fn grace_waits_for_earlier_writes_while_new_ones_go_on() {
         assert_eq!(gate.enter().unwrap().finish(), Verdict::Held, "new writes are let in");
     }
     assert_eq!(gate.status().in_flight, 1);
-    // Two callers at once, and writes on two threads that overlap all the time.
+    // Two concurrent callers, while two threads keep overlapping writes in flight.
     let (stop, ended) = (AtomicBool::new(false), AtomicBool::new(false));
     std::thread::scope(|s| {
         for _ in 0..2 {
@@ -493,15 +493,15 @@ fn a_forked_child_finds_every_gate_closed() {
         let gate = node.gate("master", &Config::new()).unwrap();
         assert!(beat(&gate, 1, 60_000));
         gate.enter().unwrap().finish();
-        // SAFETY: the child asks one gate and leaves without running handlers.
+        // SAFETY: the child only calls `enter`, and exits without running exit handlers.
         let child = unsafe { libc::fork() };
         if child == 0 {
             let denied = gate.enter().is_err_and(|e| e.status() == Status::Forked);
-            // SAFETY: ends the child at once.
+            // SAFETY: `_exit` has no preconditions.
             unsafe { libc::_exit(i32::from(!denied)) };
         }
         let mut code = -1;
-        // SAFETY: waits for the child made above.
+        // SAFETY: `child` is the process forked above, and `code` is writable.
         unsafe { libc::waitpid(child, &mut code, 0) };
         assert_eq!(code, 0);
         assert_eq!(gate.enter().unwrap().finish(), Verdict::Held);
@@ -515,7 +515,7 @@ fn real_time_closes_a_gate_and_drains_under_load_are_exact() {
     assert!(beat(&gate, 1, 60_000));
     let stop = AtomicBool::new(false);
     let drained = AtomicBool::new(false);
-    /// Ends the writers however the scope is left.
+    /// Stops the writers on drop, including during a panic.
     struct Stop<'a>(&'a AtomicBool);
     impl Drop for Stop<'_> {
         fn drop(&mut self) {

@@ -1,5 +1,4 @@
-//! Building small C and C++ objects from the repository's sources, and lending them the library of
-//! this process.
+//! Builds small C and C++ shared objects and binds them to the library in this process.
 
 use std::ffi::{CStr, CString, c_void};
 use std::path::Path;
@@ -26,7 +25,7 @@ pub fn compile(compiler: &str, args: &[&str]) {
     assert!(out.status.success(), "{compiler} {args:?}\n{}", String::from_utf8_lossy(&out.stderr));
 }
 
-/// `library` of tests/c/gate_bind.h.
+/// Mirrors `library` in `tests/c/gate_bind.h`.
 #[repr(C)]
 struct Library {
     thread_index: extern "C" fn() -> u32,
@@ -79,7 +78,7 @@ unsafe extern "C" fn check_slow(cell: *const GateCell, out: *mut u64) -> i32 {
     }
 }
 
-/// A loaded object. It is never unloaded.
+/// A shared object. It is never unloaded.
 pub struct Object(*mut c_void);
 
 impl Object {
@@ -102,8 +101,8 @@ impl Object {
             leave_slow,
             check_slow,
         };
-        // SAFETY: the object was built from our own source; `gate_bind` has this signature and
-        // copies what it is given.
+        // SAFETY: the object was built from this repository. `gate_bind` has this signature and
+        // copies its argument.
         unsafe {
             let handle = libc::dlopen(path.as_ptr(), libc::RTLD_NOW | libc::RTLD_LOCAL);
             assert!(!handle.is_null(), "{:?}", CStr::from_ptr(libc::dlerror()));
@@ -115,10 +114,10 @@ impl Object {
     }
 
     /// # Safety
-    /// `F` is the type of the function of this name.
+    /// `F` must be the type of the function `name`.
     pub unsafe fn function<F: Copy>(&self, name: &CStr) -> F {
         assert_eq!(size_of::<F>(), size_of::<*mut c_void>());
-        // SAFETY: the handle is live; the caller vouches for the type.
+        // SAFETY: the handle is valid, and the caller guarantees the type.
         unsafe {
             let found = libc::dlsym(self.0, name.as_ptr());
             assert!(!found.is_null(), "{name:?}");
@@ -127,7 +126,7 @@ impl Object {
     }
 }
 
-/// A gate on the machine's clocks.
+/// Creates a gate that uses the system clocks.
 pub fn gate(settings: &[(&str, &str)]) -> Publisher {
     let mut config = Config::new();
     for (name, value) in settings {
@@ -143,7 +142,6 @@ pub fn gate(settings: &[(&str, &str)]) -> Publisher {
     Publisher::new(setup, &ClockReading::now(&SystemClock, true), &mut Vec::new()).unwrap()
 }
 
-/// Now, for this gate.
 pub fn now(core: &Publisher) -> ClockReading {
     ClockReading::now(&SystemClock, core.wants_tsc())
 }

@@ -1,4 +1,4 @@
-//! A host that gives up a gate's lease through the lock API.
+//! Releasing a gate's lease through the lock API.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! The inline functions of `include/tenure_gate.h` at work: on real threads against real drains,
-//! beside the library's own answers in every state, and with more threads than slots.
+//! Tests the inline functions of `include/tenure_gate.h`: under concurrent drains, against the Rust
+//! implementation in every state, and with more threads than counter slots.
 
 use std::sync::atomic::{
     AtomicU32, AtomicU64,
@@ -17,7 +17,7 @@ use tenure::gate::{
 use super::native::{Object, gate, now};
 use crate::waiting::{LIMIT, wait_until};
 
-/// `world` of tests/c/gate_stress.c.
+/// Mirrors `world` in `tests/c/gate_stress.c`.
 #[repr(C)]
 #[derive(Default)]
 struct World {
@@ -94,7 +94,7 @@ fn cpp_writers_against_drains_by_the_tsc() {
     stress("c++", "tests/cpp/gate_stress.cpp", "tsc");
 }
 
-/// `frozen_log` of tests/c/gate_freeze.c.
+/// Mirrors `frozen_log` in `tests/c/gate_freeze.c`.
 #[repr(C)]
 #[derive(Default)]
 struct FrozenLog {
@@ -104,8 +104,8 @@ struct FrozenLog {
     parked: AtomicU64,
 }
 
-/// Writers on three threads write into a log until it is frozen. After a grace period its position
-/// includes every write, and no later one changes it.
+/// Three threads append to a log until it is frozen. After a grace period, the log position
+/// includes every write and no longer changes.
 #[test]
 fn a_frozen_log_stays_as_it_is_after_a_grace_period() {
     type LogWrite = unsafe extern "C" fn(*const GateCell, *const FrozenLog);
@@ -135,7 +135,7 @@ fn a_frozen_log_stays_as_it_is_after_a_grace_period() {
         log.frozen.store(1, Relaxed);
         cell.grace(timeout()).unwrap();
         let position = log.position.load(Relaxed);
-        // New writes are let in all the while.
+        // The gate keeps admitting new writes.
         moves_on(&log.parked);
         assert_eq!(log.position.load(SeqCst), position, "a write after the position was read");
         log.frozen.store(0, SeqCst);
@@ -145,7 +145,7 @@ fn a_frozen_log_stays_as_it_is_after_a_grace_period() {
     assert_eq!(cell.in_flight(), 0);
 }
 
-/// tests/c/gate_calls.c.
+/// The functions defined in `tests/c/gate_calls.c`.
 struct Calls {
     enter: unsafe extern "C" fn(*const GateCell, u32, *mut RawPermit) -> i32,
     enter_batch: unsafe extern "C" fn(*const GateCell, u32, usize, *mut RawPermit) -> i32,
@@ -178,7 +178,7 @@ type Step = (&'static str, fn(&mut Publisher));
 
 fn grant(core: &mut Publisher, epoch: u64) {
     let now = now(core);
-    // Where it is refused the state is as good a state as any.
+    // A rejected grant also leaves a state worth comparing.
     let _ = core.grant(epoch, 3_600 * SECOND, now.moment, &now, &mut Vec::new());
     core.tick(&now, &mut Vec::new());
 }
@@ -208,7 +208,7 @@ fn code(verdict: Verdict) -> i32 {
     i32::from(verdict != Verdict::Held)
 }
 
-/// Takes a permit both ways and compares: the header's, and the library's.
+/// Enters the gate through both the header and the library, and compares the results.
 fn enter_both(
     calls: &Calls,
     core: &Publisher,
@@ -218,7 +218,7 @@ fn enter_both(
     let cell = core.cell();
     let mut c = RawPermit::default();
     let mut epoch = u64::MAX;
-    // SAFETY: a live cell, and permits and numbers of our own.
+    // SAFETY: the cell is live, and the output pointers refer to locals.
     let (entered, checked) = unsafe {
         (
             (calls.enter)(cell.as_ptr(), class as u32, &mut c),
@@ -235,8 +235,8 @@ fn enter_both(
     Some((c, rust))
 }
 
-/// One gate through two steps, with permits of this class taken between them and finished after
-/// both. The header's verdict.
+/// Applies two steps to a gate. Permits are acquired between the steps and finished after the
+/// second. Returns the header's verdict.
 fn compare(
     calls: &Calls,
     settings: &[(&str, &str)],
@@ -270,13 +270,12 @@ fn compare(
     verdict
 }
 
-/// In every state, and for permits taken in one state and finished in another, the header says what
-/// the library says.
+/// Covers every state, including permits that are acquired in one state and finished in another.
 #[test]
 fn the_header_says_what_the_library_says() {
     let calls = calls();
     let mut verdicts = [0, 0];
-    // A pause between the two answers must not close the gate.
+    // A pause between the two calls must not close the gate.
     let leash = ("gate.leash_ms", "10000");
     for settings in [&[leash][..], &[leash, ("gate.start_open", "true")]] {
         for before in STEPS {
@@ -303,7 +302,7 @@ fn a_batch_of_no_writes_is_never_refused() {
     let core = gate(&[]);
     for (writes, expected) in [(0, 0), (1, 1)] {
         let mut permit = RawPermit::default();
-        // SAFETY: a live cell and a permit of our own.
+        // SAFETY: the cell is live, and the permit is a local.
         unsafe {
             assert_eq!((calls.enter_batch)(core.cell().as_ptr(), 0, writes, &mut permit), expected);
             assert_eq!((calls.finish)(&mut permit), expected);
@@ -316,15 +315,14 @@ fn a_batch_of_no_writes_is_never_refused() {
 fn what_is_no_permit_is_uncertain_and_harmless() {
     let calls = calls();
     let mut permit = RawPermit::default();
-    // SAFETY: a permit of our own, that never was taken.
+    // SAFETY: the permit is a default-initialized local.
     unsafe {
         assert_eq!(((calls.finish)(&mut permit), (calls.precommit)(&permit)), (1, 1));
         (calls.leave)(&mut permit);
     }
 }
 
-/// More threads than slots, all in flight at once: each is counted, on its own slot or on a shared
-/// one, and a drain waits for all.
+/// Every in-flight write is counted in a private or shared slot, and a drain waits for all of them.
 #[test]
 fn more_threads_than_slots_are_all_counted() {
     const THREADS: usize = SLOTS + 60;
@@ -338,11 +336,11 @@ fn more_threads_than_slots_are_all_counted() {
                 (calls.clone(), core.cell(), entered.clone(), go.clone());
             let body = move || {
                 let mut permit = RawPermit::default();
-                // SAFETY: a live cell and a permit of our own.
+                // SAFETY: the cell is live, and the permit is a local.
                 let inside = unsafe { (calls.enter)(cell.as_ptr(), 0, &mut permit) };
                 entered.wait();
                 go.wait();
-                // SAFETY: as above. Every other thread finishes by the library.
+                // SAFETY: as above. Odd-numbered threads finish through the library.
                 let verdict = if n % 2 == 0 {
                     unsafe { (calls.finish)(&mut permit) }
                 } else {

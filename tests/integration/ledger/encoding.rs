@@ -1,5 +1,4 @@
-//! What a ledger leaves on disks and sends to others: entries and snapshots, whose bytes must stay
-//! readable.
+//! Encoding stability of log entries and snapshots.
 
 use tenure::base::codec::{self, EnvelopeKind};
 use tenure::base::{SessionId, Status, Token};
@@ -39,7 +38,7 @@ fn corrupt_snapshot_is_rejected() {
         bad[at] ^= 0x10;
         assert!(restore(&bad).is_err(), "a flipped bit at {at}");
     }
-    // Parts that are whole by themselves, in another order or one missing.
+    // Intact chunks that are missing or out of order.
     let mut parts = Vec::new();
     b.ledger
         .snapshot(&mut |piece| {
@@ -55,7 +54,7 @@ fn corrupt_snapshot_is_rejected() {
 }
 
 // F36.
-/// The stored form of an entry: what is in the logs of those who run this must stay readable.
+/// Entries in existing logs must remain readable.
 #[test]
 fn golden_bytes_of_an_entry() {
     let (key, spec, token, req) =
@@ -96,7 +95,7 @@ const GOLDEN: &str = "0102030c06010001016e02060201060302060403016b00fb1027000001
     01fb1027010000010905060603016b020102fb1027000100000506070501016b05060806016bfb2c01060907060a\
     08016bfb2c0104060b09016b01fb2c0100060c0a";
 
-/// The stored form of a snapshot with one of everything.
+/// The snapshot contains every kind of lock state.
 #[test]
 fn golden_digest_of_a_snapshot() {
     let mut b = Bench::new(Params { slice: 4_096, ..Params::default() });

@@ -1,4 +1,4 @@
-//! One ledger without an engine: what the tests that apply entries to it share.
+//! A ledger without an engine, for tests that apply log entries directly.
 
 use tenure::base::{Key, SessionId, Token};
 use tenure::ledger::{
@@ -49,7 +49,7 @@ impl Bench {
         self.apply(vec![Request { session, seq, op }])[0]
     }
 
-    /// Time passes, with a tick at the end.
+    /// Advances the clock and applies an empty entry.
     pub fn pass(&mut self, ms: u64) {
         self.stamp.ticks_ms += ms;
         self.apply(vec![]);

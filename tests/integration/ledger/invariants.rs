@@ -1,5 +1,4 @@
-//! The rows of the correctness table (C3 to C29) and the invariants (I-05 to I-14) that one ledger
-//! can show.
+//! The guarantees (C3 to C29) and invariants (I-05 to I-14) that can be tested on a single ledger.
 
 use std::time::Duration;
 
@@ -34,8 +33,8 @@ fn waiter_with_an_expired_session_is_notified_and_never_granted() {
 // I-08.
 #[test]
 fn grant_is_decided_at_apply_time() {
-    // The waiter's session is over at the very index of the release, and nobody has recorded that
-    // yet.
+    // The waiter's session expires in the same entry as the release, before the expiry is
+    // processed.
     let mut b = Bench::new(Params { slice: 1, ..Params::default() });
     let (a, dead, c) = (b.open(1, 60_000), b.open(2, 1_000), b.open(3, 60_000));
     let held = b.hold(a, "k", &Spec { ttl_ms: 60_000, ..Spec::default() });
@@ -54,7 +53,7 @@ fn cancelled_request_is_never_granted() {
     let mut b = Bench::new(Params::default());
     let (a, c) = (b.open(1, 10_000), b.open(2, 10_000));
     let held = b.hold(a, "k", &Spec::default());
-    // While it waits.
+    // Cancel a queued request.
     b.wait(c, "k", 7);
     assert_eq!(
         b.ask(c, Op::Cancel { keys: vec![key("k")], req: 7 }),
@@ -62,14 +61,14 @@ fn cancelled_request_is_never_granted() {
     );
     b.release(a, "k", held);
     assert_eq!(b.holders("k"), []);
-    // After the grant, whose announcement was lost.
+    // Cancel a granted request whose response was lost.
     granted(b.ask(c, acquire("k", &Spec::default(), Some(100), 8)));
     assert_eq!(
         b.ask(c, Op::Cancel { keys: vec![key("k")], req: 8 }),
         Outcome::Cancelled { was_granted: true }
     );
     assert_eq!(b.holders("k"), []);
-    // Before it comes.
+    // Cancel a request before it arrives.
     assert_eq!(
         b.ask(c, Op::Cancel { keys: vec![key("k")], req: 9 }),
         Outcome::Cancelled { was_granted: false }
@@ -176,7 +175,7 @@ fn retry_of_a_multi_key_request_returns_its_grant() {
     let token = b.ledger.lock(&key("j")).unwrap().holders[0].token;
     assert_eq!(granted(b.numbered(c, 1, ask())), token);
     assert_eq!(b.ask(c, Op::ReleaseAll), Outcome::ReleasedMany { count: 2 });
-    // And one that ended otherwise gets that end.
+    // A retry of a request that timed out returns the timeout.
     b.hold(a, "k", &Spec::default());
     let ask = || Op::AcquireAll {
         keys: vec![key("j"), key("k")],
@@ -196,7 +195,7 @@ fn a_dead_session_loses_its_locks_in_the_order_of_their_tokens() {
     let held = b.hold(a, "k", &Spec::default());
     b.wait(c, "k", 1);
     let first = b.hold(c, "j", &Spec::default());
-    // The wait is older than the grant of j; what comes of it is younger.
+    // The request for k precedes the grant of j, but receives a higher token.
     b.release(a, "k", held);
     b.events();
     b.pass(1_001);
@@ -219,7 +218,7 @@ fn a_wait_is_known_after_its_answer_is_forgotten() {
         let token = granted(b.numbered(a, seq, acquire("x", &Spec::default(), None, seq)));
         b.numbered(a, seq + 1, Op::Release { key: key("x"), token });
     }
-    // As a client asks after it has changed to another member.
+    // A client retries like this after failing over to another member.
     assert_eq!(b.numbered(a, 1, wait.clone()), Outcome::Queued { position: 0 });
     b.ask(c, Op::Release { key: key("k"), token: first });
     let held = granted(b.numbered(a, 1, wait.clone()));
@@ -269,11 +268,12 @@ fn a_renewal_ends_the_same_in_a_replica_that_was_restored() {
     let run = |restored: bool| {
         let mut b = Bench::new(Params { slice: 1, ..Params::default() });
         let (a, c) = (b.open(1, 60_000), b.open(2, 60_000));
-        // Known to who has seen it only.
+        // A released grant leaves no trace in a snapshot, so it must not affect the original
+        // either.
         let short = Spec { ttl_ms: 1_000, ..Spec::default() };
         let token = b.hold(a, "short", &short);
         b.release(a, "short", token);
-        // Of two that run out at once the other one takes the whole slice.
+        // Two grants expire together, and processing "other" uses up the slice.
         b.hold(c, "other", &short);
         b.hold(a, "manual", &manual(1_000));
         if restored {
@@ -368,7 +368,7 @@ fn renewal_does_not_revive_a_released_grant() {
 
 #[test]
 fn session_renewal_does_not_revive_an_expired_grant() {
-    // With one removal an entry, most of what has run out is still recorded when the renewal comes.
+    // With a slice of 1, most expired grants are still in the table when the renewal arrives.
     let mut b = Bench::new(Params { slice: 1, ..Params::default() });
     let a = b.open(1, 10_000);
     for name in ["x", "y", "z"] {
@@ -397,11 +397,11 @@ fn expired_session_is_notified_and_its_tokens_are_invalid() {
     let old = b.hold(a, "k", &Spec::default());
     b.wait(c, "k", 1);
     b.restart();
-    // Back in time: the ledger's clock stood still while nobody ran it.
+    // The session is still alive, because the ledger clock stops during downtime.
     b.stamp = Stamp { term: 1, instance: 10, ticks_ms: 0 };
     b.pass(900);
     assert!(matches!(b.ask(a, Op::RenewSession), Outcome::Renewed { .. }));
-    // Too late, in any order.
+    // After the session expires, every request is rejected.
     b.pass(1_001);
     assert_eq!(b.ask(a, Op::RenewSession), Outcome::Refused(Refusal::NoSession));
     assert_eq!(b.release(a, "k", old), Outcome::Refused(Refusal::NoSession));
@@ -436,8 +436,7 @@ fn ownership_requires_both_session_and_token() {
     let mut b = Bench::new(Params::default());
     let (a, c) = (b.open(1, 10_000), b.open(2, 10_000));
     let token = b.hold(a, "k", &Spec::default());
-    // The same session asks again: another part of the same process, which has to wait like
-    // anybody.
+    // A second request from the same session conflicts like any other.
     assert!(
         matches!(b.try_acquire(a, "k", &Spec::default()), Outcome::Held(o) if o.token == token)
     );
@@ -470,7 +469,7 @@ fn mass_expiry_is_processed_in_slices() {
     b.pass(1_001);
     let mut entries = 1;
     while b.ledger.next_deadline().is_some_and(|at| at <= b.ledger.clock_ms()) {
-        // Whoever renews meanwhile is served within the slice.
+        // A renewal is served without waiting for the backlog.
         assert!(matches!(b.ask(survivor, Op::RenewSession), Outcome::Renewed { .. }));
         entries += 1;
     }
@@ -530,7 +529,7 @@ fn lock_delay_is_exact_and_applies_only_after_a_loss() {
     b.release(a, "k", token);
     let token = b.hold(c, "k", &spec);
     b.release(c, "k", token);
-    // Expiry: from the moment it was over, however late that was noticed.
+    // The delay starts at the expiry time, not when the expiry is processed.
     b.hold(a, "k", &spec);
     b.pass(1_200);
     assert!(
@@ -542,7 +541,7 @@ fn lock_delay_is_exact_and_applies_only_after_a_loss() {
     assert_eq!(b.holders("k"), []);
     b.pass(1);
     assert_eq!(b.holders("k"), [c]);
-    // Force: the operator's choice, or the grant's own.
+    // A forced release uses the operator's delay, or the grant's delay by default.
     for (delay_ms, want) in [(Some(0), 0), (None, 500), (Some(70), 70)] {
         b.ask(a, Op::ReleaseAll);
         b.ask(c, Op::ReleaseAll);
@@ -552,7 +551,7 @@ fn lock_delay_is_exact_and_applies_only_after_a_loss() {
         assert_eq!(b.ask(SessionId(0), force), Outcome::ReleasedMany { count: 1 });
         assert_eq!(b.ledger.lock(&key("f")).map_or(0, |l| l.delay_ms), want);
     }
-    // 0 means 0.
+    // A lock delay of 0 disables the delay.
     b.pass(1_000);
     b.hold(a, "z", &manual(1_000));
     b.pass(1_001);
@@ -614,8 +613,7 @@ fn several_keys_are_taken_together_or_not_at_all() {
         req,
     };
     let y = b.hold(a, "y", &Spec::default());
-    // Opposite orders: each has its place in all queues at once, so neither can have half of what
-    // the other needs.
+    // Opposite key orders cannot deadlock, because a request joins all of its queues atomically.
     assert!(matches!(b.ask(c, all(&["x", "y"], 1)), Outcome::Queued { .. }));
     assert!(matches!(b.ask(d, all(&["y", "x"], 2)), Outcome::Queued { .. }));
     assert_eq!(b.holders("x"), [], "nothing is held while it waits");

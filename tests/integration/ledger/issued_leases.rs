@@ -1,5 +1,4 @@
-//! Promises in the replicated state machine: who may record one, what a snapshot carries, and the
-//! stored form.
+//! Issued leases in the ledger: authorization, snapshots and encoding.
 
 use tenure::base::codec::{self, EnvelopeKind};
 use tenure::base::{Key, SessionId, Token};
@@ -55,7 +54,7 @@ impl Bench {
         outcomes[0]
     }
 
-    /// A session that holds the granter's lock, and its token.
+    /// Opens a session and acquires the granter lock.
     fn granter(&mut self, nonce: u128) -> (SessionId, Token) {
         let Outcome::Session { id, .. } =
             self.ask(SessionId(0), 0, Op::OpenSession { nonce, name: "c".into(), ttl_ms: 60_000 })
@@ -102,8 +101,8 @@ fn only_the_holder_of_the_granters_lock_records_anything() {
         b.promise(other, extend(term, 1, 1_000)),
         PromiseOutcome::NotGranter { current: term }
     );
-    // Its time is over, whether or not anything has noticed: at this entry it is the granter no
-    // more.
+    // The granter's session has expired at this entry, even though the expiry has not been
+    // processed yet.
     b.ticks_ms += 60_002;
     assert!(matches!(b.ask(first, 0, Op::from(extend(term, 1, 1_000))), Outcome::Refused(_)));
     let (next, later) = b.granter(3);
@@ -181,7 +180,7 @@ fn a_snapshot_carries_every_promise() {
     ));
 }
 
-/// What is in the logs of those who run this must stay readable.
+/// Entries in existing logs must remain readable.
 #[test]
 fn golden_bytes_of_promises() {
     let ops = [

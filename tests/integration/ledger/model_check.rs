@@ -1,5 +1,5 @@
-//! The ledger against a naive model, with the same random commands: every answer, every event,
-//! every view. The seed of a failing case is printed and kept by proptest.
+//! Runs random commands against the ledger and the reference model, and compares all outcomes,
+//! events and views. proptest prints and saves the seed of a failing case.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -14,7 +14,7 @@ use tenure::ledger::{
 
 use super::model::Model;
 
-/// What to do, before it is known which sessions and tokens there are.
+/// A command whose sessions and tokens are indexes that [`Script`] resolves at run time.
 #[derive(Clone, Debug)]
 enum Act {
     Open { nonce: u8, ttl: u32 },
@@ -122,7 +122,7 @@ fn steps(n: usize) -> impl Strategy<Value = Vec<Step>> {
         },
     );
     proptest::collection::vec(step, 1..n).prop_map(|mut steps| {
-        // Without a session nothing else can be done.
+        // Almost every command needs a session.
         for nonce in 0..3 {
             steps[0].acts.insert(0, Act::Open { nonce, ttl: 60_000 });
         }
@@ -148,29 +148,29 @@ fn key(n: u8) -> Key {
     Key::new(format!("key-{n}{}", "x".repeat(usize::from(n) * 10)).as_bytes()).unwrap()
 }
 
-/// Turns acts into requests by what has been answered so far.
+/// Converts actions to requests, based on earlier outcomes.
 #[derive(Default)]
 struct Script {
     sessions: Vec<SessionId>,
     grants: Vec<(SessionId, Key, Token)>,
-    /// Those of them that are there still.
+    /// The sessions that are still open.
     alive: Vec<SessionId>,
     held: Vec<(SessionId, Key, Token)>,
     sent: Vec<Request>,
-    /// Also those whose wait has ended since, which may be cancelled once more.
+    /// Includes waits that have ended, so that they can be cancelled again.
     waiting: Vec<(SessionId, u64, Vec<Key>)>,
-    /// Who waits under which number at this moment.
+    /// Session and request ID of each request that is currently queued.
     open: BTreeSet<(SessionId, u64)>,
     req: u64,
     seq: u64,
 }
 
 fn nth<T: Clone>(list: &[T], n: u8) -> Option<T> {
-    // Mostly recent ones.
+    // Prefer recent items.
     list.iter().rev().nth(usize::from(n)).cloned()
 }
 
-/// Two of three times one that is there still: of what is gone hardly anything can be asked.
+/// Picks a live item two times out of three, because most requests for dead ones are rejected.
 fn mostly<T: Clone>(present: &[T], ever: &[T], n: u8) -> Option<T> {
     if present.is_empty() || n % 3 == 2 {
         nth(ever, n)
@@ -334,7 +334,6 @@ impl Script {
         }
     }
 
-    /// What is there now.
     fn sees(&mut self, sessions: &[SessionInfo], locks: &[LockView]) {
         self.alive = sessions.iter().map(|s| s.id).collect();
         let holders = locks
@@ -343,7 +342,7 @@ impl Script {
         self.held = holders.collect();
     }
 
-    /// One of the grants that somebody else waits for.
+    /// Picks a grant that another session is waiting for.
     fn awaited(&self, n: u8) -> Option<(SessionId, Key, Token)> {
         let wanted = |key: &Key, by: SessionId| {
             self.waiting.iter().any(|(who, req, keys)| {
@@ -355,8 +354,8 @@ impl Script {
         nth(&grants, n)
     }
 
-    /// Whether a request of this session waits under this number: an engine is given each number
-    /// once while it waits.
+    /// Whether a request with the same session and ID is queued. An engine must not receive such a
+    /// duplicate.
     fn waits(&self, request: &Request) -> bool {
         matches!(request.op, Op::Acquire { req, .. } | Op::AcquireAll { req, .. } if self.open.contains(&(request.session, req)))
     }
@@ -421,7 +420,7 @@ fn apply(ledger: &mut Ledger, at: LogId, entry: &LogEntry) -> (Vec<Outcome>, Vec
     (outcomes, events)
 }
 
-/// What somebody knows who is told of every change.
+/// The state that a watcher reconstructs from change events.
 #[derive(Default)]
 struct Watched {
     revision: u64,
@@ -431,7 +430,7 @@ struct Watched {
 type Held = Vec<(Key, Token, String, Vec<u8>, u32)>;
 
 impl Watched {
-    /// Takes the changes out of the events, and checks their order.
+    /// Consumes the change events, checks their order, and returns the other events.
     fn without_changes(&mut self, events: Vec<Event>) -> Vec<Event> {
         let mut others = Vec::new();
         for event in events {
@@ -469,9 +468,9 @@ fn cases(n: u32) -> ProptestConfig {
 proptest! {
     #![proptest_config(cases(600))]
 
-    /// One stripe, eight stripes, and a ledger that is restored from its snapshot all the time give
-    /// the model's answers and events, show the model's locks and sessions, and have the same state
-    /// hash (I-05, I-07 to I-14 in ledger form).
+    /// Checks three ledgers: with one stripe, with eight stripes, and frequently restored from a
+    /// snapshot. All must match the model's outcomes, events, locks and sessions, and have the same
+    /// state hash (I-05, I-07 to I-14).
     #[test]
     fn the_ledger_is_the_model(steps in steps(60)) {
         let params = params(u32::MAX);
@@ -484,7 +483,7 @@ proptest! {
         for (i, step) in steps.iter().enumerate() {
             let (at, stamp) = stamper.next(step);
             let mut ops: Vec<Request> = step.acts.iter().flat_map(|a| script.request(a, step.numbered)).collect();
-            // The model has none; whose replicas are compared below have.
+            // The model has no components. The replica comparison below covers them.
             ops.retain(|r| !matches!(r.op, Op::Component(_)));
             let entry = LogEntry { stamp, ops };
             let want = model.apply(at.term, &stamp, &entry.ops);
@@ -513,9 +512,9 @@ proptest! {
         }
     }
 
-    /// With slices of one or a few, what has run out stays in the state for a while. No layout and
-    /// no snapshot may show, nothing that has run out may be shown as held, no key may have two
-    /// exclusive holders, and in the end everything is cleared away.
+    /// With small slices, expired items stay in the state for a while. Stripes and snapshots must
+    /// not affect the result, an expired lock must not appear held, no key may have two exclusive
+    /// holders, and everything must be removed eventually.
     #[test]
     fn small_slices_change_no_replica(steps in steps(60), slice in 1u32..4) {
         let params = params(slice);
@@ -552,7 +551,7 @@ proptest! {
             want.1.iter().for_each(|e| script.hear(e));
             script.sees(&one.sessions(), &one.locks(b"", None, 100));
         }
-        // Nobody renews any more.
+        // Let all sessions expire.
         for _ in 0..1_000 {
             if one.next_deadline().is_none() {
                 break;
@@ -565,7 +564,7 @@ proptest! {
         prop_assert_eq!((counts.locks, counts.keys, counts.sessions), (0, 0, 0));
     }
 
-    /// The engine in memory, driven by one thread that ticks first, does what the model does.
+    /// Drives the engine from one thread, with a tick before each step.
     #[test]
     fn the_memory_engine_is_the_model(steps in steps(60)) {
         let params = params(u32::MAX);
@@ -616,7 +615,7 @@ impl Log {
     }
 }
 
-/// The answer if there is one at once; the end of a wait goes to the log like any event.
+/// Returns the outcome if it is immediate. A deferred outcome is logged as an event.
 fn run(engine: &MemoryEngine, log: &Arc<Log>, request: &Request) -> Option<Outcome> {
     let now = Arc::new(Mutex::new((true, None)));
     let (at_once, log, session) = (now.clone(), log.clone(), request.session);

@@ -1,4 +1,4 @@
-//! Taking a gate's lease away never creates two holders.
+//! Revoking a gate's lease never creates two holders.
 
 use tenure::base::{SessionId, Token};
 use tenure::ledger::{

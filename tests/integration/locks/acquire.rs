@@ -1,5 +1,4 @@
-//! Locks through the public Rust API, on a node in memory: real threads, and virtual time where
-//! time matters.
+//! The lock API on an in-memory node. Tests that depend on timing use virtual time.
 
 use std::sync::mpsc;
 use std::time::Duration;
@@ -34,7 +33,7 @@ fn one_holder_at_a_time_and_tokens_grow() {
     node.session().release(b"k", mine).unwrap();
     let theirs = other.try_acquire_token(b"k", &auto(60_000)).unwrap();
     assert!(theirs > mine);
-    // A late release by the former holder frees nobody's lock.
+    // A stale release by the former holder has no effect.
     assert_eq!(node.session().release(b"k", mine).unwrap_err().status(), Status::NotHolder);
     assert_eq!(other.holder(b"k").unwrap().unwrap().node, "peer");
     node.close(*LIMIT).unwrap();
@@ -87,7 +86,7 @@ fn at_risk_comes_before_lost() {
     v.node.step();
     let told = v.told();
     assert!(matches!(&told[..], [Event::AtRisk { token: t, .. }] if *t == token), "{told:?}");
-    // It was renewed in that same round.
+    // The same step renewed the grant.
     v.pass(500);
     assert!(s.is_held(b"k", token));
 }
@@ -355,10 +354,10 @@ fn a_forked_child_owns_nothing() {
     in_own_process(|| {
         let node = Node::open(&stall_tolerant()).unwrap();
         let grant = node.session().try_acquire_token(b"k", &auto(60_000)).unwrap();
-        // SAFETY: the child calls into the library, compares, and leaves without running handlers.
+        // SAFETY: the child only calls the library, and exits without running exit handlers.
         let child = unsafe { libc::fork() };
         if child == 0 {
-            // A panic that left this function would end the child like a test that has passed.
+            // An uncaught panic would make the child exit with status 0.
             let sound = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
                 let forked = node
                     .session()
@@ -371,11 +370,11 @@ fn a_forked_child_owns_nothing() {
                 drop(node);
                 forked && fresh.is_ok()
             }));
-            // SAFETY: ends the child at once.
+            // SAFETY: `_exit` has no preconditions.
             unsafe { libc::_exit(i32::from(!sound.unwrap_or(false))) };
         }
         let mut code = -1;
-        // SAFETY: waits for the child made above.
+        // SAFETY: `child` is the process forked above, and `code` is writable.
         unsafe { libc::waitpid(child, &mut code, 0) };
         assert_eq!(code, 0);
         node.session().release(b"k", grant).unwrap();

@@ -1,5 +1,5 @@
-//! A lock that was granted and whose answer was lost, or whose release was, is held by nobody for
-//! long.
+//! In-doubt requests: a lock is eventually released if the response to its acquisition or release
+//! is lost.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -66,10 +66,10 @@ fn answer<T>(mut request: impl FnMut() -> Result<T>) -> Result<T> {
     })
 }
 
-/// Gives locks back while there is no majority, and looks whether they are given back, once each,
-/// when there is one.
+/// Releases locks while there is no quorum, and checks that each release is applied exactly once
+/// after quorum is restored.
 fn given_back_without_a_majority(give_back: impl Fn(Grant)) {
-    // Outlives the time without a majority.
+    // The TTL must outlast the outage.
     let ttl = *LIMIT;
     let members = TwoMembers { session_ttl_ms: ttl.as_millis() as u64, ..TwoMembers::new() };
     let (mut nodes, leader, other) = members.start();
@@ -96,7 +96,7 @@ fn given_back_without_a_majority(give_back: impl Fn(Grant)) {
     // And once each: what was taken twice is held still, and free when it is given back once more.
     let refused = answer(|| theirs.try_acquire_token(b"twice", &options)).unwrap_err();
     assert!(refused.status() == Status::Busy && again.is_held(), "{refused}");
-    // Without an answer it is made again.
+    // A release that times out is retried.
     assert!(again.release().map_or_else(|e| e.status() == Status::Unavailable, |()| true));
     wait_until("the other is free too", || theirs.try_acquire_token(b"twice", &options).is_ok());
 }
@@ -149,7 +149,8 @@ fn a_lock_that_is_lost_without_a_majority_is_free_when_there_is_one() {
             session.try_acquire_token(b"other", &LockOptions::default()).unwrap_err().status(),
             Status::Unavailable
         );
-        // For the ledger hardly any time has passed: the session lives on, and renews what it has.
+        // The ledger clock has barely advanced, so the session is still alive and keeps renewing
+        // its grants.
         nodes[gone] = Some(members.open(gone));
         nodes[gone].as_ref().unwrap().wait_ready(*LIMIT).unwrap();
         let theirs = nodes[gone].as_ref().unwrap().session();
@@ -164,7 +165,7 @@ fn a_lock_that_is_lost_without_a_majority_is_free_when_there_is_one() {
 #[test]
 fn a_lock_granted_without_an_answer_is_given_back() {
     let members = TwoMembers::new();
-    // The leader alone: what it is asked stands in its log, and nobody has acknowledged it.
+    // Without its follower, the leader appends requests to its log but cannot commit them.
     let (mut nodes, leader, other) = members.start();
     let options = LockOptions::default();
     drop(nodes[other].take());
@@ -179,7 +180,7 @@ fn a_lock_granted_without_an_answer_is_given_back() {
         };
         assert_eq!(answer.unwrap_err().status(), Status::Unavailable);
     }
-    // There is a majority again. Whatever was granted meanwhile, its session lives on.
+    // Restore quorum. The pending requests may now be granted to the session, which is still alive.
     nodes[other] = Some(members.open(other));
     nodes[other].as_ref().unwrap().wait_ready(*LIMIT).unwrap();
     let theirs = nodes[other].as_ref().unwrap().session();
@@ -216,7 +217,7 @@ fn handlers_are_told_to_stop_before_the_cluster_answers() {
         let closing = scope.spawn(|| orchestrator.close(*LIMIT * 10));
         // On its own thread, so that a timeout does not leave `closing` blocked.
         let stopped = scope.spawn(|| wait_until("the handler stops", || told.load(SeqCst))).join();
-        // With a majority it ends in any case.
+        // Restore quorum, so that `close` returns even if the test fails.
         let _back = members.open(0);
         closing.join().unwrap().unwrap();
         assert!(stopped.is_ok(), "the handler was told only when the cluster had answered");

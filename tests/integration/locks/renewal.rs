@@ -1,5 +1,5 @@
-//! When a lease counts from: the sending of the renewal, never the receipt of its answer (I-03, C5
-//! of the locks).
+//! A lease is measured from when its renewal was sent, not from when the response arrived (I-03,
+//! C5).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -12,8 +12,7 @@ use tenure::node::{Env, Event, LockOptions, Node, Renew, Session};
 
 use crate::virtual_node::Virtual;
 
-/// Every look at it takes a second, while it is slow: so the answer to a call comes later than the
-/// call.
+/// A clock that advances one second per read while `slow` is set, to simulate a delayed response.
 #[derive(Debug)]
 struct Slow {
     clock: VirtualClock,
@@ -136,8 +135,8 @@ fn lasting(ttl_ms: u64) -> LockOptions {
     LockOptions { ttl: Duration::from_millis(ttl_ms), ..LockOptions::default() }
 }
 
-/// Rest of the leases on `keys`, which are `of`'s for so long that `session` waits `wait_ms` for
-/// them, when its caller is told.
+/// Makes `session` wait `wait_ms` for `keys`, which `holder` holds. Returns the shortest remaining
+/// lease at the time the grant is delivered.
 fn left_after(
     v: &Virtual,
     of: &Session,
@@ -219,7 +218,7 @@ fn nothing_is_believed_in_for_longer_than_its_session_lives() {
     gate.hold(b"office", Duration::from_secs(60)).unwrap();
     v.pass(100);
     assert!(gate.check().is_ok() && session.is_held(b"k", token));
-    // The session lives for 10 s without a renewal.
+    // The session expires after 10 s without a renewal.
     for _ in 0..120 {
         v.freeze(100);
         let theirs = v.node.session().holder(b"k").unwrap().map_or(Duration::ZERO, |h| h.remaining);
@@ -250,8 +249,8 @@ fn a_renewal_by_hand_changes_no_ttl_that_the_node_serves() {
 // I-03.
 #[test]
 fn a_lock_taken_again_keeps_its_ttl() {
-    // Of the first and of the second request, and when that comes, ms: at the end of the view that
-    // the first one has.
+    // The two TTLs and the delay between the requests. The last delay is just short of the first
+    // grant's local deadline.
     for (first_ms, again_ms, after_ms) in
         [(2_000, 9_000, 0), (2_000, 9_000, 1_500), (60_000, 200, 9_750)]
     {

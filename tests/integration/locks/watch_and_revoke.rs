@@ -1,5 +1,5 @@
-//! Watch, revoke, election, take-over and the reasons of losses through the public Rust API, in
-//! virtual time where time matters.
+//! Watches, revocation, elections, session takeover and loss reasons. Tests that depend on timing
+//! use virtual time.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -19,7 +19,6 @@ fn auto(ttl: u64) -> LockOptions {
     LockOptions { ttl: ms(ttl), ..LockOptions::default() }
 }
 
-/// Who holds, by what is told: `None` for free.
 fn told(event: &WatchEvent) -> Option<Token> {
     event.holder.as_ref().map(|h| h.token)
 }
@@ -119,7 +118,7 @@ fn a_revocation_takes_the_lock_away_when_its_time_has_come_and_not_before() {
     let options = LockOptions { lock_delay: ms(300), ..auto(60_000) };
     let token = session.try_acquire_token(b"k", &options).unwrap();
     assert_eq!(session.revoke(b"k", None, "please", Some(ms(500))).unwrap(), 1);
-    // A later time puts nothing off.
+    // A second revocation cannot postpone the deadline.
     assert_eq!(session.revoke(b"k", Some(token), "again", Some(ms(5_000))).unwrap(), 1);
     v.pass(450);
     assert!(session.is_held(b"k", token));
@@ -227,7 +226,7 @@ fn takeover_fences_the_old_process_and_retains_its_locks() {
     let inherited = heir.inherited().unwrap();
     let [(key, after)] = &inherited[..] else { panic!("{inherited:?}") };
     assert!(*after > before && key.as_bytes() == b"k");
-    // The old process may still run: nothing that it asks for under its old session is done.
+    // The old process may still be running, but its requests are rejected.
     assert!(old.release(b"k", before).is_err());
     assert_eq!(heir.holder(b"k").unwrap().unwrap().token, *after);
     v.pass(8_000);
@@ -249,7 +248,7 @@ fn takeover_without_retention_drops_locks_and_starts_their_delays() {
     heir.try_acquire_token(b"l", &auto(2_000)).unwrap();
     v.pass(410);
     heir.try_acquire_token(b"k", &auto(2_000)).unwrap();
-    // The proof is good for one living session only.
+    // A takeover requires the secret of a live session.
     assert_eq!(
         v.node.take_over("w", ms(5_000), 12_345, false).err().unwrap().status(),
         Status::Expired

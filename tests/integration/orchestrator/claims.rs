@@ -1,5 +1,5 @@
-//! Each claim is judged by the ledger itself, in the entry: a planner spares refusals, it is not
-//! trusted to.
+//! The ledger validates every claim when it applies the entry. The planner only avoids needless
+//! rejections, and is not trusted.
 
 use std::collections::BTreeMap;
 
@@ -26,8 +26,8 @@ struct World {
 }
 
 impl World {
-    /// With three workers: one that can do everything once at a time, one of an old version, one
-    /// without handlers for it.
+    /// Creates three workers of capacity 1: an eligible one, one with an old version, and one
+    /// without the handler.
     fn new() -> World {
         let mut world = World {
             ledger: Ledger::new(Params::default()),
@@ -97,7 +97,7 @@ impl World {
         }
     }
 
-    /// A claim of the `n`-th tick after the mark `from`.
+    /// Builds a claim for tick `n`, expecting the watermark at tick `from` (0: no watermark).
     fn claim(&self, id: &str, revision: u64, from: i64, n: i64) -> Claim {
         let (from_ms, tick_ms) =
             (if from == 0 { i64::MIN } else { START + from * 1_000 }, START + n * 1_000);
@@ -161,7 +161,7 @@ fn every_obstacle_is_found_in_the_entry_that_claims() {
             Claim { view: WindowStatus::Blackout { until_ms: 7 }, ..good.clone() },
             OrchAnswer::Blackout { until_ms: 7 },
         ),
-        // Of another version, without a handler, nobody.
+        // Old version, missing handler, unknown worker.
         (Claim { worker: world.workers[1], ..good.clone() }, OrchAnswer::NoEligibleNode),
         (Claim { worker: world.workers[2], ..good.clone() }, OrchAnswer::NoEligibleNode),
         (Claim { worker: SessionId(99), ..good.clone() }, OrchAnswer::NoEligibleNode),
@@ -180,16 +180,16 @@ fn every_obstacle_is_found_in_the_entry_that_claims() {
     let claim = world.claim("off", off, 0, 1);
     assert_eq!(world.propose(claim), OrchAnswer::Disabled);
 
-    // One start; whoever asks again learns of it.
+    // A duplicate claim returns the existing run.
     let claimed = world.propose(good.clone());
     let OrchAnswer::Claimed { run, token, attempt: 1, .. } = claimed else { panic!("{claimed:?}") };
     let by = world.workers[0];
     let since_ms = good.now_ms;
     assert_eq!(world.propose(good), OrchAnswer::AlreadyClaimed { run, token, by, since_ms });
-    // The worker takes one run at a time.
+    // The worker is at capacity.
     let claim = world.claim("t", second, 0, 1);
     assert_eq!(world.propose(claim.clone()), OrchAnswer::NoEligibleNode);
-    // The next tick meets the run that goes on.
+    // The next tick overlaps the active run.
     let next = world.claim("s", revision, 1, 2);
     assert_eq!(world.propose(next), OrchAnswer::Busy { run, due: false });
     world.end(claimed);
@@ -217,7 +217,7 @@ fn budgets_are_taken_with_the_claim_and_given_back_with_the_end() {
     let claimed = world.propose(a);
     assert_eq!(used(&world), Some((3, 2)));
     assert_eq!(world.propose(b.clone()), OrchAnswer::BudgetExhausted);
-    // A limit that is lowered takes nothing from who has it.
+    // Lowering the limit does not affect active runs.
     world.orch(OrchOp::Budget { name: "disk".to_owned(), limit: 0 });
     assert_eq!(used(&world), Some((0, 2)));
     world.end(claimed);
@@ -271,8 +271,8 @@ fn what_remains_of_a_lease_survives_a_change_of_the_leader() {
         world.now = now;
         world.request(SessionId(0), Op::Tick);
     }
-    // Two elections: however long they took, and whatever the new leaders' own counts are, 5 s of
-    // 15 are left.
+    // 5 s of the 15 s lease remain after two elections, regardless of their duration and of the new
+    // leaders' clocks.
     for (term, boot, ticks) in [(2, 7, 900_000), (3, 8, 50)] {
         (world.term, world.boot, world.now) = (term, boot, ticks);
         world.request(SessionId(0), Op::Tick);
@@ -283,7 +283,7 @@ fn what_remains_of_a_lease_survives_a_change_of_the_leader() {
         world.request(SessionId(0), Op::Tick);
         assert_eq!(holds(&world), lives, "{passed} ms later");
     }
-    // Whoever had it is refused and counted.
+    // The former holder's renewal is rejected and counted.
     assert!(matches!(
         world.orch(OrchOp::Renew { run, token, progress: 0 }),
         OrchAnswer::StaleToken { .. }
@@ -304,7 +304,7 @@ fn a_run_that_hangs_is_met_by_its_next_tick_on_each_node() {
     };
     let first = world.propose(on(world.claim("s", revision, 0, 1)));
     assert!(matches!(first, OrchAnswer::Claimed { .. }), "{first:?}");
-    // The run uses up the parallelism of 1, too. The tick does not wait for that.
+    // The run also fills the parallelism limit of 1, but the tick is skipped instead of waiting.
     let met = world.propose(on(world.claim("s", revision, 1, 2)));
     assert!(matches!(met, OrchAnswer::Busy { due: false, .. }), "{met:?}");
 }
@@ -355,7 +355,7 @@ fn a_removed_schedule_leaves_no_run() {
         world.orch(OrchOp::Remove { schedule: "s".to_owned(), expected: None }),
         OrchAnswer::Done
     );
-    // The tick that waited would have got the next number.
+    // The buffered tick would have received the next run ID.
     let cancel = OrchOp::Cancel { run: run + 1, reason: String::new(), now_ms: START };
     assert_eq!(world.orch(cancel), OrchAnswer::NotFound);
 }

@@ -1,5 +1,5 @@
-//! Schedules go on, whatever the nodes' wall clocks show: one odd clock moves nothing, and a clock
-//! that was wrong and is corrected leaves nothing behind.
+//! Schedules tolerate wall clock skew: one skewed clock has no effect, and a corrected clock leaves
+//! no lasting damage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,7 +29,7 @@ fn put(workers: &Workers, fields: Value) {
     workers.all[0].put_json(&schedule.to_string(), None).unwrap();
 }
 
-/// Number of ticks that were started, none of them twice.
+/// Returns the number of started ticks, and asserts that none started twice.
 fn started(workers: &Workers) -> usize {
     let ticks: Vec<i64> = workers
         .history("s")
@@ -49,7 +49,7 @@ fn started(workers: &Workers) -> usize {
 #[test]
 fn one_odd_clock_of_three_moves_nothing_and_is_named() {
     for offset in [HOUR_MS, -HOUR_MS, 24 * HOUR_MS] {
-        // The first to come is the one that gives out work.
+        // The first worker to join dispatches the runs.
         let workers = Workers::new(vec![off_by(offset), calm(), calm()]);
         workers.run(SECOND);
         put(&workers, json!({"every_ms": 1_000}));
@@ -69,7 +69,7 @@ fn one_odd_clock_of_three_moves_nothing_and_is_named() {
     }
 }
 
-// G1: a lone node whose clock is an hour ahead for a while.
+// G1.
 #[test]
 fn a_clock_that_was_ahead_and_is_corrected_leaves_nothing_behind() {
     let workers = Workers::new(vec![calm()]);
@@ -87,7 +87,7 @@ fn a_clock_that_was_ahead_and_is_corrected_leaves_nothing_behind() {
     assert_eq!(workers.all[0].health().unwrap()["status"], "healthy");
 }
 
-// G1: what was started ahead of its time is not started again when its time comes.
+// G1.
 #[test]
 fn ticks_that_were_started_early_are_not_started_twice() {
     let workers = Workers::new(vec![calm()]);
@@ -98,7 +98,7 @@ fn ticks_that_were_started_early_are_not_started_twice() {
     let early = workers.run(30 * SECOND).len();
     workers.clock.set_realtime(wall + workers.clock.monotonic_ns() - since);
     let later = workers.run(200 * SECOND).len();
-    // From second 50 to second 250 there are 20 ticks; those around second 120 to 150 were started
+    // There are 20 ticks between 50 s and 250 s. Those from about 120 s to 150 s were started
     // early.
     assert!(
         (3..=4).contains(&early) && early + later >= 20,
@@ -108,7 +108,7 @@ fn ticks_that_were_started_early_are_not_started_twice() {
     started(&workers);
 }
 
-// G1: whoever is gone has no say, and is not complained of.
+// G1: a departed node no longer affects cluster time or health.
 #[test]
 fn the_clock_of_a_node_that_has_left_counts_no_more() {
     for offset in [HOUR_MS, -HOUR_MS] {
@@ -147,7 +147,7 @@ fn the_clock_of_a_node_that_has_left_counts_no_more() {
     }
 }
 
-// G1: while nobody was there the ledger's time stood still.
+// G1: the ledger clock stops during a suspend.
 #[test]
 fn a_schedule_that_is_written_after_a_long_sleep_has_no_past() {
     let workers = Workers::new(vec![calm()]);
@@ -277,18 +277,18 @@ fn first_clock_report_rewinds_a_time_in_the_future() {
         (old.marks(), old.status()["counts"]["missed"].clone()),
         (json!({"": start + 1_000}), json!(0))
     );
-    // The same in a copy made of a snapshot.
+    // The state survives a snapshot.
     let mut restore = Restore::new();
     old.ledger.snapshot(&mut |piece| restore.push(piece)).unwrap();
     assert_eq!(restore.finish().unwrap().state_hash().unwrap(), old.ledger.state_hash().unwrap());
-    // Nobody moves it far any more.
+    // From now on, a proposer cannot move the time far ahead.
     assert_eq!(
         old.claim(start + 1_000, far, far),
         OrchAnswer::Invalid(tenure::ledger::schedules::OrchFault::Future)
     );
 }
 
-// G1: what cannot be told from records waits for an operator, and is named.
+// G1: a watermark that cannot be rebuilt from the history is reported until an operator resets it.
 #[test]
 fn an_operator_resets_what_the_records_cannot_tell() {
     let (mut old, start) = (Old::new(), START as i64);
@@ -342,7 +342,7 @@ fn closed_worker_is_removed_before_any_clock_report() {
     old.worker = node;
     for replica in [&mut old, &mut restored] {
         replica.orch(OrchOp::Time { now_ms: START as i64 });
-        // Past the end that the closed session would have had.
+        // Advance past the original expiry time of the closed session.
         replica.now += 1_500;
         replica.orch(OrchOp::Reset { schedule: None });
     }
@@ -350,7 +350,7 @@ fn closed_worker_is_removed_before_any_clock_report() {
     assert_eq!(old.ledger.state_hash().unwrap(), restored.ledger.state_hash().unwrap());
 }
 
-// G1: the time has gone back, and another node than the one that says so has come ahead of it.
+// G1: one node rewinds cluster time to before another node's join time.
 #[test]
 fn a_worker_that_came_by_a_wrong_clock_is_no_newcomer_until_then() {
     let (mut old, start) = (Old::new(), START as i64);

@@ -1,8 +1,8 @@
-//! The promises of the orchestrator (G1 to G5 of docs/orchestrator.md) under crashes, freezes,
-//! partitions, wall clocks that are an hour off and jump, leader changes, and proposers that all
-//! propose at once from copies of any age.
+//! Checks the orchestrator's guarantees (G1 to G5 in `docs/orchestrator.md`) under crashes, pauses,
+//! partitions, wall clock jumps of up to an hour, leader changes, and concurrent proposers with
+//! stale state.
 //!
-//! `TENURE_SEEDS=10000` looks at more seeds, `TENURE_SEED=7` at one.
+//! `TENURE_SEEDS=10000` runs more seeds, and `TENURE_SEED=7` runs one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ use tenure::orchestrator::planner::{LedgerChanges, Planner};
 const START_MS: i64 = 1_767_225_600_000;
 const HOUR_MS: i64 = 3_600_000;
 
-/// What a worker does with an attempt that it has begun.
+/// An attempt that a worker is executing.
 struct Job {
     run: u64,
     token: Token,
@@ -37,17 +37,17 @@ struct Node {
     renew_at: u64,
     up: bool,
     frozen_until: u64,
-    /// Nothing that it asks reaches the ledger until then; its handlers go on.
+    /// The node cannot reach the ledger until this time. Its handlers keep running.
     cut_until: u64,
     offset_ms: i64,
-    /// Last report of its wall clock: the offset, and when.
+    /// Offset and time of the last wall clock report.
     told: (i64, u64),
     planner: Planner,
     jobs: Vec<Job>,
     begun: BTreeSet<u64>,
 }
 
-/// What the outside world has seen.
+/// Externally visible effects and fault counts.
 #[derive(Default)]
 struct Seen {
     /// Runs by target and tick.
@@ -55,9 +55,9 @@ struct Seen {
     /// Starts by run and attempt.
     starts: BTreeMap<(u64, u32), u32>,
     tokens: BTreeMap<u64, Vec<Token>>,
-    /// Attempts whose handler has done all of its work.
+    /// Attempts whose handler ran to completion.
     finished: BTreeSet<Token>,
-    /// The resource: its largest token by target, and who wrote with what.
+    /// A fenced resource: the highest token seen for each target and tick.
     resource: BTreeMap<String, Token>,
     ticks: u64,
     takeovers: u64,
@@ -150,7 +150,6 @@ impl World {
 
     fn request(&mut self, session: SessionId, op: Op) -> Outcome {
         self.index += 1;
-        // A stamp in whole milliseconds of the leader's own count.
         let stamp = Stamp { term: self.term, instance: self.boot, ticks_ms: self.now };
         let (mut outcomes, mut events) = (Vec::new(), Vec::new());
         let entry = LogEntry { stamp, ops: vec![Request { session, seq: 0, op }] };
@@ -177,7 +176,7 @@ impl World {
     fn trouble(&mut self) {
         let node = self.rng.below(3) as usize;
         match self.rng.below(9) {
-            // A crash: what it ran goes on nowhere; a new process is another session.
+            // Crash. The node loses its jobs, and restarts with a new session.
             0 => {
                 self.nodes[node].up = false;
                 self.nodes[node].jobs.clear();
@@ -185,22 +184,22 @@ impl World {
                 self.seen.crashes += 1;
             }
             1 | 2 => self.nodes.iter_mut().for_each(|n| n.up = true),
-            // A freeze: its handlers believe that they still hold what they held.
+            // Pause. The handlers do not notice that their leases expire.
             3 => self.nodes[node].frozen_until = self.now + 1_000 + self.rng.below(20_000),
-            // A partition.
+            // Partition.
             8 => {
                 self.nodes[node].cut_until = self.now + 1_000 + self.rng.below(20_000);
                 self.seen.partitions += 1;
             }
             4 => self.nodes[node].offset_ms = self.rng.below(2 * HOUR_MS as u64) as i64 - HOUR_MS,
             5 => self.nodes[node].offset_ms = 0,
-            // Another leader, or the same one in another process.
+            // Leader change or restart.
             6 => {
                 self.seen.leaders += 1;
                 self.term += self.rng.below(2);
                 self.boot += 1;
             }
-            // The copy of the state that a new member gets.
+            // Replace the ledger with its snapshot, as a new member would.
             _ => {
                 let mut restore = Restore::new();
                 self.ledger.snapshot(&mut |piece| restore.push(piece)).unwrap();
@@ -245,8 +244,8 @@ impl World {
         }
     }
 
-    /// In every other story the nodes say what their clocks show; in the others the ledger goes by
-    /// the latest time it has heard of.
+    /// Nodes report their wall clocks only for odd seeds. For even seeds, the ledger uses the
+    /// latest time in any request.
     fn tell_time(&mut self, node: usize) {
         let n = &self.nodes[node];
         if self.seed.is_multiple_of(2)
@@ -262,7 +261,7 @@ impl World {
 
     fn give_out(&mut self, node: usize) {
         let (since, local) = (self.nodes[node].planner.version(), self.now);
-        // A copy may be of any age.
+        // Skip some updates, so that the planner works on stale state.
         if self.rng.below(3) != 0 {
             let clock = self.ledger.clock_ms();
             let changes = self.ledger.orch(|state| LedgerChanges::read(state, clock, since, local));
@@ -271,7 +270,7 @@ impl World {
         let wall = self.wall(node);
         let plan = self.nodes[node].planner.plan(wall, local, &|_| None);
         let mut ops = plan.ops;
-        // In any order, and some are lost.
+        // Proposals may be reordered or dropped.
         if self.rng.below(4) == 0 {
             ops.reverse();
         }
@@ -367,7 +366,7 @@ impl World {
                     "seed {}: G2: a token of the past was renewed",
                     self.seed
                 );
-                // Some are deaf and go on; the ledger and the resource refuse what they do.
+                // Some handlers ignore the loss. The ledger and the resource fence them.
                 if stale && self.rng.below(2) == 0 {
                     self.nodes[node].jobs.remove(at);
                     continue;
@@ -383,7 +382,7 @@ impl World {
         }
     }
 
-    /// The handlers' writes go to a resource that checks tokens, run by run; it needs no ledger.
+    /// Writes to a resource that checks fencing tokens. This works during a partition.
     fn write(&mut self, node: usize) {
         for job in &mut self.nodes[node].jobs {
             if job.write_at > self.now {
@@ -408,7 +407,6 @@ impl World {
         self.orch(OrchOp::Finish { run: job.run, token, end, message: String::new(), now_ms });
     }
 
-    /// What must hold after every round.
     fn judge(&self) {
         let seed = self.seed;
         self.ledger.orch(|state| {
@@ -440,7 +438,7 @@ impl World {
             }
             self.live(node);
             self.tell_time(node);
-            // Usually one gives out work, sometimes all do.
+            // Usually one node dispatches, but sometimes several do.
             if node == (self.now / 20_000 % 3) as usize || self.rng.below(6) == 0 {
                 self.give_out(node);
             }
@@ -456,7 +454,7 @@ impl World {
             }
             self.step();
         }
-        // The faults end. No clock is behind what the ledger was told, so ticks go on.
+        // Clear all faults. No clock is now behind cluster time, so ticks resume.
         for node in &mut self.nodes {
             (node.up, node.frozen_until, node.cut_until, node.offset_ms) = (true, 0, 0, HOUR_MS);
         }
@@ -468,7 +466,7 @@ impl World {
         self.seen
     }
 
-    /// G5: every tick up to the watermark was started, or is recorded as left out with a reason.
+    /// G5: every tick up to the watermark was started, or recorded as missed or skipped.
     fn account(&self) {
         let calendar = Calendar::new(&self.schedule).unwrap();
         let (seed, single) = (self.seed, self.schedule.scope == Some(RunScope::Singleton));
@@ -485,7 +483,7 @@ impl World {
                 let waiting = entry.buffer.len() as u64;
                 let buffered = entry.history.iter().filter(|l| l.run != 0).count();
                 assert!(buffered > 0, "seed {seed}: nothing has run");
-                // Ticks that waited for a run to end became runs without a claim of their own.
+                // Buffered ticks become runs without a claim.
                 let made = state.runs_made() - self.seen.ticks;
                 assert_eq!(
                     self.seen.ticks + made + waiting + counts.missed + counts.skipped,
@@ -516,7 +514,7 @@ fn the_promises_hold_under_faults() {
         partitions += seen.partitions;
         leaders += seen.leaders;
     }
-    // A sweep in which nothing went wrong would prove nothing.
+    // Check that every kind of fault occurred.
     let busy = [ticks, takeovers, refused, crashes, partitions, leaders];
     let names =
         "ticks started, take-overs, late writes refused, crashes, partitions, changes of leader";

@@ -1,4 +1,4 @@
-//! The features of the orchestrator, each through the node's interface, in virtual time.
+//! Orchestrator features through the node API, in virtual time.
 
 use serde_json::{Value, json};
 use tenure::node::Simulation;
@@ -18,15 +18,15 @@ fn sim() -> Simulation {
     sim
 }
 
-/// Puts a singleton of one task, with these fields besides.
+/// Defines a singleton schedule with one task, overridden by `fields`.
 fn put(sim: &Simulation, id: &str, fields: Value) -> u64 {
     let mut schedule = json!({"id": id, "scope": "singleton", "tasks": [{"kind": "work"}]});
     schedule.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
     sim.orchestrator().put_json(&schedule.to_string(), None).unwrap()
 }
 
-/// Does every task at once until then: schedule, tick and start, both ms after the beginning (ticks
-/// before it count as 0).
+/// Completes every task immediately until time `at`. Returns the schedule, tick and start time of
+/// each, in milliseconds since [`START`]. Earlier ticks are reported as 0.
 fn until(sim: &Simulation, at: u64) -> Vec<(String, u64, u64)> {
     let mut done = Vec::new();
     while let Some(task) = sim.next_task(at) {
@@ -73,7 +73,7 @@ fn every_misfire_policy_after_a_pause() {
         assert!(until(&sim, START + 30 * MINUTE).is_empty(), "{misfire}");
         let mut want = want;
         if misfire == json!("skip") {
-            // Half a minute late is not missed yet.
+            // A tick that is 30 s late does not count as missed.
             want.insert(0, 30);
         }
         assert_eq!(ticks(&until(&sim, START + 31 * MINUTE + SECOND), MINUTE), want, "{misfire}");
@@ -127,7 +127,7 @@ fn cancel_other_starts_once_a_deaf_run_is_fenced_off() {
     let sim = sim();
     put(&sim, "s", json!({"every_ms": MINUTE, "overlap": "cancel_other", "grace_ms": 10 * SECOND}));
     let first = sim.next_task(START + MINUTE + SECOND).unwrap();
-    // It is told to stop, and does not.
+    // The first run ignores the stop request.
     let second = sim.next_task(START + 2 * MINUTE + 30 * SECOND).unwrap();
     let waited = sim.now_ms() - (START + 2 * MINUTE);
     assert!((10 * SECOND..11 * SECOND).contains(&waited), "{waited}");
@@ -148,7 +148,7 @@ fn jitter_never_passes_the_next_tick() {
     let done = until(&sim, START + 60 * MINUTE - 1);
     assert_eq!(ticks(&done, MINUTE), (1..60).collect::<Vec<_>>());
     assert!(done.iter().all(|(_, tick, at)| (*tick..tick + MINUTE).contains(at)), "{done:?}");
-    // Spread over all of it.
+    // The offsets cover the whole interval.
     assert!(
         (10..50).contains(&done.iter().filter(|(_, tick, at)| at - tick < MINUTE / 2).count()),
         "{done:?}"
@@ -168,7 +168,7 @@ fn jitter_is_bounded_and_outlives_an_update() {
             && first.iter().collect::<std::collections::BTreeSet<_>>().len() > 10,
         "{first:?}"
     );
-    // Another node, and one whose schedule was written anew halfway, start at the same instants.
+    // Another node computes the same start times, even if the schedule is updated halfway.
     let other = self::sim();
     put(&other, "s", json!({"every_ms": HOUR, "jitter_ms": 30 * MINUTE}));
     let mut again = offsets(&until(&other, START + 10 * HOUR - 1));
@@ -200,7 +200,7 @@ fn tries_are_apart_as_the_task_says_and_under_one_claim() {
         let pauses: Vec<u64> = at.windows(2).map(|pair| pair[1] - pair[0]).collect();
         let full = [1_000, 2_000, 4_000, 5_000, 5_000, 5_000];
         assert_eq!(pauses.len(), full.len(), "jitter {jitter}");
-        // A step of the simulation may come after it.
+        // Allow for one simulation step.
         let fits = |(pause, full): (&u64, u64)| (full * lowest / 100..=full + 10).contains(pause);
         assert!(pauses.iter().zip(full).all(fits), "jitter {jitter}: {pauses:?}");
         assert_eq!(
@@ -274,7 +274,7 @@ fn as_many_tasks_at_once_as_the_width_and_those_that_need_a_failed_one_are_skipp
             done.push(task.task().to_owned());
             task.finish(if task.kind() == "a" { Err("disk full".to_owned()) } else { Ok(()) });
             if done.len() == 1 {
-                // While it goes on it says what has become of each.
+                // An active run reports the state of each task.
                 running.extend(sim.next_task(sim.now_ms()));
                 let tasks = sim.orchestrator().ask_about("run", "", run).unwrap()["tasks"].clone();
                 let states: Vec<&str> = tasks
@@ -361,7 +361,7 @@ fn throttles_follow_the_time_of_day_and_edits() {
 fn who_has_waited_long_goes_before_who_is_important() {
     let sim = sim();
     sim.orchestrator().set_budget("disk", 1).unwrap();
-    // Of three that are important one is always due; the other gets its place by waiting only.
+    // A high-priority schedule is always due, so the low-priority one can only run through aging.
     for n in 0..3 {
         put(
             &sim,
@@ -372,15 +372,14 @@ fn who_has_waited_long_goes_before_who_is_important() {
     put(&sim, "low", json!({"every_ms": MINUTE, "priority": 0, "budgets": {"disk": 1}}));
     let mut low = Vec::new();
     while let Some(task) = sim.next_task(START + 2 * MINUTE + 50 * SECOND) {
-        // Somebody always waits, so none of them waits for a timer.
         if task.schedule() == "low" {
             low.push((sim.now_ms() - task.tick_ms() as u64) / SECOND);
         }
         assert!(sim.next_task(sim.now_ms() + 2_500).is_none());
         task.finish(Ok(()));
     }
-    // A level for each second of waiting: it waits for as long as the others are more important,
-    // and no longer.
+    // Priority rises by one per second of waiting, so the wait is about the priority difference of
+    // 30.
     assert!(!low.is_empty() && low.iter().all(|s| (20..40).contains(s)), "{low:?}");
 }
 
@@ -393,7 +392,7 @@ fn the_history_is_a_ring_and_a_backfill_asks_for_nothing_twice() {
     assert_eq!(lines.len(), 100);
     assert_eq!(lines[99]["tick_ms"].as_u64().unwrap(), START + 150 * MINUTE);
 
-    // Of one that is off: what is asked for by hand is done all the same.
+    // A backfill runs even if the schedule is disabled.
     put(&sim, "b", json!({"cron": "0 * * * *", "enabled": false}));
     let (from, to) = ((START - 24 * HOUR) as i64, START as i64);
     let runs = sim.orchestrator().backfill("b", "", from, to).unwrap();
@@ -422,9 +421,9 @@ fn a_window_that_closes_on_a_deaf_handler_leaves_it_stuck_after_the_grace() {
     assert_eq!((task.stop(), state(&sim, task.run()).as_str()), (Stop::WindowClosed, "running"));
     assert!(sim.next_task(START + 2 * HOUR + 31 * SECOND).is_none());
     assert_eq!(state(&sim, task.run()), "stuck");
-    // What it still does is fenced off.
+    // The stuck handler is fenced.
     assert!(task.save_checkpoint(b"late").is_err() && task.check().is_err());
-    // The defaults that are promised.
+    // The documented defaults.
     put(&sim, "plain", json!({}));
     let plain = sim.orchestrator().schedule("plain").unwrap().definition;
     assert_eq!(
@@ -455,7 +454,7 @@ fn a_million_missed_ticks_are_one_line_and_the_next_ones_run() {
 
 #[test]
 fn a_civil_time_that_does_not_exist_stops_neither_its_schedule_nor_any_other() {
-    // 29 March 2026: in Berlin there is no half past two, on 25 October there are two.
+    // In Berlin, 02:30 does not exist on 29 March 2026, and occurs twice on 25 October.
     let start = 1_774_569_600_000;
     for (gap, fold, spring, autumn) in
         [("shift", "first", 3, 3), ("skip", "last", 2, 3), ("shift", "both", 3, 4)]
@@ -483,7 +482,7 @@ fn a_civil_time_that_does_not_exist_stops_neither_its_schedule_nor_any_other() {
 fn force_opens_the_window_and_nothing_else() {
     let sim = sim();
     sim.orchestrator().set_budget("disk", 1).unwrap();
-    // From one to two nothing is to run at all.
+    // The blackout lasts from 01:00 to 02:00.
     let fields = json!({"windows": [{"from_min": 600, "to_min": 660}], "blackouts": [{"from_min": 60, "to_min": 120}], "budgets": {"disk": 1}});
     put(&sim, "s", fields);
     let asked = |force: bool| {
@@ -498,7 +497,7 @@ fn force_opens_the_window_and_nothing_else() {
     assert!(until(&sim, START + 70 * MINUTE).is_empty());
     asked(true);
     assert_eq!(begun(START + 5 * HOUR), [120]);
-    // A pause and a budget hold it back as any other.
+    // Pauses and budgets still apply to a forced run.
     sim.orchestrator().pause(Some("s"), "repair", (START + 6 * HOUR) as i64).unwrap();
     asked(true);
     assert_eq!(begun(START + 7 * HOUR), [360]);
@@ -509,7 +508,7 @@ fn force_opens_the_window_and_nothing_else() {
     assert!(begun(START + 8 * HOUR).is_empty());
     other.finish(Ok(()));
     assert_eq!(begun(START + 8 * HOUR + MINUTE), [480]);
-    // The one that was not forced has waited for the window.
+    // The unforced run waits for the window.
     assert_eq!((state(&sim, plain).as_str(), begun(START + 11 * HOUR)), ("due", vec![600]));
 }
 

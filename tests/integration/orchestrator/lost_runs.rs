@@ -1,5 +1,4 @@
-//! Runs that are lost, cancelled, held back or end badly, with several workers of one ledger, in
-//! virtual time.
+//! Lost, cancelled, paused and failed runs, with several workers, in virtual time.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -13,8 +12,7 @@ use tenure::plug::{AcquireOutcome, Capabilities, LockService, ReportedHolder};
 use super::workers::{MINUTE, SECOND, START, Workers, calm};
 use crate::waiting::wait_until;
 
-/// The first one gives out work, and has the locks of the session that it came with; the others do
-/// the work.
+/// Worker 0 only dispatches. Workers 1 and 2 have the label that `put` requires.
 fn one_and_two() -> Workers {
     let able = || OrchestratorOptions {
         drive: false,
@@ -53,7 +51,7 @@ fn a_holder_knows_that_its_run_is_lost_before_another_begins_it() {
                 break now;
             }
         };
-        // 2 % and 200 ms earlier, but for the steps of this test.
+        // The holder's lease ends 2% plus 200 ms early. Allow 20 ms for the step size.
         let margin = lease_ms / 50 + 200;
         assert!(knew.unwrap() + margin <= again + 20, "{lease_ms}: {knew:?}, {again}");
     }
@@ -70,7 +68,7 @@ fn a_loss_costs_an_idempotent_run_nothing_that_it_had_done_and_ends_another() {
     let run = workers.ask("again");
     let mut worked = workers.run(SECOND);
     let (mut holder, mut context) = workers.longs().pop().unwrap();
-    // Idempotent: three times more, and no more.
+    // An idempotent run is retried three times.
     for attempt in 2..=4 {
         context.save_checkpoint(format!("attempt {}", attempt - 1).as_bytes()).unwrap();
         worked.extend(workers.run_without(holder, 20 * SECOND));
@@ -82,12 +80,12 @@ fn a_loss_costs_an_idempotent_run_nothing_that_it_had_done_and_ends_another() {
         );
         assert_eq!((later.attempt(), later.run()), (attempt, run));
         assert_eq!(later.checkpoint(), format!("attempt {}", attempt - 1).into_bytes());
-        // The former one is refused, and what it wrote before stays.
+        // The former holder is fenced, and its checkpoint is preserved.
         assert_eq!(context.save_checkpoint(b"late").unwrap_err().status(), Status::Fenced);
         (holder, context) = (next, later);
     }
     worked.extend(workers.run_without(holder, 20 * SECOND));
-    // What had succeeded was done once.
+    // The task that succeeded was not repeated.
     assert_eq!(worked.len(), 1, "{worked:?}");
     let told = workers.told(run);
     assert_eq!((&told["state"], &told["attempt"]), (&json!("lost"), &json!(4)));
@@ -140,7 +138,7 @@ fn a_pause_is_everybodys_says_why_and_ends_by_itself() {
         assert_eq!(*paused, json!({"note": "repair", "until_ms": until}));
         if id.is_none() {
             workers.all[n].unpause(None).unwrap();
-            // The latest of those that were missed, by the misfire policy.
+            // The misfire policy runs the latest missed tick.
             assert_eq!(workers.run(SECOND).len(), 1);
         }
     }
@@ -159,7 +157,7 @@ fn the_hosts_lock_is_given_back_after_every_end() {
     workers.put_long("s", json!({"scope": "singleton", "lease_ms": 3_000, "grace_ms": 1_000, "max_runtime_ms": 10 * SECOND}));
     workers.put_long("p", json!({"scope": "singleton", "tasks": [{"kind": "panics"}]}));
     let held = |id: &str| session.holder(id.as_bytes()).unwrap().is_some();
-    // What becomes of the run, and how.
+    // Expected final state, and the handler behaviour that causes it.
     for (state, what) in [
         ("succeeded", "ends"),
         ("failed", "fails"),
@@ -193,7 +191,7 @@ fn the_hosts_lock_is_given_back_after_every_end() {
         }
         workers.run(3 * SECOND);
         assert_eq!(workers.told(run)["state"], state);
-        // A lost run's is given back by a thread of its own.
+        // A background thread releases the lock of a lost run.
         wait_until(&format!("the lock of the {state} run is released"), || !held("s"));
     }
     let run = workers.ask("p");
@@ -204,7 +202,7 @@ fn the_hosts_lock_is_given_back_after_every_end() {
         (&json!("failed"), &json!("panics: the handler panicked"))
     );
     assert!(!held("p"));
-    // Nothing but that task has failed.
+    // The panic does not affect other runs.
     let run = workers.ask("s");
     workers.run(SECOND);
     workers.longs().pop().unwrap().1.finish(Ok(()));
@@ -305,7 +303,7 @@ fn what_a_lock_cannot_take_is_refused_and_what_is_short_is_named() {
     assert!(orchestrator.health().unwrap()["reasons"].to_string().contains("lock_ttl_ms"));
 }
 
-// Awkward: it waited for itself until its time was over.
+// Otherwise `close` would wait for its own caller until the timeout.
 #[test]
 fn a_handler_that_closes_its_orchestrator_is_told_at_once() {
     let workers = Workers::new(vec![calm()]);

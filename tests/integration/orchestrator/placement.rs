@@ -1,5 +1,4 @@
-//! Several workers of one ledger, in virtual time: who gets what, how many at once, and whom a
-//! clock deceives.
+//! Run placement, concurrency limits and clock faults, with several workers, in virtual time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,7 +28,7 @@ fn labels_and_versions_choose_the_worker() {
     put("new", json!({"min_version": 2, "requires": {"disk": "ssd"}}));
     put("hdd", json!({"requires": {"disk": "hdd"}}));
     put("newer", json!({"min_version": 3}));
-    // A kind of task that an old version does another way.
+    // A minimum version on one task applies to the whole run.
     for n in 0..8 {
         put(
             &format!("task{n}"),
@@ -57,7 +56,7 @@ fn the_least_loaded_does_it_where_the_schedule_says_so() {
                 .put_long(&format!("s{n}"), json!({"scope": "singleton", "placement": placement}));
             workers.ask(&format!("s{n}"));
         }
-        // Also those that are given out in one plan.
+        // The load must also count runs assigned earlier in the same plan.
         workers.run(SECOND);
         let mut counts = [0; 3];
         workers.longs().iter().for_each(|(node, _)| counts[*node] += 1);
@@ -102,7 +101,7 @@ fn who_needs_a_budget_and_a_worker_is_not_passed_for_ever_by_those_who_need_one_
     workers.ask("both");
     let asked = workers.clock.monotonic_ns();
     let waited_s = || (workers.clock.monotonic_ns() - asked) / 1_000_000_000;
-    // At no moment are both there.
+    // The budget and the worker are never free at the same time.
     let waited_s = loop {
         assert!(waited_s() < 600, "passed for ever");
         if !running.is_empty() {
@@ -149,8 +148,7 @@ fn who_has_just_begun_to_give_out_work_starts_ten_a_second_and_worker() {
         workers.all[0].run_now(&format!("s{n}"), &RunNow::default()).unwrap();
     }
     let slow: Vec<usize> = (0..4).map(|_| workers.run(SECOND).len()).collect();
-    // The seconds of the bound are the clock's own; the first and the last of these may touch two
-    // of them.
+    // The limit applies per clock second, and a measured interval may span two of them.
     assert!(slow.iter().all(|n| (10..=40).contains(n)), "{slow:?}");
     assert!(slow.iter().sum::<usize>() <= 5 * 20, "{slow:?}");
     let rest = workers.run(3 * SECOND).len();
@@ -188,7 +186,7 @@ fn each_node_does_its_part_as_many_at_once_as_are_allowed() {
             assert_eq!(context.target(), format!("w{node}"));
             assert!(done.insert(node), "{scope}: {node} did it twice");
             context.finish(Ok(()));
-            // The next one begins with the end of this one, not a quarter of a second later.
+            // The next run starts as soon as this one finishes, without a 250 ms polling delay.
             workers.run(30);
         }
         assert_eq!((done.len(), most), (5, at_once), "{scope}");
@@ -201,7 +199,7 @@ fn each_shard_is_done_by_one_of_its_nodes_as_many_at_once_as_are_allowed() {
         [(json!({}), 6), (json!({"max_parallel": 1}), 1), (json!({"max_parallel": 4}), 4)]
     {
         let workers = Workers::new((0..3).map(|_| calm()).collect());
-        // Each shard has two replicas: only one of them does it.
+        // Each shard has two replicas, and only one of them runs the task.
         let owners =
             |shard: usize| vec![format!("w{}", shard % 3), format!("w{}", (shard + 1) % 3)];
         let shards: Vec<_> = (0..6).map(|shard| (format!("shard{shard}"), owners(shard))).collect();
@@ -263,7 +261,7 @@ fn a_tick_of_each_node_halts_after_so_many_failures_and_the_next_one_begins_anew
 
 #[test]
 fn a_wall_clock_that_is_set_neither_ends_nor_prolongs_a_lease() {
-    // The first one gives out work, the others do it.
+    // Worker 0 only dispatches. The other two execute runs.
     let able = || OrchestratorOptions {
         drive: false,
         labels: BTreeMap::from([("able".to_owned(), "yes".to_owned())]),
@@ -288,8 +286,8 @@ fn a_wall_clock_that_is_set_neither_ends_nor_prolongs_a_lease() {
         context.check().unwrap();
         assert_eq!((context.stop(), workers.longs().len()), (Stop::No, 0));
     }
-    // Its node sends nothing any more: the run is another's after the lease, whatever the wall
-    // clock says.
+    // The holder stops renewing. The run is reassigned when the lease expires, regardless of the
+    // wall clock.
     workers.run_without(holder, 5 * SECOND);
     wall(7_200_000);
     workers.run_without(holder, 4 * SECOND);
@@ -309,7 +307,7 @@ fn a_renewal_that_is_silently_dead_is_noticed_by_who_relies_on_it() {
     workers.run(SECOND);
     let (_, context) = workers.longs().pop().unwrap();
     context.check().unwrap();
-    // Nothing moves any more but time: no thread tells it, no answer comes.
+    // Only the clock advances: no background thread runs and no response arrives.
     workers.clock.advance(14_000 * 1_000_000);
     let late = workers.clock.clone();
     late.advance(600 * 1_000_000);
@@ -392,8 +390,8 @@ fn who_gave_out_work_and_no_longer_believes_that_it_may_does_so_again() {
         )
         .unwrap();
     assert!(workers.run(5 * SECOND).len() >= 4);
-    // Its session's hour is over in its own view, and not yet in the ledger's: there it goes on,
-    // and with it the lock of whoever gives out work.
+    // The one-hour session has expired locally but not in the ledger, where it still holds the
+    // dispatcher lock.
     workers.clock.advance(3_560_000 * 1_000_000);
     for orchestrator in &workers.all {
         orchestrator.step();
@@ -410,7 +408,7 @@ fn an_attempt_that_was_lost_here_is_not_begun_here_again() {
     workers.all[0].run_now("s", &RunNow::default()).unwrap();
     workers.run(50);
     let (_, first) = workers.longs().remove(0);
-    // Over in the holder's view, and not yet in the ledger's.
+    // The lease has expired locally but not in the ledger.
     workers.clock.advance(850_000_000);
     workers.all[0].step();
     assert_eq!(first.stop(), Stop::Lost);

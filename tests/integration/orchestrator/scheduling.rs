@@ -1,4 +1,4 @@
-//! The orchestrator through the node's interface, in virtual time.
+//! Basic scheduling through the node API, in virtual time.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ fn schedule(id: &str, cron: &str) -> Schedule {
     }
 }
 
-/// Does every task at once until `until`, and counts by tick.
+/// Completes every task immediately until time `until`. Returns the task count per tick.
 fn work(sim: &Simulation, until: u64) -> BTreeMap<i64, u32> {
     let mut done = BTreeMap::new();
     while let Some(task) = sim.next_task(until) {
@@ -55,9 +55,9 @@ fn history(sim: &Simulation, id: &str) -> Vec<(i64, String, String, u64)> {
     lines.as_array().unwrap().iter().map(line).collect()
 }
 
-/// How many days there are, and what Python's simulation of the same days must give as well
-/// (`test_orchestrator.py`, and for the year `bench/orchestrator`). `TENURE_YEAR=1`
-/// asks for a year instead of a month.
+/// Returns the number of days to simulate and the expected journal hash. The Python simulations
+/// (`test_orchestrator.py`, `bench/orchestrator`) check the same hash. `TENURE_YEAR=1` selects a
+/// year instead of a month.
 fn golden_journal() -> (u64, String) {
     if std::env::var_os("TENURE_YEAR").is_some() {
         return (365, include_str!("../../golden/journal-year.txt").trim().to_owned());
@@ -129,7 +129,7 @@ fn windows_and_blackouts_are_judged_with_the_claim() {
         history(&sim, "s").into_iter().filter(|l| l.1 == "skipped").map(|l| l.2).collect();
     assert_eq!(reasons.iter().filter(|r| *r == "blackout").count(), 1);
     assert_eq!(reasons.iter().filter(|r| *r == "window").count(), 18);
-    // Asked for with force, it runs at once: of windows only.
+    // A forced run starts immediately, outside the window.
     let hour = START + DAY + 8 * 60 * MINUTE;
     work(&sim, hour);
     let run = sim
@@ -204,7 +204,7 @@ fn a_cancel_reaches_the_handler_and_a_deaf_one_is_stuck() {
     sim.orchestrator().cancel(run, "by hand").unwrap();
     assert!(sim.next_task(sim.now_ms() + 6_000).is_none());
     assert_eq!(sim.orchestrator().ask_about("run", "", run).unwrap()["state"], "stuck");
-    // What it does from now on is refused.
+    // The stuck handler is fenced.
     assert_eq!(task.save_checkpoint(b"x").unwrap_err().status(), Status::Fenced);
     assert_eq!(sim.orchestrator().status().unwrap()["counts"]["stuck"], 1);
 }
@@ -222,7 +222,7 @@ fn a_run_outlives_its_lease_by_renewals_and_its_time_limit_ends_it() {
     assert!(sim.next_task(sim.now_ms() + 60_000).is_none());
     task.check().unwrap();
     assert_eq!(sim.orchestrator().ask_about("run", "", run).unwrap()["progress"], 0.5);
-    // Every third of 15 s, and once before it begins.
+    // One renewal at the start, then one every third of the 15 s lease.
     assert_eq!(sim.orchestrator().status().unwrap()["counts"]["renewals"], 13);
     assert!(sim.next_task(sim.now_ms() + 61_000).is_none());
     assert_eq!(task.stop(), Stop::TimedOut);
@@ -268,7 +268,7 @@ fn budgets_let_the_more_important_go_first_and_the_others_in_their_turn() {
     let mut order = Vec::new();
     while let Some(task) = sim.next_task(START + 62 * MINUTE) {
         order.push(task.schedule().to_owned());
-        // It takes a second.
+        // Each task takes a second.
         assert!(sim.next_task(sim.now_ms() + 1000).is_none());
         task.finish(Ok(()));
     }

@@ -1,5 +1,5 @@
-//! What has to wait, and that it starts with what it waited for, in virtual time: `next_task` with
-//! the present instant lets no time pass.
+//! A waiting run starts as soon as its resources are free. The tests call `next_task` with the
+//! current time, so no virtual time passes.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ fn sim() -> Simulation {
     sim
 }
 
-/// Puts a singleton of one task, with these fields besides.
+/// Defines a singleton schedule with one task, overridden by `fields`.
 fn put(sim: &Simulation, id: &str, fields: Value) {
     let mut schedule = json!({"id": id, "scope": "singleton", "tasks": [{"kind": "work"}]});
     schedule.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
@@ -29,7 +29,7 @@ fn ask(sim: &Simulation, id: &str) -> u64 {
     sim.orchestrator().run_now(id, &RunNow::default()).unwrap()
 }
 
-/// A task that can begin without the passing of time.
+/// Returns a task that can start without advancing the clock.
 fn now(sim: &Simulation) -> Option<TaskContext> {
     let before = sim.now_ms();
     let task = sim.next_task(before);
@@ -37,12 +37,12 @@ fn now(sim: &Simulation) -> Option<TaskContext> {
     task
 }
 
-/// Time passes and nothing begins.
+/// Advances the clock and asserts that no task starts.
 fn quiet(sim: &Simulation, ms: u64) {
     assert!(sim.next_task(sim.now_ms() + ms).is_none());
 }
 
-/// Proposals so far, by what was answered.
+/// Returns the proposal counts by outcome.
 fn proposals(sim: &Simulation) -> Value {
     sim.orchestrator().status().unwrap()["figures"]["proposals"].clone()
 }
@@ -65,7 +65,7 @@ fn what_a_run_gives_back_is_taken_in_the_same_instant() {
     quiet(&sim, 777);
     b.finish(Err("no".to_owned()));
     assert_eq!(now(&sim).unwrap().schedule(), "d");
-    // What was known to be too much was not proposed.
+    // The planner never proposed a claim that exceeds the budget.
     assert_eq!(proposals(&sim)["budget_exhausted"], before["budget_exhausted"]);
     assert_eq!(proposals(&sim)["budget_exhausted"], Value::Null);
 }
@@ -97,7 +97,7 @@ fn who_needs_much_is_passed_for_a_while_and_then_no_more() {
     let mut running = vec![now(&sim).unwrap(), now(&sim).unwrap()];
     let asked = sim.now_ms();
     ask(&sim, "big");
-    // One of the two is always at work, and the next of it waits already.
+    // One small run is always active, with another queued behind it.
     let mut passed = 0;
     while sim.now_ms() < asked + 20 * MINUTE {
         let one = running.remove(0);
@@ -109,7 +109,8 @@ fn who_needs_much_is_passed_for_a_while_and_then_no_more() {
             Some(task) => running.push(task),
             None if running.is_empty() => panic!("nobody works"),
             None => {
-                // It is left for who has waited too long: that one goes once the other has ended.
+                // The budget is now reserved for the starved run, which starts when the other small
+                // run finishes.
                 running.remove(0).finish(Ok(()));
                 let big = now(&sim).unwrap();
                 assert_eq!(big.schedule(), "big");
@@ -125,8 +126,8 @@ fn who_needs_much_is_passed_for_a_while_and_then_no_more() {
     );
 }
 
-/// Somebody waits for `id` while, of those that stand in its way, one is always at work and the
-/// next of it waits already. After how long it begins, ms.
+/// Returns how long `id` waits, in milliseconds, while the competing schedules in `others` always
+/// have one run active and another queued.
 fn waits_behind(sim: &Simulation, id: &str, others: &[&str]) -> u64 {
     let mut running = Vec::new();
     for other in others {
@@ -170,10 +171,10 @@ fn who_needs_several_budgets_is_not_passed_for_ever_by_those_who_need_one_of_the
         put(&sim, id, json!({"budgets": budgets, "priority": 255}));
     }
     put(&sim, "all", json!({"budgets": {"cpu": 1, "disk": 1, "net": 1}}));
-    // At no moment are two of them free.
+    // No two budgets are ever free at the same time.
     let waited = waits_behind(&sim, "all", &["a", "b", "c"]);
     assert!((256 * SECOND..300 * SECOND).contains(&waited), "{waited}");
-    // The others go on, and nothing is kept for anybody.
+    // The reservation is released, and the other schedules continue.
     let mut begun: Vec<String> =
         std::iter::from_fn(|| now(&sim)).map(|task| task.schedule().to_owned()).collect();
     begun.sort();
@@ -192,7 +193,7 @@ fn what_is_kept_for_who_waits_is_free_again_when_that_one_gives_up() {
     let holder = now(&sim).unwrap();
     let both = ask(&sim, "both");
     quiet(&sim, 255 * SECOND);
-    // Until the bound whatever fits goes.
+    // Below the starvation threshold, any run that fits may start.
     ask(&sim, "small");
     now(&sim).unwrap().finish(Ok(()));
     quiet(&sim, 2 * SECOND);
@@ -214,8 +215,8 @@ fn a_schedule_that_is_due_often_waits_no_longer_for_that() {
     for id in ["small1", "small2"] {
         put(&sim, id, json!({"budgets": {"disk": 1}, "priority": 255}));
     }
-    // Each of its ticks takes the place of the one before, which is missed; the waiting is that of
-    // all of them.
+    // Each tick replaces the previous one, which is recorded as missed, and inherits its waiting
+    // time.
     put(&sim, "often", json!({"every_ms": 7 * SECOND, "budgets": {"disk": 2}}));
     let waited = waits_behind(&sim, "often", &["small1", "small2"]);
     assert!((200 * SECOND..300 * SECOND).contains(&waited), "{waited}");
@@ -252,7 +253,7 @@ fn a_tick_that_meets_a_run_is_judged_at_once_whatever_its_budget() {
         let lines = sim.orchestrator().ask_about("history", "s", 9).unwrap();
         let skipped = lines.as_array().unwrap().iter().filter(|l| l["reason"] == "overlap").count();
         assert_eq!(skipped, 2 - left, "{overlap}: {lines}");
-        // Its own run has the budget: no tick waits for it that is over.
+        // The schedule's own run holds the budget. A skipped tick does not wait for it.
         first.finish(Ok(()));
         assert_eq!(now(&sim).is_some(), left == 1, "{overlap}");
     }
@@ -274,7 +275,7 @@ fn nothing_is_asked_again_while_nothing_changes() {
     let (before, claimed) = (proposals(&sim), version(&sim));
     quiet(&sim, 10 * MINUTE);
     assert_eq!((proposals(&sim), version(&sim)), (before, claimed));
-    // Each that ends lets one begin.
+    // Each finished run lets the next one start.
     holder.finish(Ok(()));
     for n in 0..500 {
         let task = now(&sim).unwrap();
@@ -311,7 +312,7 @@ fn when_everything_goes_on_after_a_pause_without_an_end_ticks_go_on() {
     sim.orchestrator().pause(None, "repair", i64::MAX).unwrap();
     quiet(&sim, 10 * MINUTE + 5 * SECOND);
     sim.orchestrator().unpause(None).unwrap();
-    // The latest that was missed, at once, and those that follow.
+    // The latest missed tick runs immediately, and the schedule then continues.
     let task = now(&sim).unwrap();
     assert_eq!(task.tick_ms() as u64, START + 10 * MINUTE);
     task.finish(Ok(()));
@@ -359,7 +360,7 @@ fn a_window_that_closes_on_what_waits_ends_its_tick() {
     assert!(now(&sim).is_none());
 }
 
-/// What `pace` takes, ms.
+/// Simulates `worked_ms` of work, and returns how long `pace` then blocks, in milliseconds.
 fn paced(sim: &Simulation, task: &TaskContext, worked_ms: u64, bytes: u64) -> u64 {
     quiet(sim, worked_ms);
     let before = sim.now_ms();
@@ -373,19 +374,19 @@ fn a_byte_rate_delays_by_bytes_over_rate() {
     put(&sim, "s", json!({"throttle": {"intensity": 1000, "bytes_per_s": 1000}}));
     ask(&sim, "s");
     let task = now(&sim).unwrap();
-    // A second's worth passes at once, and time pays for what follows, for the work's own as well.
+    // The burst allowance is one second's worth of bytes. Time spent working also refills it.
     assert_eq!(paced(&sim, &task, 0, 1_000), 0);
     assert_eq!(paced(&sim, &task, 0, 500), 500);
     assert_eq!(paced(&sim, &task, 300, 500), 200);
     assert_eq!(paced(&sim, &task, 0, 60_000), 60_000);
     assert_eq!(paced(&sim, &task, 10_000, 1_000), 0);
-    // In pieces that time pays for in fractions of a byte it is the same.
+    // Small increments accumulate no rounding error.
     let before = sim.now_ms();
     for _ in 0..4_000 {
         paced(&sim, &task, 1, 3);
     }
     assert_eq!(sim.now_ms() - before, 12_000);
-    // Nobody's lease ends by it.
+    // Throttling does not expire the lease.
     task.check().unwrap();
     task.finish(Ok(()));
 }
@@ -408,7 +409,7 @@ fn an_intensity_rests_for_its_share_of_the_work() {
             rest,
             "d * (1 / i - 1) of {work} ms at {intensity}"
         );
-        // A rest is no work.
+        // Time spent throttled does not count as work.
         assert_eq!(paced(&sim, &task, work, 0), rest);
     }
 }
@@ -424,15 +425,15 @@ fn who_rests_follows_edits_and_the_time_of_day_and_wakes_to_stop() {
     );
     ask(&sim, "s");
     let task = now(&sim).unwrap();
-    // 100 000 bytes at 10 a second would take until the evening: at one o'clock it is over.
+    // 100,000 bytes at 10 bytes/s would take hours, but the higher limit applies from 01:00.
     let took = paced(&sim, &task, 0, 100_000);
     assert!((60 * MINUTE..=60 * MINUTE + 2 * SECOND).contains(&took), "{took}");
-    // An edit counts at once for what is asked next, and within a second for who rests already.
+    // An update applies to the next call immediately, and to a blocked call within a second.
     put(&sim, "s", json!({"throttle": {"intensity": 1000, "bytes_per_s": 100}}));
     assert_eq!(paced(&sim, &task, 60 * MINUTE, 600), 5 * SECOND);
     put(&sim, "s", json!({"throttle": {"intensity": 500, "bytes_per_s": 0}}));
     assert_eq!(paced(&sim, &task, 8 * SECOND, 600), 8 * SECOND);
-    // Told to stop, it rests no longer: of 999 s of rest it sees what is left of the run's minute.
+    // A stop request interrupts the 999 s delay when the run reaches its one-minute limit.
     put(
         &sim,
         "late",

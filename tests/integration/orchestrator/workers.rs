@@ -1,4 +1,4 @@
-//! Several workers of one ledger, in virtual time.
+//! A harness with several workers that share one ledger, in virtual time.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -14,13 +14,12 @@ pub const START: u64 = 1_767_225_600_000;
 pub const SECOND: u64 = 1_000;
 pub const MINUTE: u64 = 60 * SECOND;
 
-/// Several workers of one ledger, moved by hand.
 pub struct Workers {
     pub clock: VirtualClock,
     pub node: Node,
     pub all: Vec<Orchestrator>,
     pub begun: Arc<Mutex<Vec<(usize, String)>>>,
-    /// Runs of the kind `long`, until somebody ends them.
+    /// Tasks of kind `long`, which run until the test finishes them.
     pub long: Arc<Mutex<Vec<(usize, TaskContext)>>>,
 }
 
@@ -57,7 +56,8 @@ impl Workers {
         self.run_without(usize::MAX, ms)
     }
 
-    /// One of them has stopped.
+    /// Advances the clock by `ms` without stepping the worker `stopped`. Returns the worker and
+    /// schedule of each `work` task that started.
     pub fn run_without(&self, stopped: usize, ms: u64) -> Vec<(usize, String)> {
         let end = self.clock.monotonic_ns() + ms * 1_000_000;
         while self.clock.monotonic_ns() < end {
@@ -74,7 +74,7 @@ impl Workers {
         self.all[0].run_now(id, &RunNow::default()).unwrap()
     }
 
-    /// A run, as each of them tells of it.
+    /// Returns the status of a run, and asserts that all workers agree on it.
     pub fn told(&self, run: u64) -> Value {
         let mut told: Vec<Value> =
             self.all.iter().map(|o| o.ask_about("run", "", run).unwrap()).collect();
@@ -83,14 +83,14 @@ impl Workers {
         told.remove(0)
     }
 
-    /// Puts a schedule of one task of the kind `long`, with these fields besides.
+    /// Defines a schedule with one `long` task, overridden by `fields`.
     pub fn put_long(&self, id: &str, fields: Value) {
         let mut schedule = json!({"id": id, "tasks": [{"kind": "long"}]});
         schedule.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
         self.all[0].put_json(&schedule.to_string(), None).unwrap();
     }
 
-    /// Runs of `long` that have begun since the last call.
+    /// Returns the `long` tasks that started since the last call.
     pub fn longs(&self) -> Vec<(usize, TaskContext)> {
         std::mem::take(&mut *self.long.lock().unwrap())
     }

@@ -1,4 +1,4 @@
-//! Groups that are repaired, nodes that leave, and load that is spread, without an operator.
+//! Automatic group repair, node decommission and load balancing.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tenure::node::shards::{
 use crate::real_time::{stall_tolerant, unique_address};
 use crate::waiting::{LIMIT, scaled_ms, wait_until};
 
-/// Host without data, for which the shards 0 and 1 are hot.
+/// A host without data that reports shards 0 and 1 as hot.
 struct EmptyHost;
 
 impl ShardHost for EmptyHost {
@@ -59,7 +59,7 @@ impl ShardHost for EmptyHost {
     }
 }
 
-/// A member of a cluster, which keeps the table, and servers that are its clients.
+/// A one-member cluster that stores the routing table. Servers connect to it as clients.
 struct Cluster {
     address: String,
     options: ShardOptions,
@@ -111,7 +111,7 @@ impl Cluster {
         serde_json::from_str(&self.operator.ask(what, "", 0).unwrap()).unwrap()
     }
 
-    /// Returns the names of the groups of which a node is a member.
+    /// Returns the number of groups that have a replica on `node`.
     fn groups(&self, node: &str) -> usize {
         let rows = self.rows("nodes");
         let row = rows.iter().find(|row| row["name"] == node);
@@ -154,7 +154,7 @@ fn members_of_nodes_that_leave_or_die_go_to_others() {
     wait_until("s4 has taken the places of s3", || cluster.groups("s4") == 2);
     wait_until("s3 has none left", || cluster.groups("s3") == 0);
 
-    // The first server has given these orders so far.
+    // Until now, s1 has issued the repair commands.
     let _five = cluster.start("s5");
     one.0.close(*LIMIT).unwrap();
     wait_until("s5 has taken the places of s1", || cluster.groups("s5") == 2);

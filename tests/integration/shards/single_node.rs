@@ -1,4 +1,4 @@
-//! Shards of a node, through the Rust interface: one node with its host.
+//! The shards API on a single node.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tenure::node::shards::{
 use crate::real_time::stall_tolerant;
 use crate::waiting::{LIMIT, scaled_ms, wait_until};
 
-/// Host of one node: a log without data.
+/// A host without data that records its callbacks.
 #[derive(Default)]
 struct LoneHost {
     calls: Mutex<Vec<String>>,
@@ -102,7 +102,7 @@ fn a_lone_node_keeps_two_groups_and_moves_shards_between_them() {
         let groups = shards.ask("groups", "", 0).unwrap();
         !groups.contains(r#""leader":null"#)
     });
-    // A write that is in flight is waited for, and then the shard is the other group's.
+    // The migration waits for the in-flight write before it transfers the shard.
     let before = routes.enter(3).unwrap();
     let old = before.epoch();
     let id = shards

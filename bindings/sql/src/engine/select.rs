@@ -3,7 +3,7 @@
 //! A cluster table must be the only relation in its query. Joins and subqueries exist for the
 //! `pg_catalog` queries of psql and the drivers.
 //!
-//! The most complex of those ask about indexes, constraints, policies and other objects that this
+//! The most complex of those query indexes, constraints, policies and other objects that this
 //! server never has. A `SELECT` that inner-joins such a catalog has no rows whatever its
 //! expressions mean, so they need not be supported: see [`Translator::empty_select`].
 
@@ -67,7 +67,7 @@ pub(super) struct Translator<'a> {
     pub depth: usize,
 }
 
-/// A translated `SELECT`. SQLite knows its columns as `c0`, `c1` and so on.
+/// A translated `SELECT`. Its SQLite columns are named `c0`, `c1` and so on.
 pub(super) struct Rows {
     pub sql: String,
     pub columns: Vec<Column>,

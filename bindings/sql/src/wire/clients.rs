@@ -1,4 +1,4 @@
-//! [`Clients`]: who is connected, and requests to cancel what they run.
+//! Connection tracking, concurrency limits and query cancellation.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,46 +11,46 @@ use tenure::base::sync::lock;
 use crate::engine::{CancelToken, Interrupt};
 use crate::error::SqlError;
 
-/// Most users at the same time.
+/// Maximum number of authenticated connections.
 pub const USERS_MAX: usize = 32;
-/// Most connections whose user is not yet known.
+/// Maximum number of connections that have not authenticated yet.
 const STRANGERS_MAX: usize = 64;
-/// Most queries at the same time.
+/// Maximum number of concurrent queries.
 const QUERIES_MAX: usize = 4;
-/// Interval at which a query that waits for its turn looks whether it still should.
+/// How often a queued query checks for cancellation and timeout.
 const LOOK: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 struct Client {
-    /// Handle with which the connection is ended from outside.
+    /// Lets another thread shut the connection down.
     socket: TcpStream,
-    /// Secret that a request to cancel has to name; `None` before the user is known.
+    /// The key that a cancel request must present; `None` until authentication.
     secret: Option<Vec<u8>>,
     running: CancelToken,
 }
 
 #[derive(Debug, Default)]
 struct ClientsState {
-    /// Number of the last connection.
+    /// The most recently assigned connection ID.
     last: i32,
     clients: BTreeMap<i32, Client>,
     queries: usize,
     is_stopping: bool,
 }
 
-/// All connections.
+/// The registry of open connections.
 #[derive(Debug, Default)]
 pub struct Clients {
     state: Mutex<ClientsState>,
-    /// A connection or a query has ended.
+    /// Notified when a connection closes or a query finishes.
     ended: Condvar,
 }
 
 impl Clients {
-    /// Registers a connection; `None` if there are too many, or the server stops.
+    /// Registers a connection. Returns `None` at the connection limit or during shutdown.
     ///
     /// # Errors
-    /// Those of the socket.
+    /// Fails if the socket cannot be duplicated.
     pub fn admit(self: &Arc<Self>, socket: &TcpStream) -> io::Result<Option<ClientEntry>> {
         let socket = socket.try_clone()?;
         let mut state = lock(&self.state);
@@ -65,7 +65,7 @@ impl Clients {
         Ok(Some(ClientEntry { clients: Arc::clone(self), number }))
     }
 
-    /// Cancels what a connection runs, if the secret is its own.
+    /// Cancels a connection's running statement if `secret` matches.
     pub fn cancel(&self, number: i32, secret: &[u8]) {
         if let Some(client) = lock(&self.state).clients.get(&number)
             && client.secret.as_deref().is_some_and(|own| is_same(own, secret))
@@ -74,18 +74,18 @@ impl Clients {
         }
     }
 
-    /// Returns whether connections have to end.
+    /// Returns whether the server is shutting down.
     pub fn is_stopping(&self) -> bool {
         lock(&self.state).is_stopping
     }
 
-    /// Ends all connections, and waits for them until the deadline.
+    /// Shuts down all connections, and waits for them to close until the deadline.
     pub fn stop(&self, deadline: Instant) {
         let mut state = lock(&self.state);
         state.is_stopping = true;
         for client in state.clients.values() {
             client.running.cancel();
-            // The connection's thread reads the end, and says goodbye.
+            // The connection's thread reads EOF and sends the client a shutdown error.
             let _ = client.socket.shutdown(Shutdown::Read);
         }
         loop {
@@ -99,12 +99,12 @@ impl Clients {
     }
 }
 
-/// Compares secrets in a time that does not tell where they differ.
+/// Compares secrets in constant time.
 fn is_same(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |found, (a, b)| found | (a ^ b)) == 0
 }
 
-/// Registration of one connection, until it is dropped.
+/// Keeps a connection registered until dropped.
 #[derive(Debug)]
 pub struct ClientEntry {
     clients: Arc<Clients>,
@@ -112,12 +112,12 @@ pub struct ClientEntry {
 }
 
 impl ClientEntry {
-    /// Returns the number by which requests to cancel name the connection.
+    /// Returns the ID that identifies the connection in cancel requests.
     pub fn number(&self) -> i32 {
         self.number
     }
 
-    /// Notes that the user is known. Returns false if there are too many.
+    /// Marks the connection as authenticated. Returns false if [`USERS_MAX`] is reached.
     pub fn log_in(&self, secret: Vec<u8>) -> bool {
         let mut state = lock(&self.clients.state);
         let users = state.clients.values().filter(|client| client.secret.is_some()).count();
@@ -125,7 +125,7 @@ impl ClientEntry {
         client.map(|client| client.secret = Some(secret)).is_some()
     }
 
-    /// Begins a statement. Returns what cancels it.
+    /// Starts a statement and returns its cancellation token.
     pub fn begin(&self) -> CancelToken {
         let token = CancelToken::default();
         let mut state = lock(&self.clients.state);
@@ -138,7 +138,7 @@ impl ClientEntry {
         token
     }
 
-    /// Waits until fewer than [`QUERIES_MAX`] queries run, unless it is interrupted first.
+    /// Waits for one of the [`QUERIES_MAX`] query slots. Fails on cancellation or timeout.
     pub fn turn(&self, interrupt: &Interrupt) -> Result<QueryTurn<'_>, SqlError> {
         let mut state = lock(&self.clients.state);
         while state.queries >= QUERIES_MAX {
@@ -158,7 +158,7 @@ impl Drop for ClientEntry {
     }
 }
 
-/// Right to run a query, until it is dropped.
+/// Holds a query slot until dropped.
 #[derive(Debug)]
 pub struct QueryTurn<'c>(&'c Clients);
 

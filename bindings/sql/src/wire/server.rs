@@ -1,4 +1,4 @@
-//! [`Listener`]: accepts connections, each of which gets a thread.
+//! Accepts connections and starts a thread for each.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -16,15 +16,15 @@ use super::users::Users;
 use crate::engine::syntax::STACK_SIZE;
 use crate::report;
 
-/// Pause after a connection could not be accepted, for lack of file descriptors perhaps.
+/// Delay after a failed accept, for example when file descriptors are exhausted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Files that say who may connect, and how.
+/// Authentication and TLS options.
 #[derive(Debug, Default)]
 pub struct ServerOptions {
-    /// File of users. Without it everybody on this machine may read.
+    /// The user file. Without it, any local client has read-only access.
     pub users: Option<PathBuf>,
-    /// Files with the certificate and its key. With them all connections have to be encrypted.
+    /// The certificate and private key files. If set, all connections must use TLS.
     pub certificate: Option<(PathBuf, PathBuf)>,
 }
 
@@ -43,10 +43,11 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Listens at an address, and answers from the cluster that `node` belongs to.
+    /// Listens on `address` and serves the tables of `node`'s cluster.
     ///
     /// # Errors
-    /// The text says what is wrong with the address or a file.
+    /// Fails if the address cannot be bound, a file is invalid, or a non-loopback address is used
+    /// without a user file.
     pub fn open(node: Node, address: &str, options: ServerOptions) -> Result<Listener, String> {
         let users = options.users.map(Users::open).transpose()?;
         let files = options.certificate;
@@ -74,12 +75,12 @@ impl Listener {
         Ok(Listener { server, address })
     }
 
-    /// Returns the address at which the server listens.
+    /// Returns the bound address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Ends all connections, and waits for them for at most `timeout`.
+    /// Shuts down all connections, and waits up to `timeout` for them to close.
     pub fn stop(&self, timeout: Duration) {
         self.server.clients.stop(Instant::now() + timeout);
     }
@@ -104,9 +105,9 @@ fn accept(listener: &TcpListener, server: &Arc<Server>) {
 fn serve(server: &Server, entry: &ClientEntry, socket: TcpStream, peer: SocketAddr) {
     match startup::begin(server, entry, socket) {
         Ok(Some((channel, login))) => Session::run(server, entry, channel, login),
-        // The client was told, or only wanted something to be cancelled.
+        // The login was rejected, or the connection was a cancel request.
         Ok(None) => {}
-        // After other errors the client is only gone.
+        // Only protocol violations are logged; other errors mean that the client disconnected.
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             report(format_args!("{peer}: {error}"));
         }

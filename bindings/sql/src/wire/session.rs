@@ -445,8 +445,8 @@ fn no_portal(name: &str) -> SqlError {
     SqlError::new("34000", format!("cannot find portal {name:?}"))
 }
 
-/// Sets what a client wants from the beginning. Values of PostgreSQL's own parameters are wishes:
-/// the client is told which ones it has.
+/// Applies the startup parameters. Invalid values of PostgreSQL's own parameters are ignored;
+/// `ParameterStatus` reports the effective values.
 fn set_at_start(statements: &Statements, parameters: BTreeMap<String, String>) -> Result<()> {
     let set = |name: &str, value: &str| {
         let (name, value) = (name.replace('"', "\"\""), value.replace('\'', "''"));
@@ -467,7 +467,7 @@ fn set_at_start(statements: &Statements, parameters: BTreeMap<String, String>) -
     Ok(())
 }
 
-/// Reads `-c name=value --name=value`, in which `\` keeps a space.
+/// Parses `-c name=value --name=value`, where `\` escapes a space.
 fn options(text: &str) -> Vec<(String, String)> {
     let (mut words, mut is_kept) = (vec![String::new()], false);
     for c in text.chars() {

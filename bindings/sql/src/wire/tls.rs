@@ -1,4 +1,4 @@
-//! [`Certificate`]: the server's certificate and key, and the hash to which passwords are bound.
+//! Loads and reloads the server certificate, and sets up SCRAM channel binding.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -13,12 +13,12 @@ use tenure::base::sync::lock;
 
 use crate::report;
 
-/// Protocol that clients may name in the handshake.
+/// ALPN protocol name.
 const PROTOCOL: &[u8] = b"postgresql";
 /// DER encoding of the Ed25519 algorithm identifier, and of the header of its 64-byte signature.
 const ED25519: &[u8] = b"\x06\x03\x2b\x65\x70\x03\x41\x00";
 
-/// A certificate that was read.
+/// A loaded certificate.
 #[derive(Clone)]
 pub struct Certificate {
     pub acceptor: TlsAcceptor,
@@ -26,7 +26,7 @@ pub struct Certificate {
     pub scram: ScramServerAuth,
 }
 
-/// Files with the certificate and its key. They are read again when they have changed.
+/// The certificate and key files, which are reloaded when they change.
 pub struct CertificateFiles {
     certificate: PathBuf,
     key: PathBuf,
@@ -34,17 +34,16 @@ pub struct CertificateFiles {
 }
 
 impl CertificateFiles {
-    /// Reads the files.
+    /// Loads the files.
     ///
     /// # Errors
-    /// The text says what is wrong with them.
+    /// Fails if a file is unreadable or invalid.
     pub fn open(certificate: PathBuf, key: PathBuf) -> Result<CertificateFiles, String> {
         let current = Mutex::new((changed(&certificate, &key), read(&certificate, &key)?));
         Ok(CertificateFiles { certificate, key, current })
     }
 
-    /// Returns the certificate for a new connection. One that cannot be read does not replace the
-    /// one before.
+    /// Returns the certificate for a new connection. If a reload fails, the previous one is kept.
     pub fn current(&self) -> Certificate {
         let mut current = lock(&self.current);
         let changed = changed(&self.certificate, &self.key);

@@ -1,4 +1,4 @@
-//! [`Users`]: a file with a user in each line, `name:class:SCRAM-SHA-256$...`.
+//! The user file, which has one `name:class:SCRAM-SHA-256$...` entry per line.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -12,9 +12,9 @@ use pgwire::api::auth::sasl::scram::{SCRAM_ITERATIONS, ScramSecret, gen_salted_p
 use ring::{digest, hmac};
 use tenure::admin::UserClass;
 
-/// Longest file, bytes.
+/// Maximum number of bytes read from the user file.
 const FILE_MAX: u64 = 1 << 20;
-/// Length of the salt of a verifier, bytes.
+/// Default salt length.
 const SALT: usize = 16;
 
 /// A password hash in the format of `pg_authid`: `SCRAM-SHA-256$4096:SALT$STORED_KEY:SERVER_KEY`.
@@ -65,33 +65,33 @@ fn sign(key: &[u8], text: &[u8]) -> Vec<u8> {
     hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), text).as_ref().to_vec()
 }
 
-/// The file of users. It is read again for each login.
+/// The user file, which is reread at each login.
 #[derive(Debug)]
 pub struct Users {
     path: PathBuf,
 }
 
 impl Users {
-    /// Names the file.
+    /// Validates the file and remembers its path.
     ///
     /// # Errors
-    /// The text says what is wrong with the file.
+    /// Fails if the file is unreadable, malformed or accessible to other users.
     pub fn open(path: PathBuf) -> Result<Users, String> {
         let users = Users { path };
         users.read().map(|_| users)
     }
 
-    /// Returns the class and the verifier of a user. A user who does not exist has no class, and a
-    /// verifier that looks like the others, so that the exchange does not tell who exists.
+    /// Returns the class and verifier of a user. An unknown user gets no class and a mock verifier,
+    /// so that the SCRAM exchange does not reveal which users exist.
     ///
     /// # Errors
-    /// As [`Users::open`].
+    /// The same as [`Users::open`].
     pub fn find(&self, name: &str) -> Result<(Option<UserClass>, Verifier), String> {
         let mut users = self.read()?;
         if let Some((class, verifier)) = users.remove(name) {
             return Ok((Some(class), verifier));
         }
-        // Equal at each login, as long as the first user keeps the password.
+        // The mock verifier is stable across logins until the first user's password changes.
         let any = users.into_values().next().map(|(_, verifier)| verifier);
         let secret = any.as_ref().map_or(&[][..], |any| &any.server_key);
         let mut salt = sign(secret, name.as_bytes());

@@ -1,5 +1,5 @@
-//! A naive ledger: lists that are searched from end to end, no stripes, no timers, no laziness. It
-//! says what the real one must answer, operation by operation.
+//! A reference model of the ledger. It uses linear scans instead of stripes, timers and lazy
+//! expiry, and defines the expected outcome of every operation.
 
 mod verbs;
 
@@ -17,7 +17,7 @@ struct Session {
     name: String,
     ttl: u64,
     renewed: u64,
-    /// When and why it ended; only while its things are being cleared away.
+    /// Time and reason of termination. Set only while the session's locks are being removed.
     ended: Option<(u64, TerminationReason)>,
     floor: u64,
     answers: BTreeMap<u64, (u64, Outcome)>,
@@ -118,8 +118,6 @@ impl Model {
         self.expire();
         std::mem::take(&mut self.events)
     }
-
-    // ---- time ----------------------------------------------------------------------------------
 
     fn session_ends(&self, id: u64) -> u64 {
         let s = &self.sessions[&id];
@@ -246,7 +244,7 @@ impl Model {
         self.tidy();
     }
 
-    /// A session whose time has come ends when it is looked at.
+    /// Terminates the session if it has expired.
     fn alive(&mut self, id: u64) -> bool {
         let Some(s) = self.sessions.get_mut(&id) else { return false };
         let ends = s.renewed + s.ttl + 1;
@@ -256,8 +254,6 @@ impl Model {
         }
         s.ended.is_none()
     }
-
-    // ---- changes -------------------------------------------------------------------------------
 
     fn lose(&mut self, key: &Key, id: u64, at: u64, why: TerminationReason, delay: Option<u32>) {
         let lock = self.locks.get_mut(key).unwrap();

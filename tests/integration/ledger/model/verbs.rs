@@ -1,4 +1,4 @@
-//! What each verb does to the naive ledger.
+//! The operations of the reference model.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +51,7 @@ impl Model {
         outcome
     }
 
-    /// Returns the present answer to a request whose answer is forgotten.
+    /// Reconstructs the outcome of a request whose cached result was evicted.
     fn present(&self, id: u64, op: &Op) -> Option<Outcome> {
         let Op::Acquire { key, req, .. } = op else { return None };
         let lock = self.locks.get(key)?;

@@ -1,4 +1,4 @@
-//! Queries over a cluster that is not there.
+//! Query engine tests against fixed rows, without a cluster.
 
 mod limits;
 mod postgresql;

@@ -21,7 +21,7 @@ use crate::error::{Result, UNSUPPORTED};
 const OPTIONAL: &str = "-- Queries that may be rejected";
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/engine/tests");
 
-/// Private server, which ends with the test.
+/// A private PostgreSQL server, stopped on drop.
 struct Server {
     programs: PathBuf,
     folder: PathBuf,
@@ -46,7 +46,7 @@ impl Server {
         Some(server)
     }
 
-    /// Runs a command, for root as the user `postgres`: the server refuses root.
+    /// Runs a shell command. Root switches to the user `postgres`, because the server rejects root.
     fn run(&self, command: &str) {
         let mut shell = Command::new("sh");
         shell.args(["-c", command]).current_dir("/").stdin(Stdio::null());
@@ -87,7 +87,7 @@ impl Drop for Server {
     }
 }
 
-/// Returns statements that make the tables of the cluster, with their rows.
+/// Returns a script that creates and fills the cluster's tables.
 fn tables() -> String {
     let mut script = "CREATE SCHEMA tenure; SET search_path = tenure, public;\n".to_owned();
     script += "ALTER SCHEMA public OWNER TO tenure;\n";
@@ -131,7 +131,8 @@ fn queries(text: &str) -> Vec<String> {
     text.split("\n\n").map(|query| query.trim().to_owned()).filter(|q| !q.is_empty()).collect()
 }
 
-/// Returns PostgreSQL's answers: `name|type` of each column, `=`, and the rows; or an error's code.
+/// Returns PostgreSQL's result for each query: `name|type` per column, `=`, and the rows; or a
+/// SQLSTATE.
 fn postgresql(server: &Server, queries: &[String]) -> Vec<String> {
     let mut script = tables();
     for query in queries {
@@ -144,7 +145,7 @@ fn postgresql(server: &Server, queries: &[String]) -> Vec<String> {
         let last = text.trim_end().rsplit("= ").next().unwrap();
         if last == "00000" {
             let (columns, rows) = text.split_once("= 00000\n").unwrap();
-            // The engine does not tell the modifiers of `numeric(10,2)`.
+            // The engine does not report type modifiers, as in `numeric(10,2)`.
             let columns = columns.lines().map(|line| line.split('(').next().unwrap());
             let columns: String = columns.map(|line| format!("{line}\n")).collect();
             format!("{columns}=\n{}", rows.strip_suffix("= 00000\n").unwrap())
