@@ -115,13 +115,13 @@ test-upgrade: python ## rolling upgrade and downgrade under load; OLD=REVISION (
 	@if [ -n "$(OLD)" ]; then package=$$(scripts/keep-release.sh $(OLD)); fi; \
 	  TENURE_OLD_PACKAGE=$${package:-} $(PY) -m pytest --suite upgrade
 
-test-sim: ## a slice of `sim`
+test-sim: ## a short run of `sim`
 	@$(MAKE) sim SEEDS=20
 
-test-mutants: python ## a slice of `mutants`: one from each test group
+test-mutants: python ## a sample of `mutants`: one from each test group
 	@$(PY) scripts/mutants.py --sample
 
-test-fuzz: ## a slice of `fuzz`: five seconds per target, unoptimized
+test-fuzz: ## a short run of `fuzz`: five seconds per target, unoptimized
 	@$(SETUP) native
 	@FUZZ_OPT_LEVEL=0 scripts/fuzz.sh 5
 
@@ -148,7 +148,7 @@ soak: python ## check for leaks and lost leases; MINUTES=10, SESSIONS=10000
 	@$(PY) tests/python/support/soak.py --minutes $(or $(MINUTES),10) \
 	  --sessions $(or $(SESSIONS),10000)
 
-test-hostile: python ## a malicious client beside a normal one; SECONDS=60, CONNECTIONS=1000
+test-hostile: python ## a malicious client alongside a normal one; SECONDS=60, CONNECTIONS=1000
 	@$(PY) tests/python/security/hostile.py --seconds $(or $(SECONDS),60) \
 	  --connections $(or $(CONNECTIONS),1000)
 
@@ -186,7 +186,7 @@ fix: ## format the sources and regenerate the generated files
 	@$(VENV)/bin/ruff format -q $(PYTHON_SOURCES)
 	@UPDATE_GENERATED=1 cargo test -q --tests -- generated:: admin::tests::the_guide
 
-screenshots: python ## regenerate the pictures of the status page in docs/
+screenshots: python ## regenerate the status page screenshots in docs/
 	@$(SETUP) browser
 	@$(PY) tests/python/support/screenshots.py docs/status-page
 

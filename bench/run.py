@@ -105,7 +105,7 @@ SUITES = {
     "shards": {
         "routed": Benchmark("routed", (rounds(301),)),
         "plan": Benchmark("tenure-bench", ("plan",)),
-        "moving": Benchmark("shards/moving.py", (rounds(11),), ("kvgate", "extension")),
+        "migration": Benchmark("shards/migration.py", (rounds(11),), ("kvgate", "extension")),
     },
     "membership": {
         "all": Benchmark(

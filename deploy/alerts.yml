@@ -3,152 +3,152 @@
 groups:
   - name: tenure
     rules:
-      - alert: TenureNoMajority
-        expr: max by (job) (tenure_attention{id="no_majority"}) > 0
+      - alert: TenureNoQuorum
+        expr: max by (job) (tenure_alerts{id="no_quorum"}) > 0
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "No member leads, or no majority answers"
-          runbook: "docs/operations.md#no_majority"
+          summary: "The cluster has no leader or no quorum"
+          runbook: "docs/operations.md#no_quorum"
       - alert: TenureNodePoisoned
-        expr: max by (job) (tenure_attention{id="node_poisoned"}) > 0
+        expr: max by (job) (tenure_alerts{id="node_poisoned"}) > 0
         labels: {severity: critical}
         annotations:
-          summary: "A node refuses every call"
+          summary: "A node is poisoned and rejects all calls"
           runbook: "docs/operations.md#node_poisoned"
-      - alert: TenureMemberSilent
-        expr: max by (job) (tenure_attention{id="member_silent"}) > 0
+      - alert: TenureMemberUnreachable
+        expr: max by (job) (tenure_alerts{id="member_unreachable"}) > 0
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "A member does not answer"
-          runbook: "docs/operations.md#member_silent"
-      - alert: TenureWritesRefused
-        expr: max by (job) (tenure_attention{id="writes_refused"}) > 0
+          summary: "A member is unreachable"
+          runbook: "docs/operations.md#member_unreachable"
+      - alert: TenureWritesRejected
+        expr: max by (job) (tenure_alerts{id="writes_rejected"}) > 0
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "Writes are refused and no server has the gate open"
-          runbook: "docs/operations.md#writes_refused"
+          summary: "Writes are being rejected and no server has the gate open"
+          runbook: "docs/operations.md#writes_rejected"
       - alert: TenureWritesUnguarded
-        expr: max by (job) (tenure_attention{id="writes_unguarded"}) > 0
+        expr: max by (job) (tenure_alerts{id="writes_unguarded"}) > 0
         labels: {severity: critical}
         annotations:
-          summary: "Writes pass a closed gate"
+          summary: "A gate is admitting writes without a lease"
           runbook: "docs/operations.md#writes_unguarded"
       - alert: TenureEntriesSkipped
-        expr: max by (job) (tenure_attention{id="entries_skipped"}) > 0
+        expr: max by (job) (tenure_alerts{id="entries_skipped"}) > 0
         labels: {severity: critical}
         annotations:
-          summary: "A member has left out a part of its log"
+          summary: "A member skipped log entries"
           runbook: "docs/operations.md#entries_skipped"
       - alert: TenureDiskFull
-        expr: max by (job) (tenure_attention{id="disk_full"}) > 0
+        expr: max by (job) (tenure_alerts{id="disk_full"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "The disk of a member is full"
           runbook: "docs/operations.md#disk_full"
-      - alert: TenureNoneMayFail
-        expr: max by (job) (tenure_attention{id="none_may_fail"}) > 0
+      - alert: TenureNoFaultTolerance
+        expr: max by (job) (tenure_alerts{id="no_fault_tolerance"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "No further member may fail"
-          runbook: "docs/operations.md#none_may_fail"
-      - alert: TenureGateLate
-        expr: max by (job) (tenure_attention{id="gate_late"}) > 0
+          summary: "The cluster cannot tolerate a member failure"
+          runbook: "docs/operations.md#no_fault_tolerance"
+      - alert: TenureRenewalLate
+        expr: max by (job) (tenure_alerts{id="renewal_late"}) > 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "A gate is renewed late"
-          runbook: "docs/operations.md#gate_late"
-      - alert: TenureClockDistrusted
-        expr: max by (job) (tenure_attention{id="clock_distrusted"}) > 0
+          summary: "Lease renewals are late"
+          runbook: "docs/operations.md#renewal_late"
+      - alert: TenureClockUnreliable
+        expr: max by (job) (tenure_alerts{id="clock_unreliable"}) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The time of a server is not trusted"
-          runbook: "docs/operations.md#clock_distrusted"
+          summary: "A server's clock is unreliable"
+          runbook: "docs/operations.md#clock_unreliable"
       - alert: TenureDiskSlow
-        expr: max by (job) (tenure_attention{id="disk_slow"}) > 0
+        expr: max by (job) (tenure_alerts{id="disk_slow"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "A disk is slow"
           runbook: "docs/operations.md#disk_slow"
       - alert: TenureCertificateExpires
-        expr: max by (job) (tenure_attention{id="certificate_expires"}) > 0
+        expr: max by (job) (tenure_alerts{id="certificate_expires"}) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: "A certificate expires within 14 days"
           runbook: "docs/operations.md#certificate_expires"
       - alert: TenureCertificateReload
-        expr: max by (job) (tenure_attention{id="certificate_reload"}) > 0
+        expr: max by (job) (tenure_alerts{id="certificate_reload"}) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "A new certificate is not taken over"
+          summary: "A certificate cannot be reloaded"
           runbook: "docs/operations.md#certificate_reload"
       - alert: TenureScheduleFailed
-        expr: max by (job) (tenure_attention{id="schedule_failed"}) > 0
+        expr: max by (job) (tenure_alerts{id="schedule_failed"}) > 0
         labels: {severity: warning}
         annotations:
           summary: "The last run of a schedule failed"
           runbook: "docs/operations.md#schedule_failed"
       - alert: TenureScheduleStuck
-        expr: max by (job) (tenure_attention{id="schedule_stuck"}) > 0
+        expr: max by (job) (tenure_alerts{id="schedule_stuck"}) > 0
         labels: {severity: warning}
         annotations:
-          summary: "A run did not stop when it was told to"
+          summary: "A run ignored a stop request"
           runbook: "docs/operations.md#schedule_stuck"
       - alert: TenureScheduleMissed
-        expr: max by (job) (tenure_attention{id="schedule_missed"}) > 0
+        expr: max by (job) (tenure_alerts{id="schedule_missed"}) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "A schedule missed a tick, or has no worker"
           runbook: "docs/operations.md#schedule_missed"
-      - alert: TenureMoveStuck
-        expr: max by (job) (tenure_attention{id="move_stuck"}) > 0
+      - alert: TenureMigrationStalled
+        expr: max by (job) (tenure_alerts{id="migration_stalled"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A move of shards does not go on"
-          runbook: "docs/operations.md#move_stuck"
+          summary: "A shard migration is stalled"
+          runbook: "docs/operations.md#migration_stalled"
       - alert: TenureHostStalled
-        expr: max by (job) (tenure_attention{id="host_stalled"}) > 0
+        expr: max by (job) (tenure_alerts{id="host_stalled"}) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "A host cannot apply a change of the catalog"
+          summary: "A host cannot apply a catalog change"
           runbook: "docs/operations.md#host_stalled"
-      - alert: TenureCheckHangs
-        expr: max by (job) (tenure_attention{id="check_hangs"}) > 0
+      - alert: TenureCatalogCheckHung
+        expr: max by (job) (tenure_alerts{id="catalog_check_hung"}) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "A host does not finish a check of the catalog"
-          runbook: "docs/operations.md#check_hangs"
-      - alert: TenureProbesUnanswered
-        expr: max by (job) (tenure_attention{id="probes_unanswered"}) > 0
+          summary: "A catalog check is hung"
+          runbook: "docs/operations.md#catalog_check_hung"
+      - alert: TenureOpsListenFailed
+        expr: max by (job) (tenure_alerts{id="ops_listen_failed"}) > 0
         for: 5m
         labels: {severity: info}
         annotations:
-          summary: "A node answers no probes"
-          runbook: "docs/operations.md#probes_unanswered"
-      - alert: TenureVersionsDiffer
-        expr: max by (job) (tenure_attention{id="versions_differ"}) > 0
+          summary: "A node cannot bind its ops_listen address"
+          runbook: "docs/operations.md#ops_listen_failed"
+      - alert: TenureVersionSkew
+        expr: max by (job) (tenure_alerts{id="version_skew"}) > 0
         for: 1d
         labels: {severity: info}
         annotations:
-          summary: "The members have different versions"
-          runbook: "docs/operations.md#versions_differ"
-      - alert: TenureWeakerMode
-        expr: max by (job) (tenure_attention{id="weaker_mode"}) > 0
+          summary: "Members are running different versions"
+          runbook: "docs/operations.md#version_skew"
+      - alert: TenureUnsafeOption
+        expr: max by (job) (tenure_alerts{id="unsafe_option"}) > 0
         for: 1h
         labels: {severity: info}
         annotations:
-          summary: "A weaker mode is on"
-          runbook: "docs/operations.md#weaker_mode"
+          summary: "An unsafe option is enabled"
+          runbook: "docs/operations.md#unsafe_option"

@@ -8,7 +8,8 @@ seconds=$1
 shift
 host=$(rustc -vV | sed -n 's/^host: //p')
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}/fuzz"
-export RUSTFLAGS="--cfg tenure_fuzz -Cdebug-assertions -Copt-level=${FUZZ_OPT_LEVEL:-2} -Ccodegen-units=1 -Cpasses=sancov-module \
+export RUSTFLAGS="--cfg tenure_fuzz -Cdebug-assertions -Copt-level=${FUZZ_OPT_LEVEL:-2} \
+-Ccodegen-units=1 -Cpasses=sancov-module \
 -Cllvm-args=-sanitizer-coverage-level=3 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters \
 -Cllvm-args=-sanitizer-coverage-pc-table -Cllvm-args=-sanitizer-coverage-trace-compares"
 scripts/progress.sh cargo build --manifest-path tests/fuzz/Cargo.toml --target "$host"
@@ -23,12 +24,15 @@ for target in "${targets[@]}"; do
   mkdir -p "$work" "tests/fuzz/corpus/$target"
   log=$work.log
   echo "fuzz: $target, $seconds s"
-  if ! TENURE_FUZZ_TARGET=$target TENURE_FUZZ_SEEDS=$work "$program" "$work" "tests/fuzz/corpus/$target" -max_total_time="$seconds" -max_len=16384 \
-    -rss_limit_mb=1024 -malloc_limit_mb=64 -timeout=10 -print_final_stats=1 -artifact_prefix="tests/fuzz/corpus/$target/" >"$log" 2>&1; then
+  if ! TENURE_FUZZ_TARGET=$target TENURE_FUZZ_SEEDS=$work "$program" "$work" \
+    "tests/fuzz/corpus/$target" -max_total_time="$seconds" -max_len=16384 \
+    -rss_limit_mb=1024 -malloc_limit_mb=64 -timeout=10 -print_final_stats=1 \
+    -artifact_prefix="tests/fuzz/corpus/$target/" >"$log" 2>&1; then
     grep -A1 "panicked" "$log" || true
     tail -40 "$log"
     exit 1
   fi
   rmdir --ignore-fail-on-non-empty "tests/fuzz/corpus/$target"
-  sed -n 's/^stat::number_of_executed_units: *\(.*\)/  \1 executions/p; s/^stat::peak_rss_mb: *\(.*\)/  \1 MB at most/p' "$log"
+  sed -n -e 's/^stat::number_of_executed_units: *\(.*\)/  \1 executions/p' \
+    -e 's/^stat::peak_rss_mb: *\(.*\)/  \1 MB peak RSS/p' "$log"
 done

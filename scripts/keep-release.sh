@@ -5,17 +5,17 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 commit=$(git rev-parse --verify --short=12 "$1^{commit}")
-package=$target/kept/$commit
+package=$target/old-releases/$commit
 if [ ! -e "$package/tenure/_core.abi3.so" ]; then
-  source=$target/kept/source-$commit
+  source=$target/old-releases/source-$commit
   mkdir -p "$source"
   git archive "$commit" | tar -x --touch -C "$source"
   # A separate target directory keeps the old revision from overwriting the development build.
   scripts/progress.sh cargo build -p tenure-python --manifest-path "$source/Cargo.toml" \
-    --target-dir "$target/kept/build"
+    --target-dir "$target/old-releases/build"
   mkdir -p "$package"
   cp -r "$source/python/tenure" "$package/"
-  install -m 755 "$target/kept/build/debug/lib_core.so" "$package/tenure/_core.abi3.so"
+  install -m 755 "$target/old-releases/build/debug/lib_core.so" "$package/tenure/_core.abi3.so"
   rm -rf "$source"
 fi
 echo "$package"

@@ -5,13 +5,15 @@
 set -euo pipefail
 [ ! -t 2 ] || exec "$@" >&2
 
-every=${TENURE_PROGRESS_S:-30}
-steps='^ *(Compiling|Checking|Building|Finished|Fresh|Dirty|Updating|Downloading|Downloaded|Locking|Adding|Blocking|Running|Generated) |^\[ *[0-9]+%\]|^-- '
+interval=${TENURE_PROGRESS_S:-30}
+steps='^ *(Compiling|Checking|Building|Finished|Fresh|Dirty|Updating|Downloading|Downloaded'
+steps+='|Locking|Adding|Blocking|Running|Generated) |^\[ *[0-9]+%\]|^-- '
 
-follow() {
-  local part='' line='' last='starting' count=0 told=0 status=0
+filter_output() {
+  local part='' line='' last='starting' count=0 reported_at=0 status=0
   SECONDS=0
-  while [ "$status" = 0 ] || [ "$status" -gt 128 ]; do  # Above 128 a second has passed in which no line was ended.
+  # A status above 128 means that `read` timed out, possibly in the middle of a line.
+  while [ "$status" = 0 ] || [ "$status" -gt 128 ]; do
     status=0
     IFS= read -r -t 1 part || status=$?
     line+=$part
@@ -24,11 +26,11 @@ follow() {
       fi
       line=''
     fi
-    if [ $((SECONDS - told)) -ge "$every" ]; then
-      told=$SECONDS
-      echo "  $SECONDS s, step $count, begun last: $last"
+    if [ $((SECONDS - reported_at)) -ge "$interval" ]; then
+      reported_at=$SECONDS
+      echo "  $SECONDS s, step $count, latest: $last"
     fi
   done
 }
 
-"$@" 2>&1 | follow >&2
+"$@" 2>&1 | filter_output >&2

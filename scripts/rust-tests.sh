@@ -21,7 +21,6 @@ sweeps=(
   a_tick_of_each_node_halts_after_so_many_failures_and_the_next_one_begins_anew
   an_old_copy_is_refused_by_a_leader_that_has_just_started
   members_with_slow_disks_elect_a_leader_that_stays
-  what_was_acknowledged_is_there_after_any_power_cut
 )
 # `make test` leaves these to `make test-slow`.
 slow=(

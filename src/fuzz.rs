@@ -161,14 +161,14 @@ fn apply(ledgers: &mut [Ledger], index: u64, entry: &LogEntry) {
         let tokens = ledger.counts().last_token;
         let (mut outcomes, mut events) = (Vec::new(), Vec::new());
         ledger.apply(LogId { term: 1, index }, entry, &mut outcomes, &mut events);
-        assert_eq!(outcomes.len(), entry.ops.len(), "one answer for each operation");
-        assert!(ledger.counts().last_token >= tokens, "I-05: tokens never go back");
+        assert_eq!(outcomes.len(), entry.ops.len(), "each operation must have one outcome");
+        assert!(ledger.counts().last_token >= tokens, "I-05: the last token regressed");
         match &before {
             None => before = Some((outcomes, events)),
             Some(first) => assert_eq!(
                 first,
                 &(outcomes, events),
-                "I-13: the division into shards cannot be seen"
+                "I-13: results depend on the number of stripes"
             ),
         }
     }
@@ -185,7 +185,7 @@ fn judge(ledgers: &[Ledger]) {
         assert_eq!(
             restore.finish().unwrap().state_hash().unwrap(),
             hash,
-            "I-14: a snapshot is the state"
+            "I-14: the restored state differs"
         );
     }
 }
@@ -435,7 +435,7 @@ fn segment(data: &[u8]) {
             assert_eq!(
                 record,
                 [index as u8 - 1; 40],
-                "a damaged record must not be read as a good one"
+                "a corrupted record was accepted"
             );
             Ok(())
         })
@@ -456,7 +456,7 @@ fn segment_seeds() -> Vec<Vec<u8>> {
 fn config(data: &[u8]) {
     let mut config = Config::new();
     if config.load(&String::from_utf8_lossy(data)).is_err() {
-        assert_eq!(config, Config::new(), "all or nothing");
+        assert_eq!(config, Config::new(), "a failed load must change nothing");
     }
 }
 
@@ -511,14 +511,14 @@ mod tests {
         let mut rng = SeededRng::new(seed);
         for target in TARGETS {
             let inputs = [(target.seeds)(), corpus(target.name)].concat();
-            assert!(!inputs.is_empty(), "{} has nothing to begin with", target.name);
+            assert!(!inputs.is_empty(), "{} has no seed inputs", target.name);
             inputs.iter().for_each(|i| (target.run)(i));
             // `conversation` is about 100 times slower than the other targets.
             for _ in 0..if target.name == "conversation" { 40 } else { 400 } {
                 let mut bytes = inputs[rng.below(inputs.len() as u64) as usize].clone();
                 mutate(&mut bytes, &inputs[rng.below(inputs.len() as u64) as usize], &mut rng);
                 if std::panic::catch_unwind(|| (target.run)(&bytes)).is_err() {
-                    panic!("{} does not survive {bytes:?}", target.name);
+                    panic!("{} panicked on {bytes:?}", target.name);
                 }
             }
         }

@@ -21,8 +21,8 @@ namespace {
 using Clock = std::chrono::steady_clock;
 using std::chrono::milliseconds;
 
-double ns_since(Clock::time_point begin) {
-  return std::chrono::duration<double, std::nano>(Clock::now() - begin).count();
+double ns_since(Clock::time_point start) {
+  return std::chrono::duration<double, std::nano>(Clock::now() - start).count();
 }
 
 // A host that discards every batch.
@@ -35,7 +35,7 @@ class Host final : public tenure::CatalogHost {
 
 // Measures a transaction's catalog lease: open, get one object, finish.
 void leases(int rounds) {
-  constexpr int kEach = 1'000;
+  constexpr int kLeasesPerRound = 1'000;
   Host host;
   const tenure::Node node = tenure::Node::open(tenure::Config::create().value()).value();
   tenure::Catalog catalog = tenure::Catalog::open(node, host, "collection").value();
@@ -44,9 +44,9 @@ void leases(int rounds) {
   change.commit(milliseconds(10'000)).value();
   std::vector<double> times;
   for (int round = 0; round < rounds; ++round) {
-    const Clock::time_point begin = Clock::now();
+    const Clock::time_point start = Clock::now();
     int32_t failed = 0;
-    for (int i = 0; i < kEach; ++i) {
+    for (int i = 0; i < kLeasesPerRound; ++i) {
       tenure_catalog_lease lease;
       tenure_catalog_object object = TENURE_CATALOG_OBJECT_INIT;
       failed |= tenure_catalog_lease_open(catalog.get(), &lease, nullptr);
@@ -54,10 +54,10 @@ void leases(int rounds) {
           tenure_catalog_lease_get(lease, {"collection", 10}, {"orders", 6}, &object, nullptr);
       failed |= tenure_catalog_lease_finish(lease, nullptr);
     }
-    times.push_back(ns_since(begin) / kEach);
+    times.push_back(ns_since(start) / kLeasesPerRound);
     if (failed != 0) std::abort();
   }
-  report("lease of a definition through C: open, get, finish", "ns", median(times), "target", 250,
+  report("catalog lease through C: open, get, finish", "ns", median(times), "target", 250,
          times.size());
 }
 
@@ -92,7 +92,7 @@ tenure::Node member(size_t at, const std::string &directory) {
 // Measures the time for a change to converge on three members, alternating with a lock acquisition
 // as the reference. Every member is a catalog host, and this process is the Raft leader.
 void commits(int rounds, const std::string &directory) {
-  std::vector<pid_t> others;
+  std::vector<pid_t> children;
   for (size_t at : {size_t{1}, size_t{2}}) {
     const pid_t child = fork();
     if (child == 0) {
@@ -102,29 +102,29 @@ void commits(int rounds, const std::string &directory) {
       const tenure::Catalog catalog = tenure::Catalog::open(node, host, "collection").value();
       for (;;) pause();
     }
-    others.push_back(child);
+    children.push_back(child);
   }
   {
     Host host;
     tenure::Node node = member(0, directory);
     tenure::Catalog catalog = tenure::Catalog::open(node, host, "collection").value();
     tenure::Session session = node.session().value();
-    // The others become hosts within this time.
-    const auto are_hosts = [&node] {
+    // Wait until the other members have registered as hosts.
+    const auto hosts_registered = [&node] {
       const tenure::Result<std::string> hosts = node.execute("SHOW HOSTS");
       return hosts && hosts->find("\"b\"") != std::string::npos &&
              hosts->find("\"c\"") != std::string::npos;
     };
-    while (!are_hosts() || !node.transfer_leader("a"))
+    while (!hosts_registered() || !node.transfer_leader("a"))
       std::this_thread::sleep_for(milliseconds(100));
     // The first requests to a new leader may fail.
     while (!session.acquire("ready")) std::this_thread::sleep_for(milliseconds(100));
     std::vector<double> changes;
     std::vector<double> locks;
     for (int round = 0; round < rounds; ++round) {
-      Clock::time_point begin = Clock::now();
+      Clock::time_point start = Clock::now();
       tenure::Grant grant = session.acquire("office").value();
-      locks.push_back(ns_since(begin) / 1e6);
+      locks.push_back(ns_since(start) / 1e6);
       grant.release().value();
       tenure::Catalog::Change change = catalog.change().value();
       if (round == 0) {
@@ -132,16 +132,16 @@ void commits(int rounds, const std::string &directory) {
       } else {
         change.alter("collection", "orders", std::to_string(round)).value();
       }
-      begin = Clock::now();
+      start = Clock::now();
       if (!change.commit(milliseconds(60'000)).value().is_settled) std::abort();
-      changes.push_back(ns_since(begin) / 1e6);
+      changes.push_back(ns_since(start) / 1e6);
     }
-    report("a change until it has settled, 3 members", "ms", median(changes), "a lock",
+    report("catalog change convergence, 3 members", "ms", median(changes), "lock acquire",
            median(locks), changes.size());
   }
-  for (pid_t other : others) {
-    kill(other, SIGKILL);
-    waitpid(other, nullptr, 0);
+  for (pid_t child : children) {
+    kill(child, SIGKILL);
+    waitpid(child, nullptr, 0);
   }
 }
 
@@ -173,28 +173,28 @@ void objects() {
       }
       change.commit(milliseconds(60'000)).value();
     }
-    report("memory of a process with 100 000 objects of 1 KiB", "MB", resident_mb() - before,
+    report("catalog memory, 100 000 objects of 1 KiB", "MB", resident_mb() - before,
            "target", 160, 1);
     catalog.close(milliseconds(60'000)).value();
   }
-  const Clock::time_point begin = Clock::now();
+  const Clock::time_point start = Clock::now();
   const tenure::Catalog catalog = tenure::Catalog::open(node, host, "collection").value();
   tenure::Catalog::Lease lease = catalog.lease().value();
   lease.get("collection", "c99999").value();
-  report("the same: until a host without data gives leases", "ms", ns_since(begin) / 1e6, "target",
+  report("catch-up of an empty host, 100 000 objects", "ms", ns_since(start) / 1e6, "target",
          2'000, 1);
 }
 
 }  // namespace
 
 int main(int argc, char **argv) {
-  const std::string what = argc == 4 ? argv[1] : "";
+  const std::string mode = argc == 4 ? argv[1] : "";
   const int rounds = argc == 4 ? std::atoi(argv[2]) : 0;
-  if (what == "leases" && rounds > 0) {
+  if (mode == "leases" && rounds > 0) {
     leases(rounds);
-  } else if (what == "commits" && rounds > 0) {
+  } else if (mode == "commits" && rounds > 0) {
     commits(rounds, argv[3]);
-  } else if (what == "objects") {
+  } else if (mode == "objects") {
     objects();
   } else {
     std::fprintf(stderr, "usage: catalog leases|commits|objects ROUNDS DIRECTORY\n");

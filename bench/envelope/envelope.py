@@ -239,7 +239,7 @@ def million_locks(cluster: Tenure) -> Results:
 
     holder("close")
     cluster.acquire(1, 5.0)
-    results["1 million locks: longest stall when their session ends", "ms"] = leader("take_stall")
+    results["1 million locks: longest stall during session close", "ms"] = leader("take_stall")
     results["1 million locks: elections", "count"] = cluster.term() - term
     return results
 

@@ -68,7 +68,7 @@ class Rig:
         self._handlers: dict[int, Callable[[], None]] = {}
         self._processes: list[subprocess.Popen[str]] = []
         self._timers: list[tuple[float, int, Callable[[], object]]] = []
-        self._order = itertools.count()
+        self._sequence = itertools.count()
         self._poll = select.epoll()
         self._running = True
         for host in hosts:
@@ -85,7 +85,7 @@ class Rig:
 
     def start(self, host: str, *command: str, **options: Any) -> subprocess.Popen[str]:
         """Starts a process on a host. Its standard error goes to ``<host>.log``."""
-        ours, theirs = socket.socketpair()
+        parent_socket, child_socket = socket.socketpair()
 
         def enter_host() -> None:
             LIBC.setns(self._namespaces[host], 0)
@@ -95,9 +95,9 @@ class Rig:
             program = struct.pack("HP", len(SYNC_FILTER), ctypes.addressof(buffer))
             flags = SECCOMP_NEW_LISTENER | SECCOMP_WAIT_KILLABLE
             listener = LIBC.syscall(SYS_SECCOMP, SECCOMP_SET_MODE_FILTER, flags, program)
-            socket.send_fds(theirs, [b"."], [listener])
+            socket.send_fds(child_socket, [b"."], [listener])
 
-        with ours, theirs, (self.directory / f"{host}.log").open("a") as log:
+        with parent_socket, child_socket, (self.directory / f"{host}.log").open("a") as log:
             process = subprocess.Popen(
                 command,
                 preexec_fn=enter_host,  # noqa: PLW1509
@@ -106,7 +106,7 @@ class Rig:
                 **options,
             )
             self._processes.append(process)
-            _, (listener,), _, _ = socket.recv_fds(ours, 1, 1)
+            _, (listener,), _, _ = socket.recv_fds(parent_socket, 1, 1)
         self._register(listener, partial(self._delay_sync, host, listener))
         return process
 
@@ -136,7 +136,7 @@ class Rig:
         self._poll.register(descriptor, select.EPOLLIN)
 
     def _after(self, seconds: float, action: Callable[[], object]) -> None:
-        heapq.heappush(self._timers, (time.monotonic() + seconds, next(self._order), action))
+        heapq.heappush(self._timers, (time.monotonic() + seconds, next(self._sequence), action))
 
     def _forward_packet(self, source: str) -> None:
         packet = os.read(self._devices[source], 1 << 16)

@@ -34,7 +34,7 @@ static bool counted_enter() {
   return false;
 }
 
-__attribute__((always_inline)) static inline void write_under(const tenure_gate_cell *cell) {
+__attribute__((always_inline)) static inline void guarded_write(const tenure_gate_cell *cell) {
   tenure_gate_permit permit;
   int entered = tenure_gate_enter(cell, &permit);
   keep(entered);
@@ -43,7 +43,7 @@ __attribute__((always_inline)) static inline void write_under(const tenure_gate_
   keep(verdict);
 }
 
-__attribute__((always_inline)) static inline void check_of(const tenure_gate_cell *cell) {
+__attribute__((always_inline)) static inline void check_gate(const tenure_gate_cell *cell) {
   int open = tenure_gate_check(cell, nullptr);
   keep(open);
 }
@@ -86,13 +86,13 @@ static const Loop loops[CASES] = {
          keep(steady() < plain_deadline); shared_mutex.unlock_shared()),
     LOOP(keep(counted_enter()); keep(lease_check());
          in_flight.fetch_sub(1, std::memory_order_release)),
-    LOOP(check_of(g_disabled)),
-    LOOP(write_under(g_disabled)),
-    LOOP(write_under(g_log_only)),
-    LOOP(check_of(g_boottime)),
-    LOOP(write_under(g_boottime)),
-    LOOP(check_of(g_tsc)),
-    LOOP(write_under(g_tsc)),
+    LOOP(check_gate(g_disabled)),
+    LOOP(guarded_write(g_disabled)),
+    LOOP(guarded_write(g_log_only)),
+    LOOP(check_gate(g_boottime)),
+    LOOP(guarded_write(g_boottime)),
+    LOOP(check_gate(g_tsc)),
+    LOOP(guarded_write(g_tsc)),
 };
 
 static double timed(Loop loop, uint64_t n) {
@@ -108,34 +108,34 @@ int main(int argc, char **argv) {
   g_boottime = bench_gate_open(0, 2);
   g_tsc = bench_gate_open(1, 2);
   const bool tsc = g_tsc != nullptr;
-  if (!g_disabled || !g_log_only || !g_boottime) return fprintf(stderr, "no gate\n"), 1;
+  if (!g_disabled || !g_log_only || !g_boottime) return fprintf(stderr, "cannot open a gate\n"), 1;
   if (!tsc) fprintf(stderr, "the TSC is not usable here: skipping its results\n");
   pin(0);
   std::vector<uint64_t> n(CASES);
   for (int c = 0; c < CASES; c++) {
     if (!tsc && c >= TSC_CHECK) continue;
     loops[c](1000);
-    double per = 1e9;
-    for (int i = 0; i < 9; i++) per = std::min(per, std::max(timed(loops[c], 5000), 0.2));
-    n[c] = uint64_t(2e5 / per);
+    double call_ns = 1e9;
+    for (int i = 0; i < 9; i++) call_ns = std::min(call_ns, std::max(timed(loops[c], 5000), 0.2));
+    n[c] = uint64_t(2e5 / call_ns);
   }
   std::vector<std::vector<double>> one(CASES), two(CASES);
   std::atomic<int> current{0}, ready{0};
   std::atomic<bool> stop{false};
-  double other = 0;
-  std::barrier<> turn(2);
-  auto together = [&] {
+  double second_ns = 0;
+  std::barrier<> barrier(2);
+  auto start_together = [&] {
     ready.fetch_add(1);
     while (ready.load() < 2) _mm_pause();
   };
   std::thread second([&] {
     pin(1);
     for (;;) {
-      turn.arrive_and_wait();
+      barrier.arrive_and_wait();
       if (stop) return;
-      together();
-      other = timed(loops[current], n[current]);
-      turn.arrive_and_wait();
+      start_together();
+      second_ns = timed(loops[current], n[current]);
+      barrier.arrive_and_wait();
     }
   });
   for (int r = 0; r < rounds; r++)
@@ -144,14 +144,14 @@ int main(int argc, char **argv) {
       one[c].push_back(timed(loops[c], n[c]));
       current = c;
       ready = 0;
-      turn.arrive_and_wait();
-      together();
-      double mine = timed(loops[c], n[c]);
-      turn.arrive_and_wait();
-      two[c].push_back((mine + other) / 2);
+      barrier.arrive_and_wait();
+      start_together();
+      double main_ns = timed(loops[c], n[c]);
+      barrier.arrive_and_wait();
+      two[c].push_back((main_ns + second_ns) / 2);
     }
   stop = true;
-  turn.arrive_and_wait();
+  barrier.arrive_and_wait();
   second.join();
 
   auto m1 = [&](int c) { return median(one[c]); };
@@ -162,29 +162,29 @@ int main(int argc, char **argv) {
          k);
   report("gate check, boottime", "ns", m1(BOOT_CHECK), "clock_gettime(CLOCK_BOOTTIME)",
          m1(BOOT_READ), k);
-  report("gate check, boottime, beside a team's own", "ns", m1(BOOT_CHECK),
+  report("gate check, boottime, vs atomic deadline", "ns", m1(BOOT_CHECK),
          "atomic deadline + steady_clock, once", m1(PR_ONCE), k);
   report("guarded write, boottime", "ns", m1(BOOT_WRITE),
          "atomic deadline + steady_clock, twice (PR #3397)", m1(PR_TWICE), k);
-  report("guarded write, boottime, 2 threads", "ns", m2(BOOT_WRITE), "the same on 1 thread",
+  report("guarded write, boottime, 2 threads", "ns", m2(BOOT_WRITE), "1 thread",
          m1(BOOT_WRITE), k);
   if (tsc) {
     report("gate check, tsc", "ns", m1(TSC_CHECK), "rdtsc", m1(TSC_READ), k);
     report("guarded write, tsc", "ns", m1(TSC_WRITE),
            "atomic deadline + steady_clock, twice (PR #3397)", m1(PR_TWICE), k);
-    report("guarded write, tsc, 2 threads", "ns", m2(TSC_WRITE), "the same on 1 thread",
+    report("guarded write, tsc, 2 threads", "ns", m2(TSC_WRITE), "1 thread",
            m1(TSC_WRITE), k);
   }
   report("guarded write, log-only", "ns", m1(LOG_WRITE),
          "atomic deadline + steady_clock, twice (PR #3397)", m1(PR_TWICE), k);
-  report("guarded write, boottime, beside a mutex", "ns", m1(BOOT_WRITE),
+  report("guarded write, boottime, vs mutex", "ns", m1(BOOT_WRITE),
          "std::mutex + steady_clock, twice", m1(MUTEX), k);
-  report("guarded write, boottime, 2 threads, beside a mutex", "ns", m2(BOOT_WRITE),
+  report("guarded write, boottime, 2 threads, vs mutex", "ns", m2(BOOT_WRITE),
          "std::mutex + steady_clock, twice, 2 threads", m2(MUTEX), k);
-  report("guarded write, boottime, 2 threads, beside a shared_mutex", "ns", m2(BOOT_WRITE),
+  report("guarded write, boottime, 2 threads, vs shared_mutex", "ns", m2(BOOT_WRITE),
          "std::shared_mutex held, steady_clock twice, 2 threads", m2(SHARED_MUTEX), k);
-  report("guarded write, boottime, beside a shared counter", "ns", m1(BOOT_WRITE),
+  report("guarded write, boottime, vs shared counter", "ns", m1(BOOT_WRITE),
          "shared counter + steady_clock, twice", m1(COUNTER), k);
-  report("guarded write, boottime, 2 threads, beside a shared counter", "ns", m2(BOOT_WRITE),
+  report("guarded write, boottime, 2 threads, vs shared counter", "ns", m2(BOOT_WRITE),
          "shared counter + steady_clock, twice, 2 threads", m2(COUNTER), k);
 }

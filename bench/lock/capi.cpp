@@ -15,7 +15,7 @@
 #include "tenure.h"
 
 extern "C" {
-void *reference_new(size_t shards, const uint64_t *held, const uint64_t *work, size_t keys);
+void *reference_new(size_t stripes, const uint64_t *held, const uint64_t *work, size_t keys);
 void reference_free(void *table);
 double reference_slice(void *table, size_t id, uint64_t *seed, size_t pairs);
 }
@@ -80,7 +80,7 @@ struct Ours {
   double slice(size_t id, uint64_t &seed, uint32_t flags) const {
     tenure_lock_opts opts = TENURE_LOCK_OPTS_INIT;
     opts.flags = flags;
-    const uint64_t at = now_ns();
+    const uint64_t start = now_ns();
     for (size_t i = 0; i < kPairs; i++) {
       // Each thread uses its own half of the keys, so locks are never contended.
       const tenure_bytes key = {&work[((rng(seed) % (work.size() / 4)) * 2 + id) * 2], 16};
@@ -88,7 +88,7 @@ struct Ours {
       must(tenure_session_try_acquire(session, key, &opts, &token, nullptr));
       must(tenure_session_release(session, key, token, nullptr));
     }
-    return double(now_ns() - at) / double(kPairs);
+    return double(now_ns() - start) / double(kPairs);
   }
 };
 
@@ -101,9 +101,9 @@ std::vector<std::pair<double, double>> run(const std::vector<Slice> &tables, int
   std::vector<std::vector<double>> one(tables.size()), two(tables.size());
   std::atomic<int> turn{0}, ready{0}, done{0};
   std::atomic<bool> stop{false};
-  double other = 0;
-  size_t which = 0;
-  const auto together = [&] {
+  double second_ns = 0;
+  size_t current = 0;
+  const auto start_together = [&] {
     ready++;
     while (ready < 2) __builtin_ia32_pause();
   };
@@ -118,21 +118,21 @@ std::vector<std::pair<double, double>> run(const std::vector<Slice> &tables, int
     for (int seen = 0;; seen++) {
       while (turn == seen) std::this_thread::yield();
       if (stop) return;
-      together();
-      other = tables[which](1, seed);
+      start_together();
+      second_ns = tables[current](1, seed);
       done++;
     }
   });
   for (int r = 0; r < rounds; r++) {
     for (size_t i = 0; i < tables.size(); i++) {
-      which = i;
+      current = i;
       ready = 0;
       const int before = done;
       turn++;
-      together();
-      const double mine = tables[i](0, seed);
+      start_together();
+      const double main_ns = tables[i](0, seed);
       while (done == before) std::this_thread::yield();
-      two[i].push_back((mine + other) / 2);
+      two[i].push_back((main_ns + second_ns) / 2);
     }
   }
   stop = true;
@@ -150,7 +150,7 @@ int main(int argc, char **argv) {
   const Names names(1000);
   const Ours ours(names);
   void *single = reference_new(1, names.held.data(), names.work.data(), 1000),
-       *sharded = reference_new(64, names.held.data(), names.work.data(), 1000);
+       *striped = reference_new(64, names.held.data(), names.work.data(), 1000);
   const auto reference = [](void *table) {
     return [table](size_t id, uint64_t &seed) { return reference_slice(table, id, &seed, kPairs); };
   };
@@ -158,15 +158,16 @@ int main(int argc, char **argv) {
     return [&ours, flags](size_t id, uint64_t &seed) { return ours.slice(id, seed, flags); };
   };
   const auto t = run(
-      {through_c(TENURE_LOCK_MANUAL), through_c(0), reference(single), reference(sharded)}, rounds);
-  const char *one = "C++ unordered_map + mutex", *many = "C++ unordered_map + mutex, 64 shards";
+      {through_c(TENURE_LOCK_MANUAL), through_c(0), reference(single), reference(striped)}, rounds);
+  const char *one = "C++ unordered_map + mutex", *many = "C++ unordered_map + mutex, 64 stripes";
   report("lock acquire + release through C, 1 000 keys, 1 thread", "ns", t[0].first, one,
          t[2].first, rounds);
   report("lock acquire + release through C, 1 000 keys, 2 threads", "ns", t[0].second, many,
          t[3].second, rounds);
-  report("the same, renewed by the library, 1 thread", "ns", t[1].first, one, t[2].first, rounds);
-  report("the same, renewed by the library, 2 threads", "ns", t[1].second, many, t[3].second,
-         rounds);
+  report("auto-renewed lock acquire + release through C, 1 thread", "ns", t[1].first, one,
+         t[2].first, rounds);
+  report("auto-renewed lock acquire + release through C, 2 threads", "ns", t[1].second, many,
+         t[3].second, rounds);
   reference_free(single);
-  reference_free(sharded);
+  reference_free(striped);
 }

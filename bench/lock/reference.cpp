@@ -37,32 +37,32 @@ struct Hash {
   }
 };
 
-struct alignas(64) Shard {
+struct alignas(64) Stripe {
   std::mutex mu;
   std::unordered_map<Key, Entry, Hash> map;
   uint64_t next = 0;
 };
 
 struct Table {
-  std::vector<Shard> shards;
+  std::vector<Stripe> stripes;
   std::vector<Key> work;
 
-  explicit Table(size_t n) : shards(n) {}
+  explicit Table(size_t n) : stripes(n) {}
 
-  Shard &of(const Key &k) { return shards[(Hash()(k) >> 48) & (shards.size() - 1)]; }
+  Stripe &stripe_for(const Key &k) { return stripes[(Hash()(k) >> 48) & (stripes.size() - 1)]; }
 
   uint64_t acquire(const Key &k, uint64_t owner, uint64_t ttl) {
     uint64_t now = now_ns();
-    Shard &s = of(k);
+    Stripe &s = stripe_for(k);
     std::lock_guard<std::mutex> l(s.mu);
-    auto found = s.map.try_emplace(k);
-    if (!found.second && found.first->second.deadline > now) return 0;
-    found.first->second = {owner, now + ttl, ++s.next};
+    auto inserted = s.map.try_emplace(k);
+    if (!inserted.second && inserted.first->second.deadline > now) return 0;
+    inserted.first->second = {owner, now + ttl, ++s.next};
     return s.next;
   }
 
   bool release(const Key &k, uint64_t token) {
-    Shard &s = of(k);
+    Stripe &s = stripe_for(k);
     std::lock_guard<std::mutex> l(s.mu);
     auto it = s.map.find(k);
     if (it == s.map.end() || it->second.token != token) return false;
@@ -73,9 +73,9 @@ struct Table {
 
 }  // namespace
 
-extern "C" void *reference_new(size_t shards, const uint64_t *held, const uint64_t *work,
+extern "C" void *reference_new(size_t stripes, const uint64_t *held, const uint64_t *work,
                                size_t keys) {
-  Table *t = new Table(shards);
+  Table *t = new Table(stripes);
   for (size_t i = 0; i < keys; i++) {
     if (!t->acquire({held[2 * i], held[2 * i + 1]}, 1, 1000000000000ull)) abort();
     t->work.push_back({work[2 * i], work[2 * i + 1]});
@@ -88,11 +88,11 @@ extern "C" void reference_free(void *table) { delete static_cast<Table *>(table)
 // Returns the mean nanoseconds per acquire and release. Thread `id` uses its own half of the keys.
 extern "C" double reference_slice(void *table, size_t id, uint64_t *seed, size_t pairs) {
   Table *t = static_cast<Table *>(table);
-  uint64_t at = now_ns();
+  uint64_t start = now_ns();
   for (size_t i = 0; i < pairs; i++) {
     const Key &k = t->work[(rng(*seed) % (t->work.size() / 2)) * 2 + id];
     uint64_t token = t->acquire(k, 2, 10000000000ull);
     if (!token || !t->release(k, token)) abort();
   }
-  return double(now_ns() - at) / double(pairs);
+  return double(now_ns() - start) / double(pairs);
 }

@@ -25,13 +25,13 @@ class Calls:
         self.lock = threading.Lock()
 
     def timed(self, _task: tenure.orchestrator.Task) -> None:
-        began = time.monotonic()
+        start = time.monotonic()
         with self.lock:
-            self.spans.append((began, time.monotonic()))
+            self.spans.append((start, time.monotonic()))
 
     def cpu(self) -> float:
-        used = resource.getrusage(resource.RUSAGE_SELF)
-        return used.ru_utime + used.ru_stime
+        usage = resource.getrusage(resource.RUSAGE_SELF)
+        return usage.ru_utime + usage.ru_stime
 
     def open(self) -> None:
         self.orch = self.node.orchestrator(ramp_up=0)
@@ -53,19 +53,17 @@ class Calls:
         for i in range(count):
             self.orch.run_now(name.format(i), key=f"{key}-{i}")
 
-    def ends(self) -> list[tuple[float, float]]:
+    def run_spans(self) -> list[tuple[float, float]]:
         return list(self.spans)
 
-    def forget(self) -> None:
+    def clear_spans(self) -> None:
         self.spans.clear()
 
     def next(self, schedule: str, count: int) -> float:
-        """Returns the seconds that it takes to compute one tick, without the conversion to a
-        datetime.
-        """
-        began = time.perf_counter()
+        """Returns the seconds needed to compute one tick, excluding the datetime conversion."""
+        start = time.perf_counter()
         found = len(self.orch._core.next_fires(schedule, None, count))
-        return (time.perf_counter() - began) / found
+        return (time.perf_counter() - start) / found
 
     def status(self) -> dict[str, Any]:
         return self.orch.status()
@@ -76,8 +74,8 @@ def main() -> None:
     node.wait_ready(timeout=60)
     calls = Calls(node)
     for line in sys.stdin:
-        what, *args = json.loads(line)
-        print(json.dumps(getattr(calls, what)(*args)), flush=True)
+        method, *args = json.loads(line)
+        print(json.dumps(getattr(calls, method)(*args)), flush=True)
 
 
 if __name__ == "__main__":

@@ -33,22 +33,22 @@ class Member:
         )
         self.lock = threading.Lock()
 
-    def call(self, *question: Any) -> Any:
+    def call(self, *request: Any) -> Any:
         assert self.process.stdin is not None
         assert self.process.stdout is not None
         with self.lock:
-            self.process.stdin.write(json.dumps(question) + "\n")
+            self.process.stdin.write(json.dumps(request) + "\n")
             self.process.stdin.flush()
             line = self.process.stdout.readline()
         if not line:
-            raise RuntimeError("a member has ended")
+            raise RuntimeError("a member exited")
         return json.loads(line)
 
 
-def spread(members: list[Member], what: str, items: list[Any]) -> None:
-    """Divides the items among all members, which work at the same time."""
+def call_all(members: list[Member], method: str, items: list[Any]) -> None:
+    """Splits the items among the members and calls them concurrently."""
     threads = [
-        threading.Thread(target=m.call, args=(what, items[i :: len(members)]))
+        threading.Thread(target=m.call, args=(method, items[i :: len(members)]))
         for i, m in enumerate(members)
     ]
     for thread in threads:
@@ -68,15 +68,12 @@ def schedule(number: int, **fields: Any) -> dict[str, Any]:
 
 
 def counts(member: Member) -> dict[str, int]:
-    found: dict[str, int] = member.call("status")["counts"]
-    return found
+    return member.call("status")["counts"]
 
 
 def claims(members: list[Member]) -> None:
-    """Measures how many claims are made per second when many schedules are due at the same
-    instant.
-    """
-    spread(members, "put", [schedule(i, every=10) for i in range(BURST)])
+    """Measures claims per second when many schedules are due at once."""
+    call_all(members, "put", [schedule(i, every=10) for i in range(BURST)])
     best = 0.0
     for _ in range(3):
         # Read the counter just before a tick, when the previous burst has finished.
@@ -88,13 +85,13 @@ def claims(members: list[Member]) -> None:
             time.sleep(0.005)
         best = max(best, BURST / (time.time() - tick))
     report("orchestrator.claims", "1/s", best, "target", 2_000, n=BURST)
-    spread(members, "remove", [f"s{i}" for i in range(BURST)])
+    call_all(members, "remove", [f"s{i}" for i in range(BURST)])
 
 
 def lag(members: list[Member]) -> None:
     """Measures start lag when a run is due every few milliseconds."""
     anchor = int(time.time())
-    spread(
+    call_all(
         members,
         "put",
         [
@@ -108,43 +105,43 @@ def lag(members: list[Member]) -> None:
     started = sum(s["figures"]["started"] for s in status) - sum(before)
     p99 = max(s["start_lag_p99_ms"] for s in status)
     report("orchestrator.start_lag_p99", "ms", p99, "target", 50, n=started)
-    spread(members, "remove", [f"s{i}" for i in range(SCHEDULES)])
+    call_all(members, "remove", [f"s{i}" for i in range(SCHEDULES)])
 
 
-def busy(members: list[Member]) -> list[float]:
-    """Returns the share of a core that each member uses, in percent."""
-    before, began = [m.call("cpu") for m in members], time.monotonic()
+def cpu_usage(members: list[Member]) -> list[float]:
+    """Returns each member's CPU usage, as a percentage of one core."""
+    before, start = [m.call("cpu") for m in members], time.monotonic()
     time.sleep(SECONDS_EACH)
-    passed = time.monotonic() - began
-    return [(m.call("cpu") - b) / passed * 100 for m, b in zip(members, before, strict=True)]
+    elapsed = time.monotonic() - start
+    return [(m.call("cpu") - b) / elapsed * 100 for m, b in zip(members, before, strict=True)]
 
 
-def idle(members: list[Member], without: list[float]) -> None:
-    spread(members, "put", [schedule(i, cron="0 3 1 1 *") for i in range(SCHEDULES)])
+def idle(members: list[Member], baseline: list[float]) -> None:
+    call_all(members, "put", [schedule(i, cron="0 3 1 1 *") for i in range(SCHEDULES)])
     time.sleep(2)
-    shares = busy(members)
-    report("orchestrator.idle_cpu", "% of a core", max(shares), "target", 0.5)
-    report("orchestrator.idle_cpu_without_orchestrators", "% of a core", max(without))
-    # The average of all members, because another one may lead now, and the leader uses more.
-    added = (sum(shares) - sum(without)) / len(shares)
-    report("orchestrator.idle_cpu_of_orchestrators", "% of a core", added, "target", 0.5)
+    usage = cpu_usage(members)
+    report("orchestrator.idle_cpu", "% of a core", max(usage), "target", 0.5)
+    report("orchestrator.idle_cpu_baseline", "% of a core", max(baseline))
+    # Average over all members: the leader uses more CPU, and leadership may have changed.
+    added = (sum(usage) - sum(baseline)) / len(usage)
+    report("orchestrator.idle_cpu_overhead", "% of a core", added, "target", 0.5)
     members[0].call("put", [schedule(-1, cron="*/7 * * * *")])
     mean = min(members[0].call("next", "s-1", 100_000) for _ in range(3))
     report("orchestrator.next_fire", "us", mean * 1e6, "target", 2)
-    spread(members, "remove", [f"s{i}" for i in range(SCHEDULES)])
+    call_all(members, "remove", [f"s{i}" for i in range(SCHEDULES)])
 
 
 def gaps(members: list[Member], count: int, name: str) -> None:
     """Measures the time from the end of one run to the start of the next."""
-    ends: list[list[float]] = []
+    spans: list[list[float]] = []
     deadline = time.monotonic() + 60
-    while len(ends) < count and time.monotonic() < deadline:
+    while len(spans) < count and time.monotonic() < deadline:
         time.sleep(0.2)
-        ends = sorted(end for m in members for end in m.call("ends"))
-    found = sorted(b[0] - a[1] for a, b in itertools.pairwise(ends))
-    p50, p99 = (found[len(found) * percent // 100] * 1e3 for percent in (50, 99))
-    report(f"orchestrator.{name}_p50", "ms", p50, n=len(ends))
-    report(f"orchestrator.{name}_p99", "ms", p99, "target", 100, n=len(ends))
+        spans = sorted(span for m in members for span in m.call("run_spans"))
+    delays = sorted(b[0] - a[1] for a, b in itertools.pairwise(spans))
+    p50, p99 = (delays[len(delays) * percent // 100] * 1e3 for percent in (50, 99))
+    report(f"orchestrator.{name}_p50", "ms", p50, n=len(spans))
+    report(f"orchestrator.{name}_p99", "ms", p99, "target", 100, n=len(spans))
 
 
 def wake(members: list[Member]) -> None:
@@ -155,7 +152,7 @@ def wake(members: list[Member]) -> None:
     members[0].call("trigger", "one", 200, time.time())
     gaps(members, 200, "wake_up")
     for member in members:
-        member.call("forget")
+        member.call("clear_spans")
     members[0].call("budget", "disk", 1)
     many = [
         {
@@ -167,13 +164,13 @@ def wake(members: list[Member]) -> None:
         }
         for i in range(200)
     ]
-    spread(members, "put", many)
+    call_all(members, "put", many)
     members[0].call("trigger", "b{}", 200, time.time())
-    gaps(members, 200, "wake_up_of_a_budget")
+    gaps(members, 200, "budget_wake_up")
 
 
 def year() -> None:
-    began = time.monotonic()
+    start = time.monotonic()
     with tenure.orchestrator.Simulation(START, seed=1) as sim:
         orch, count = sim.orchestrator(), 0
 
@@ -185,10 +182,10 @@ def year() -> None:
         orch.schedule("minutely", "work", cron="* * * * *", scope="singleton")
         sim.run(days=DAYS)
         journal = orch.journal
-        report("orchestrator.virtual_year", "s", time.monotonic() - began, "target", 60, n=count)
+        report("orchestrator.virtual_year", "s", time.monotonic() - start, "target", 60, n=count)
     golden = Path(__file__).parents[2] / "tests/golden/journal-year.txt"
     if DAYS == 365 and journal != golden.read_text().strip():
-        raise SystemExit(f"the journal is not that of Rust, {golden.read_text().strip()}")
+        raise SystemExit(f"the journal differs from the golden file: {golden.read_text().strip()}")
 
 
 def main() -> None:
@@ -216,12 +213,12 @@ def main() -> None:
             for member in members:
                 member.call("cpu")
             time.sleep(2)
-            without = busy(members)
+            baseline = cpu_usage(members)
             for member in members:
                 member.call("open")
             # Measure lag first, because its percentiles are cumulative.
             lag(members)
-            idle(members, without)
+            idle(members, baseline)
             wake(members)
             claims(members)
         finally:

@@ -16,8 +16,8 @@ from kvgate import Granter, Server
 from report import report
 
 REQUESTS = int(os.environ.get("REQUESTS", "40000"))
-# Arguments of redis-benchmark for each load. Random keys keep clients from waiting for one another.
-LOADS = {
+# redis-benchmark arguments per workload. Random keys avoid contention between clients.
+WORKLOADS = {
     "set, 50 clients": ["-c", "50", "-t", "set"],
     "set, 50 clients, pipelines of 16": ["-c", "50", "-P", "16", "-t", "set"],
 }
@@ -25,8 +25,8 @@ LOADS = {
 
 @dataclass
 class Sample:
-    requests_a_second: float
-    cpu_us: float  # the server's CPU time for one request
+    requests_per_second: float
+    cpu_us: float  # Server CPU time per request.
 
 
 def cpu_seconds(server: Server) -> float:
@@ -35,12 +35,12 @@ def cpu_seconds(server: Server) -> float:
     return sum(int(task.read_text().split()[0]) for task in tasks) / 1e9
 
 
-def pinned(processor: int) -> list[str]:
-    """Returns the prefix that runs a command on one processor.
+def pinned(cpu: int) -> list[str]:
+    """Returns the command prefix that pins a process to one CPU.
 
     The server and the load generator use separate CPUs, so that they do not compete.
     """
-    return ["taskset", "-c", str(processor)] if (os.cpu_count() or 1) > 1 else []
+    return ["taskset", "-c", str(cpu)] if (os.cpu_count() or 1) > 1 else []
 
 
 def measure(server: Server, mode: str, arguments: list[str]) -> Sample:
@@ -69,7 +69,7 @@ def compare(name: str, unit: str, on: list[float], off: list[float]) -> None:
         f"server: {name}, gate on",
         unit,
         statistics.median(on),
-        "the same server, gate disabled",
+        "gate disabled",
         statistics.median(off),
         # Pairing adjacent runs cancels out drift in machine speed.
         ratio=statistics.median(a / b for a, b in zip(on, off, strict=True)),
@@ -91,7 +91,7 @@ def main() -> None:
                     stdout=subprocess.DEVNULL,
                 )
             with Granter(server, 1, 5_000):
-                for name, arguments in LOADS.items():
+                for name, arguments in WORKLOADS.items():
                     on: list[Sample] = []
                     off: list[Sample] = []
                     for number in range(rounds + 1):
@@ -105,11 +105,11 @@ def main() -> None:
                     compare(
                         name,
                         "requests/s",
-                        [s.requests_a_second for s in on],
-                        [s.requests_a_second for s in off],
+                        [s.requests_per_second for s in on],
+                        [s.requests_per_second for s in off],
                     )
                     compare(
-                        f"{name}, the server's CPU for each",
+                        f"{name}, server CPU per request",
                         "us",
                         [s.cpu_us for s in on],
                         [s.cpu_us for s in off],

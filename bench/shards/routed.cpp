@@ -57,15 +57,15 @@ int main(int argc, char **argv) {
     }
     for (const uint32_t shards : {16384u, 1u << 20}) {
       const tenure_routes *routes = bench_routes_open(cell, shards);
-      if (!routes) return fprintf(stderr, "no routes\n"), 1;
+      if (!routes) return fprintf(stderr, "cannot create a routing table\n"), 1;
       std::vector<double> ours, reference;
       for (int r = 0; r < rounds; r++) {
         reference.push_back(double(gated(cell, shards, n)) / double(n));
         ours.push_back(double(routed(routes, shards, n)) / double(n));
       }
       char text[96];
-      snprintf(text, sizeof text, "routed write, %s, %u shards at random", name, shards);
-      report(text, "ns", median(ours), "gated write of the same run", median(reference),
+      snprintf(text, sizeof text, "routed write, %s, %u shards, random access", name, shards);
+      report(text, "ns", median(ours), "gated write", median(reference),
              size_t(rounds));
     }
   }

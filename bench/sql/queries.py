@@ -30,23 +30,23 @@ with tenure.Node(node_id="a", listen=address, peers={"a": address}, data_dir=whe
 
 
 def start(program: str, address: str) -> tuple[subprocess.Popen[str], int, float]:
-    """Starts the program. Returns it with its port, and the time until it listened in ms."""
-    begun = time.perf_counter()
-    words = [program, f"--connect={address}", "--listen=127.0.0.1:0"]
-    server = subprocess.Popen(words, stdout=subprocess.PIPE, text=True)
+    """Starts the server. Returns its process, port and startup time in milliseconds."""
+    started = time.perf_counter()
+    command = [program, f"--connect={address}", "--listen=127.0.0.1:0"]
+    server = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
     assert server.stdout is not None
     line = server.stdout.readline()
-    return server, int(line.split()[-1]), (time.perf_counter() - begun) * 1_000
+    return server, int(line.split()[-1]), (time.perf_counter() - started) * 1_000
 
 
 def main() -> None:
     program = os.environ["TENURE_BENCH_SQL"]
     report("sql.size", "MB", Path(program).stat().st_size / 1e6, "target", 12)
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        address = "{}:{}".format(*free.getsockname())
-    with tempfile.TemporaryDirectory(dir=Path(program).parent) as where:
-        words = [sys.executable, "-c", MEMBER, address, where]
-        member = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        address = "{}:{}".format(*probe.getsockname())
+    with tempfile.TemporaryDirectory(dir=Path(program).parent) as data_dir:
+        command = [sys.executable, "-c", MEMBER, address, data_dir]
+        member = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         try:
             assert member.stdout is not None
             assert member.stdout.readline() == "ready\n"
@@ -59,8 +59,8 @@ def main() -> None:
 def measure(program: str, address: str) -> None:
     times: list[float] = []
     for _ in range(STARTS):
-        server, port, passed_ms = start(program, address)
-        times.append(passed_ms)
+        server, port, startup_ms = start(program, address)
+        times.append(startup_ms)
         server.kill()
         server.wait()
     report("sql.start", "ms", statistics.median(times), "target", 100, n=len(times))
@@ -68,13 +68,13 @@ def measure(program: str, address: str) -> None:
     try:
         with tenure.connect(address) as client:
             held = [client.acquire(f"orders/{number}", ttl=3_600) for number in range(LOCKS)]
-            link = f"host=127.0.0.1 port={port} user=bench dbname=tenure"
-            with psycopg.connect(link, autocommit=True) as connection:
+            dsn = f"host=127.0.0.1 port={port} user=bench dbname=tenure"
+            with psycopg.connect(dsn, autocommit=True) as connection:
                 times = []
                 for _ in range(ROUNDS):
-                    begun = time.perf_counter()
+                    started = time.perf_counter()
                     rows = connection.execute("SELECT * FROM tenure.locks").fetchall()
-                    times.append((time.perf_counter() - begun) * 1_000)
+                    times.append((time.perf_counter() - started) * 1_000)
                     assert len(rows) == len(held)
         report("sql.1000_locks", "ms", statistics.median(times), "target", 5, n=len(times))
     finally:

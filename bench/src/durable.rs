@@ -46,7 +46,7 @@ fn timed(into: &mut Vec<f64>, work: impl FnOnce()) {
 
 /// Compares one client's latency with that of a bare sync.
 fn one_client(dir: &Path, session: &Session, rounds: usize) {
-    let file = floor_file(&dir.join("floor"));
+    let file = floor_file(&dir.join("baseline"));
     let (mut bare, mut pairs) = (Vec::new(), Vec::new());
     let mut at = 0;
     for round in 0..rounds {

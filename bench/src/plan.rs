@@ -50,8 +50,8 @@ pub fn run() {
             ..GroupRow::default()
         }));
         let each = SHARDS / NODES;
-        let run = ShardRun { first: group * each, last: (group + 1) * each - 1 };
-        table.set_owner(run, group + 1);
+        let range = ShardRun { first: group * each, last: (group + 1) * each - 1 };
+        table.set_owner(range, group + 1);
         leaders.insert(
             format!("g{group}"),
             GroupLeader { node: format!("n{group}"), epoch: Token(1) },
@@ -62,7 +62,7 @@ pub fn run() {
             bytes: 1 << 20,
             requests: u64::from(group + shard % 7) * 10,
         };
-        let hottest = run.shards().map(load).collect();
+        let hottest = range.shards().map(load).collect();
         loads.insert(format!("n{group}"), LoadReport { hottest, ..LoadReport::default() });
     }
     let mut balancer = Balancer::new(ShardOptions::default());
@@ -76,7 +76,7 @@ pub fn run() {
             took.as_secs_f64() * 1e3
         })
         .collect();
-    assert!(orders > 0, "nothing was planned");
-    let name = format!("plan of {SHARDS} shards on {NODES} nodes");
+    assert!(orders > 0, "the balancer planned no migrations");
+    let name = format!("balancer plan for {SHARDS} shards on {NODES} nodes");
     report(&name, "ms", median(&mut times), target(5.0), times.len());
 }

@@ -15,7 +15,7 @@ use crate::orchestrator::read;
 /// Reserved kind that refers to a schedule instead of a catalog object.
 const SCHEDULE: &str = "schedule";
 /// Error message for statements issued while the outcome of `COMMIT` is unknown.
-pub(super) const IN_DOUBT: &str = "the block may be committed: COMMIT finds out";
+pub(super) const IN_DOUBT: &str = "outcome of COMMIT unknown; run COMMIT again to resolve it";
 /// Maximum number of savepoints per transaction block.
 const SAVEPOINTS: usize = 100;
 
@@ -62,7 +62,7 @@ impl StatementBlock {
         parameters: &ParameterValues,
     ) -> std::result::Result<(), StatementError> {
         if self.savepoints.len() >= SAVEPOINTS {
-            let text = format!("the block has {SAVEPOINTS} savepoints: RELEASE some");
+            let text = format!("cannot create savepoint: the limit is {SAVEPOINTS} per transaction; RELEASE one");
             return Err(StatementError::new(SqlState::ProgramLimitExceeded, text));
         }
         let (name, steps) = (name.to_owned(), self.change.len());
@@ -103,7 +103,7 @@ impl StatementBlock {
     fn find(&self, name: &str) -> std::result::Result<usize, StatementError> {
         let at = self.savepoints.iter().rposition(|known| known.name.eq_ignore_ascii_case(name));
         at.ok_or_else(|| {
-            let text = format!("there is no savepoint {name:?}");
+            let text = format!("savepoint {name:?} does not exist");
             StatementError::new(SqlState::InvalidSavepoint, text)
         })
     }
@@ -152,7 +152,7 @@ fn schedule_step(node: &Node, id: &str, action: &DefinitionAction) -> Result<Cat
         DefinitionAction::Create { parent: Some(_), .. }
         | DefinitionAction::Rename { .. }
         | DefinitionAction::Drop { cascade: true, .. } => {
-            let text = "a schedule has no parent, no children and no other name";
+            let text = "schedules do not support ON, CASCADE or RENAME";
             return Err(Error::new(Status::Unsupported, text));
         }
     })
@@ -200,12 +200,12 @@ pub(super) fn commit(
         })?;
     if settled {
         let unseen = creates && node.catalog_hosts().is_ok_and(|hosts| hosts.is_empty());
-        let text = "committed, and no host runs that could tell whether it knows this kind";
+        let text = "committed, but no host is running to validate this object kind";
         return Ok(unseen.then(|| text.to_owned()));
     }
     let late = match waits_for.is_empty() {
         true => "some hosts".to_owned(),
         false => node.describe_late_hosts(&waits_for),
     };
-    Ok(Some(format!("committed, but older definitions are still in use by {late}: SHOW HOSTS")))
+    Ok(Some(format!("committed, but older definitions are still in use by {late}; see SHOW HOSTS")))
 }

@@ -32,7 +32,7 @@ pub(super) fn lexemes(text: &str) -> Result<Vec<PlacedLexeme>, StatementError> {
     if text.len() > STATEMENT_MAX {
         return Err(StatementError::new(
             SqlState::ProgramLimitExceeded,
-            format!("the statement has {} bytes, limit {STATEMENT_MAX}", text.len()),
+            format!("the statement is {} bytes long; the limit is {STATEMENT_MAX}", text.len()),
         ));
     }
     let (mut found, mut at) = (Vec::new(), 0);
@@ -43,20 +43,20 @@ pub(super) fn lexemes(text: &str) -> Result<Vec<PlacedLexeme>, StatementError> {
         } else if rest.starts_with("--") {
             at += rest.find('\n').unwrap_or(rest.len());
         } else if let Some(inside) = rest.strip_prefix("/*") {
-            let end = inside.find("*/").ok_or_else(|| wrong(at, "a comment has no end"))?;
+            let end = inside.find("*/").ok_or_else(|| wrong(at, "unterminated comment"))?;
             at += end + 4;
         } else if let Some(inside) = rest.strip_prefix("$$") {
-            let end = inside.find("$$").ok_or_else(|| wrong(at, "a text has no end"))?;
+            let end = inside.find("$$").ok_or_else(|| wrong(at, "unterminated string"))?;
             found.push((at, Lexeme::Text(inside[..end].into())));
             at += end + 4;
         } else if c == '\'' || c == '"' {
-            let (inside, length) = quoted(rest, c).ok_or_else(|| wrong(at, "a text has no end"))?;
+            let (inside, length) = quoted(rest, c).ok_or_else(|| wrong(at, "unterminated string"))?;
             found.push((at, Lexeme::Text(inside.into_bytes())));
             at += length;
         } else if let Some(digits) = rest.strip_prefix(['x', 'X']).filter(|r| r.starts_with('\'')) {
             let bytes = quoted(digits, '\'').and_then(|(inside, n)| Some((hex(&inside)?, n)));
             let (bytes, length) =
-                bytes.ok_or_else(|| wrong(at, "x'..' has an even number of hex digits"))?;
+                bytes.ok_or_else(|| wrong(at, "x'..' requires an even number of hex digits"))?;
             found.push((at, Lexeme::Text(bytes)));
             at += 1 + length;
         } else if is_word(c) {

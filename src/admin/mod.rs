@@ -225,8 +225,8 @@ impl Statements {
         let reader = node.reader(level);
         let answer = read(&reader).map_err(|failed| match (failed.sqlstate, level) {
             (SqlState::CannotConnectNow, ReadLevel::Strong) => {
-                let hint = "without a majority, SET tenure.read_consistency = 'eventual' shows \
-                            older rows";
+                let hint = "to read possibly stale rows without a quorum, SET \
+                     tenure.read_consistency = 'eventual'";
                 let text = format!("{}; {hint}", failed.error.message());
                 StatementError { error: Error::new(failed.error.status(), text), ..failed }
             }
@@ -243,8 +243,8 @@ impl Statements {
         if class > self.class {
             let (needed, own) = (class.as_str(), self.class.as_str());
             let text = format!(
-                "{tag} is for users of the class {needed}, and this one has {own}: the file of \
-                 --users gives the classes"
+                "permission denied: {tag} requires the user class {needed}, but this user has the \
+                 class {own}; classes are assigned in the --users file"
             );
             return Err(StatementError::new(SqlState::InsufficientPrivilege, text));
         }
@@ -254,7 +254,7 @@ impl Statements {
             check_block(state.block.as_ref())?;
         }
         if class > UserClass::Viewer && state.is_read_only() {
-            let text = format!("{tag} changes something, which is switched off: READ ONLY");
+            let text = format!("cannot execute {tag} in a read-only transaction");
             return Err(StatementError::new(SqlState::ReadOnlyBlock, text));
         }
         Ok(())
@@ -349,7 +349,7 @@ impl Statements {
                 let change = node.catalog_change()?;
                 let mut state = lock(&self.state);
                 if state.block.is_some() {
-                    let notice = Some("a block has begun already".to_owned());
+                    let notice = Some("there is already a transaction in progress".to_owned());
                     return Ok(StatementResult { notice, ..done() });
                 }
                 state.block = Some(StatementBlock::new(change, state.parameters.clone()));
@@ -360,8 +360,8 @@ impl Statements {
             Statement::Commit => self.commit(node)?,
             Statement::Rollback => {
                 let notice = match lock(&self.state).roll_back().map(|block| block.stage) {
-                    Some(BlockStage::InDoubt) => "the block may have been committed: SHOW CHANGES",
-                    None => "there was no block to roll back",
+                    Some(BlockStage::InDoubt) => "the transaction may have committed; check SHOW CHANGES",
+                    None => "there is no transaction in progress",
                     Some(BlockStage::Open | BlockStage::Failed) => return Ok(done()),
                 };
                 StatementResult { notice: Some(notice.to_owned()), ..done() }
@@ -400,7 +400,7 @@ impl Statements {
             (block, state.parameters.definition_wait)
         };
         let Some(mut block) = block else {
-            return Ok(answer("COMMIT", Some("there was no block to commit".to_owned())));
+            return Ok(answer("COMMIT", Some("there is no transaction in progress".to_owned())));
         };
         if block.stage == BlockStage::Failed {
             return Ok(answer("ROLLBACK", None));
@@ -425,7 +425,7 @@ impl Statements {
 fn check_block(block: Option<&StatementBlock>) -> Result<(), StatementError> {
     let text = match block.map(|block| block.stage) {
         Some(BlockStage::Failed) => {
-            "a statement of this block has failed: ROLLBACK, and begin again"
+            "current transaction is aborted; run ROLLBACK and retry it"
         }
         Some(BlockStage::InDoubt) => definitions::IN_DOUBT,
         Some(BlockStage::Open) | None => return Ok(()),
@@ -434,12 +434,12 @@ fn check_block(block: Option<&StatementBlock>) -> Result<(), StatementError> {
 }
 
 fn at_once(tag: &str) -> StatementError {
-    let text = format!("{tag} takes effect at once: COMMIT or ROLLBACK first");
+    let text = format!("{tag} cannot run inside a transaction block; COMMIT or ROLLBACK first");
     StatementError::new(SqlState::ActiveBlock, text)
 }
 
 fn no_block(tag: &str) -> StatementError {
-    StatementError::new(SqlState::NoActiveBlock, format!("{tag} is for a block: BEGIN one first"))
+    StatementError::new(SqlState::NoActiveBlock, format!("{tag} can only be used in a transaction block"))
 }
 
 #[cfg(test)]

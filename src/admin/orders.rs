@@ -14,7 +14,7 @@ use crate::node::{MoveOverview, Node, Session};
 use crate::shards::ReadLevel;
 
 /// Reason that holders see when an operator revokes a lock.
-const REVOKED: &str = "an operator asks for the lock";
+const REVOKED: &str = "revoked by an operator";
 /// Maximum number of locks per scan when looking for a spelling suggestion.
 const SIMILAR_AMONG: usize = 1_000;
 /// TTL of the temporary session for an orchestrator command.
@@ -31,7 +31,7 @@ pub(super) fn carry_out(node: &Node, statement: &AdminStatement) -> Result<Vec<R
     Ok(match statement {
         AdminStatement::DrainNode(name) => {
             execute(RouteOrder::Drain(name.clone()))?;
-            state(name, "draining")
+            state(name, "evacuating")
         }
         AdminStatement::UndrainNode(name) => {
             execute(RouteOrder::Undrain(name.clone()))?;
@@ -84,7 +84,7 @@ pub(super) fn carry_out(node: &Node, statement: &AdminStatement) -> Result<Vec<R
             holders
         }
         AdminStatement::PauseSchedule(id) => scheduled(node, id, "paused", |orchestrator| {
-            orchestrator.pause(Some(id), "by a statement", i64::MAX).map(|()| None)
+            orchestrator.pause(Some(id), "PAUSE SCHEDULE", i64::MAX).map(|()| None)
         })?,
         AdminStatement::ResumeSchedule(id) => scheduled(node, id, "resumed", |orchestrator| {
             orchestrator.unpause(Some(id)).map(|()| None)
@@ -129,12 +129,12 @@ fn decommission(name: &str, plan: &ShardPlan) -> Vec<Row> {
         vec![SqlValue::text(group), step, SqlValue::Boolean(allowed), SqlValue::text(reason)]
     };
     if !allowed {
-        return plan.rejections.iter().map(|why| row("", format!("{name} stays"), why)).collect();
+        return plan.rejections.iter().map(|why| row("", format!("cannot decommission {name}"), why)).collect();
     }
-    let mut rows = vec![row("", format!("{name} leaves"), "")];
+    let mut rows = vec![row("", format!("decommission {name}"), "")];
     for change in &plan.changes {
         if let RouteOrder::Lead { group, node } = change {
-            rows.push(row(group, format!("{node} leads"), ""));
+            rows.push(row(group, format!("{node} becomes primary"), ""));
         } else if let RouteOrder::Member { group, node, replaces } = change {
             let [new, old] = [node, replaces].map(|n| if n.is_empty() { "nobody" } else { n });
             rows.push(row(group, format!("{new} replaces {old}"), ""));
@@ -173,7 +173,7 @@ fn check_held(node: &Node, lock: &NamedLock, had_holders: bool) -> Result<()> {
     let held = held.iter().filter(|found| !found.holders.is_empty());
     let held: Vec<_> = held.map(|found| String::from_utf8_lossy(found.key.as_bytes())).collect();
     let hint = did_you_mean(&name, held.iter().map(|name| &**name));
-    Err(Error::new(Status::NotFound, format!("nobody holds the lock {name:?}{hint}")))
+    Err(Error::new(Status::NotFound, format!("lock {name:?} is not held{hint}")))
 }
 
 /// Temporary session for one orchestrator command. A session can have only one orchestrator, and

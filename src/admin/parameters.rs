@@ -53,35 +53,35 @@ use ValueRule::{Any, Fixed, Switch, Time};
 
 /// All supported PostgreSQL parameters, ordered by name.
 pub(super) static SESSION_PARAMETERS: &[SessionParameter] = &[
-    parameter!("application_name", "name of the program", "", Any),
-    parameter!("bytea_output", "form of bytes", "hex", Fixed(&[])),
-    parameter!("client_encoding", "encoding of texts", "UTF8", Fixed(&["utf-8", "unicode"])),
-    parameter!("client_min_messages", "least level of notices", "notice", Any),
-    parameter!("DateStyle", "form of dates", "ISO, MDY", Fixed(&["iso", "iso,mdy", "iso, dmy"])),
-    parameter!("default_transaction_isolation", "for new blocks", "read committed", Fixed(&[])),
-    parameter!("default_transaction_read_only", "for new blocks", "off", Switch),
-    parameter!("extra_float_digits", "digits of numbers; all are sent", "1", Any),
-    parameter!("integer_datetimes", "form of instants", "on", Fixed(&[])),
-    parameter!("IntervalStyle", "form of intervals", "postgres", Fixed(&[])),
-    parameter!("max_identifier_length", "longest name, bytes", "63", Fixed(&[])),
-    parameter!("search_path", "schemas of names without one", "tenure, public", Any),
-    parameter!("server_encoding", "encoding of texts", "UTF8", Fixed(&[])),
+    parameter!("application_name", "name of the client application", "", Any),
+    parameter!("bytea_output", "output format of bytea", "hex", Fixed(&[])),
+    parameter!("client_encoding", "character encoding", "UTF8", Fixed(&["utf-8", "unicode"])),
+    parameter!("client_min_messages", "minimum level of notices", "notice", Any),
+    parameter!("DateStyle", "date format", "ISO, MDY", Fixed(&["iso", "iso,mdy", "iso, dmy"])),
+    parameter!("default_transaction_isolation", "default for new transactions", "read committed", Fixed(&[])),
+    parameter!("default_transaction_read_only", "default for new transactions", "off", Switch),
+    parameter!("extra_float_digits", "ignored; all digits are sent", "1", Any),
+    parameter!("integer_datetimes", "timestamps are integers", "on", Fixed(&[])),
+    parameter!("IntervalStyle", "interval format", "postgres", Fixed(&[])),
+    parameter!("max_identifier_length", "maximum name length, in bytes", "63", Fixed(&[])),
+    parameter!("search_path", "schemas for unqualified names", "tenure, public", Any),
+    parameter!("server_encoding", "character encoding", "UTF8", Fixed(&[])),
     parameter!(
         "server_version",
-        "version of PostgreSQL that clients may expect",
+        "PostgreSQL version reported to clients",
         VERSION,
         Fixed(&[])
     ),
     parameter!(
         "standard_conforming_strings",
-        "\\ in a text is itself",
+        "backslashes in strings are literal",
         "on",
         Fixed(&["true", "1"])
     ),
-    parameter!("statement_timeout", "longest time of a query; 0 for the usual one", "0", Time),
-    parameter!("TimeZone", "zone of instants", "UTC", Fixed(&["gmt", "etc/utc", "z", "0"])),
-    parameter!("transaction_isolation", "isolation of a block", "read committed", Fixed(&[])),
-    parameter!("transaction_read_only", "the block changes nothing", "off", Switch),
+    parameter!("statement_timeout", "query timeout; 0 selects the default", "0", Time),
+    parameter!("TimeZone", "time zone of timestamps", "UTC", Fixed(&["gmt", "etc/utc", "z", "0"])),
+    parameter!("transaction_isolation", "isolation level", "read committed", Fixed(&[])),
+    parameter!("transaction_read_only", "whether the transaction is read-only", "off", Switch),
 ];
 
 /// Drivers parse the leading PostgreSQL version number. The rest is informational.
@@ -117,10 +117,10 @@ impl SessionParameter {
         accepted.ok_or_else(|| {
             let wanted = match self.rule {
                 Switch => "on or off",
-                Time => "a time such as 5s",
+                Time => "a duration such as 5s",
                 Any | Fixed(_) => self.default,
             };
-            let text = format!("{}: {value:?} is not supported, but {wanted}", self.name());
+            let text = format!("{}: {value:?} is not supported; expected {wanted}", self.name());
             StatementError::new(SqlState::InvalidParameterValue, text)
         })
     }

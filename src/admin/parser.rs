@@ -68,7 +68,7 @@ pub(super) fn parse(text: &str) -> Parsed<Statement> {
         None => Ok(statement),
         Some(_) => {
             let (at, found) = parser.found();
-            let text = format!("{found:?} does not belong to the statement, at byte {at}");
+            let text = format!("unexpected {found:?} at byte {at}");
             Err(StatementError::new(SqlState::SyntaxError, text))
         }
     }
@@ -94,8 +94,8 @@ impl Parser {
 
     fn unexpected(&self, wanted: &str) -> StatementError {
         let text = match self.found() {
-            (at, found) if found.is_empty() => format!("{wanted} is missing at the end, byte {at}"),
-            (at, found) => format!("{wanted} is missing before {found:?}, at byte {at}"),
+            (at, found) if found.is_empty() => format!("expected {wanted} at end of input, byte {at}"),
+            (at, found) => format!("expected {wanted} before {found:?}, at byte {at}"),
         };
         StatementError::new(SqlState::SyntaxError, text)
     }
@@ -131,7 +131,7 @@ impl Parser {
     fn name(&mut self, wanted: &str) -> Parsed<String> {
         let at = self.lexemes.get(self.next).map_or(self.length, |(at, _)| *at);
         String::from_utf8(self.bytes(wanted)?).map_err(|_| {
-            let text = format!("{wanted} is no text, at byte {at}");
+            let text = format!("{wanted} must be valid UTF-8, at byte {at}");
             StatementError::new(SqlState::SyntaxError, text)
         })
     }
@@ -162,7 +162,7 @@ impl Parser {
             "CREATE" => self.create()?,
             "ALTER" => self.alter()?,
             "DROP" => {
-                let kind = self.name("a kind")?.to_ascii_lowercase();
+                let kind = self.name("an object kind")?.to_ascii_lowercase();
                 let if_exists = self.if_exists()?;
                 let name = self.name("a name")?;
                 let action = DefinitionAction::Drop { cascade: self.has("CASCADE"), if_exists };
@@ -187,7 +187,7 @@ impl Parser {
                     false => Statement::Rollback,
                 }
             }
-            "SAVEPOINT" => Statement::Savepoint(self.name("the name of a savepoint")?),
+            "SAVEPOINT" => Statement::Savepoint(self.name("a savepoint name")?),
             "RESET" if self.has("ALL") => Statement::ResetParameters,
             "RESET" => match self.parameter()? {
                 Parameter::ReadAge => return Err(read_only()),
@@ -223,7 +223,7 @@ impl Parser {
             }
             "ABORT" => {
                 self.keyword("MIGRATION")?;
-                AdminStatement::AbortMigration(self.number("the number of a migration")?)
+                AdminStatement::AbortMigration(self.number("a migration ID")?)
             }
             "DECOMMISSION" => {
                 let node = self.node()?;
@@ -238,18 +238,18 @@ impl Parser {
             "RESUME" => AdminStatement::ResumeSchedule(self.schedule()?),
             "RUN" => AdminStatement::RunSchedule(self.schedule()?),
             "SELECT" | "WITH" => {
-                let text = "queries are answered by `tenure sql` and tenure-sql, and here by \
-                            SHOW, as in SHOW LOCKS LIKE 'orders/%' LIMIT 10";
+                let text = "SELECT is only available through `tenure sql` and tenure-sql; use \
+                     SHOW here, as in SHOW LOCKS LIKE 'orders/%' LIMIT 10";
                 return Err(StatementError::new(SqlState::FeatureNotSupported, text));
             }
             _ => {
                 self.next = begin;
                 let (at, found) = self.found();
                 let hint = match did_you_mean(verb, VERBS.iter().copied()) {
-                    none if none.is_empty() => "; docs/statements.md lists them".to_owned(),
+                    none if none.is_empty() => "; see docs/statements.md".to_owned(),
                     hint => hint,
                 };
-                let text = format!("no statement begins with {found:?}, at byte {at}{hint}");
+                let text = format!("unknown statement {found:?}, at byte {at}{hint}");
                 return Err(StatementError::new(SqlState::SyntaxError, text));
             }
         })
@@ -264,14 +264,14 @@ impl Parser {
     }
 
     fn create(&mut self) -> Parsed<Statement> {
-        let kind = self.name("a kind")?.to_ascii_lowercase();
+        let kind = self.name("an object kind")?.to_ascii_lowercase();
         let if_not_exists = self.has("IF");
         if if_not_exists {
             self.keyword("NOT")?;
             self.keyword("EXISTS")?;
         }
         let name = self.name("a name")?;
-        let parent = self.has("ON").then(|| self.name("the name of the parent")).transpose()?;
+        let parent = self.has("ON").then(|| self.name("a parent name")).transpose()?;
         self.keyword("AS")?;
         let payload = self.bytes("a definition")?;
         let action = DefinitionAction::Create { parent, payload, if_not_exists };
@@ -279,7 +279,7 @@ impl Parser {
     }
 
     fn alter(&mut self) -> Parsed<Statement> {
-        let kind = self.name("a kind")?.to_ascii_lowercase();
+        let kind = self.name("an object kind")?.to_ascii_lowercase();
         let (if_exists, name) = (self.if_exists()?, self.name("a name")?);
         let mut action = if self.has("RENAME") {
             self.keyword("TO")?;
@@ -309,12 +309,12 @@ impl Parser {
     /// Parses `[IF EXISTS] 'key'`.
     fn lock(&mut self) -> Parsed<NamedLock> {
         let if_exists = self.if_exists()?;
-        Ok(NamedLock { if_exists, key: self.bytes("the name of a lock")? })
+        Ok(NamedLock { if_exists, key: self.bytes("a lock name")? })
     }
 
     fn schedule(&mut self) -> Parsed<String> {
         self.keyword("SCHEDULE")?;
-        self.name("the id of a schedule")
+        self.name("a schedule ID")
     }
 
     fn show(&mut self) -> Parsed<Statement> {
@@ -322,7 +322,7 @@ impl Parser {
             return Ok(Statement::ShowRouting(match self.peek() {
                 Some(Lexeme::Text(_)) => RoutingKey::Key(self.bytes("a key")?),
                 Some(Lexeme::Word(_) | Lexeme::Sign(_)) | None => {
-                    let wanted = "a key in quotes or the number of a shard";
+                    let wanted = "a quoted key or a shard number";
                     let found = self.next;
                     let shard = u32::try_from(self.number(wanted)?);
                     RoutingKey::Shard(shard.map_err(|_| {
@@ -347,8 +347,8 @@ impl Parser {
             let hint = did_you_mean(plain, Table::ALL.iter().map(|table| table.name()));
             let tables =
                 || Table::ALL.iter().map(|table| table.name()).collect::<Vec<_>>().join(", ");
-            let hint = if hint.is_empty() { format!(": there are {}", tables()) } else { hint };
-            let text = format!("there is no table {name:?}{hint}");
+            let hint = if hint.is_empty() { format!("; the tables are {}", tables()) } else { hint };
+            let text = format!("table {name:?} does not exist{hint}");
             return Err(StatementError::new(SqlState::UndefinedTable, text));
         };
         Ok(Statement::Show { table, filter: self.filter()? })
@@ -360,7 +360,7 @@ impl Parser {
             let pattern = self.bytes("a pattern such as 'orders/%'")?;
             let prefix = pattern.strip_suffix(b"%").filter(|prefix| !prefix.contains(&b'%'));
             filter.prefix = prefix.map(<[u8]>::to_vec).ok_or_else(|| {
-                let text = "LIKE takes the beginning of names, such as 'orders/%'";
+                let text = "LIKE supports only prefix patterns, such as 'orders/%'";
                 StatementError::new(SqlState::FeatureNotSupported, text)
             })?;
         }
@@ -388,7 +388,7 @@ impl Parser {
     fn parameter(&mut self) -> Parsed<Parameter> {
         let name = self.name("a parameter")?;
         parameter(&name.to_ascii_lowercase()).ok_or_else(|| {
-            let text = format!("there is no parameter {name:?}: tenure.read_consistency is one");
+            let text = format!("unrecognized parameter {name:?}; see docs/statements.md");
             StatementError::new(SqlState::UndefinedObject, text)
         })
     }
@@ -401,7 +401,7 @@ impl Parser {
     /// Parses `[SAVEPOINT] name`.
     fn savepoint(&mut self) -> Parsed<String> {
         self.has("SAVEPOINT");
-        self.name("the name of a savepoint")
+        self.name("a savepoint name")
     }
 
     /// Parses transaction modes such as `ISOLATION LEVEL READ COMMITTED` and `READ ONLY`. Returns
@@ -416,7 +416,7 @@ impl Parser {
                         self.keyword("COMMITTED")?;
                     }
                 } else if self.has("SERIALIZABLE") || self.has("REPEATABLE") {
-                    let text = "each query reads what is committed when it begins: READ COMMITTED";
+                    let text = "the only supported isolation level is READ COMMITTED";
                     return Err(StatementError::new(SqlState::FeatureNotSupported, text));
                 } else {
                     return Err(self.unexpected("READ COMMITTED"));
@@ -437,7 +437,7 @@ impl Parser {
 
     fn set(&mut self) -> Parsed<Statement> {
         if self.has("LOCAL") {
-            let text = "SET LOCAL: use SET, which ROLLBACK undoes";
+            let text = "SET LOCAL is not supported; use SET, which ROLLBACK undoes";
             return Err(StatementError::new(SqlState::FeatureNotSupported, text));
         }
         if self.has("SESSION") && self.has("CHARACTERISTICS") {
@@ -479,7 +479,7 @@ impl Parser {
                 let seconds =
                     value.parse().ok().filter(|seconds| *seconds <= DEFINITION_WAIT_MAX_S);
                 let seconds = seconds.ok_or_else(|| {
-                    let text = format!("ddl_wait: {value:?} is not 0 to {DEFINITION_WAIT_MAX_S} s");
+                    let text = format!("ddl_wait: expected 0 to {DEFINITION_WAIT_MAX_S} seconds, got {value:?}");
                     StatementError::new(SqlState::InvalidParameterValue, text)
                 })?;
                 Ok(Statement::SetDefinitionWait(Duration::from_secs(seconds)))
@@ -500,6 +500,6 @@ pub(super) fn parameter(name: &str) -> Option<Parameter> {
 }
 
 fn read_only() -> StatementError {
-    let text = "tenure.read_age_ms cannot be set: it says how old the last answer was";
+    let text = "cannot set tenure.read_age_ms: the parameter is read-only";
     StatementError::new(SqlState::InvalidParameterValue, text)
 }

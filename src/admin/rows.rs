@@ -65,7 +65,7 @@ pub(super) fn rows(
     }
     rows.truncate(limit);
     if rows.len() > ROWS_MAX {
-        let text = format!("more than {ROWS_MAX} rows: add LIKE 'prefix%' or LIMIT n");
+        let text = format!("the result has more than {ROWS_MAX} rows; add LIKE 'prefix%' or LIMIT n");
         return Err(StatementError::new(SqlState::ProgramLimitExceeded, text));
     }
     Ok(rows)
@@ -87,15 +87,15 @@ pub(super) fn routing(
     let (shards, ranges) = reader.ranges(Some(shard))?;
     if matches!(key, RoutingKey::Key(_)) && shards != REDIS_SLOTS && shards != 0 {
         let text = format!(
-            "the host of these {shards} shards decides which one has a key: name the shard, as in \
-             SHOW ROUTING 17"
+            "cannot route a key: only the host can map keys to these {shards} shards; specify the \
+             shard number, as in SHOW ROUTING 17"
         );
         return Err(StatementError::new(SqlState::FeatureNotSupported, text));
     }
     let range = ranges.first().ok_or_else(|| {
         let text = match shards {
-            0 => "this cluster has no shards: docs/shards.md tells how they are defined".to_owned(),
-            _ => format!("there is no shard {shard}: there are {shards}, numbered from 0"),
+            0 => "no shards are defined; see docs/shards.md".to_owned(),
+            _ => format!("shard {shard} does not exist: there are {shards} shards, numbered from 0"),
         };
         StatementError::new(SqlState::UndefinedObject, text)
     })?;
@@ -241,8 +241,8 @@ fn peers(node: &Node) -> Result<Vec<Row>> {
     let optional = |number: Option<u64>| number.map_or(SqlValue::Null, SqlValue::integer);
     let member_row = |member: &ops::view::MemberRow| {
         let state = match member.state.as_str() {
-            "answers" => PeerState::Alive.as_str(),
-            "silent" => PeerState::Suspect.as_str(),
+            "healthy" => PeerState::Alive.as_str(),
+            "unreachable" => PeerState::Suspect.as_str(),
             _ => "",
         };
         let row = vec![

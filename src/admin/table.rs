@@ -174,7 +174,7 @@ impl Table {
     /// Returns the lowercase table name.
     pub fn name(self) -> &'static str {
         match self {
-            Table::Attention => "attention",
+            Table::Attention => "alerts",
             Table::Changes => "changes",
             Table::Hosts => "hosts",
             Table::Objects => "objects",
@@ -195,21 +195,21 @@ impl Table {
     /// Returns a short description of the table.
     pub fn text(self) -> &'static str {
         match self {
-            Table::Changes => "Latest changes of the catalog, the latest first",
-            Table::Hosts => "Hosts of the catalog",
-            Table::Objects => "Objects of the catalog",
-            Table::Attention => "Everything that needs somebody, the most urgent first",
-            Table::Gates => "Gates of all processes that answer",
-            Table::Leases => "Offices that granters give away, and what they have promised",
-            Table::Locks => "Locks that are held, a row for each holder",
-            Table::Members => "Members of the cluster",
-            Table::Migrations => "Moves of shards that are under way",
-            Table::Peers => "Other processes of the cluster, and whether they answer",
-            Table::Ranges => "Shards that follow each other and belong to one group",
-            Table::Runs => "Runs of schedules that have not ended",
-            Table::Schedules => "Schedules of the orchestrator",
-            Table::Sessions => "Living sessions",
-            Table::Waiters => "Requests that wait for a lock",
+            Table::Changes => "Recent catalog changes, newest first",
+            Table::Hosts => "Hosts that use the catalog",
+            Table::Objects => "Catalog objects",
+            Table::Attention => "Active alerts, most severe first",
+            Table::Gates => "Gates of all reachable processes",
+            Table::Leases => "Leases issued by granters",
+            Table::Locks => "Held locks, one row per holder",
+            Table::Members => "Cluster members",
+            Table::Migrations => "Shard migrations in progress",
+            Table::Peers => "Other processes in the cluster and their health",
+            Table::Ranges => "Contiguous shard ranges and the groups that own them",
+            Table::Runs => "Active runs of schedules",
+            Table::Schedules => "Orchestrator schedules",
+            Table::Sessions => "Live sessions",
+            Table::Waiters => "Requests waiting for a lock",
         }
     }
 
@@ -220,7 +220,7 @@ impl Table {
             Table::Gates | Table::Members | Table::Objects | Table::Sessions => "name",
             Table::Hosts => "node",
             Table::Changes => "by",
-            Table::Leases => "office",
+            Table::Leases => "lease_key",
             Table::Locks | Table::Waiters => "key",
             Table::Migrations => "source",
             Table::Peers => "peer",
@@ -252,203 +252,203 @@ impl Table {
 }
 
 const ATTENTION: &[Column] = &[
-    text("id", "row of docs/operations.md"),
-    text("level", "`bad`, `warn` or `off`"),
-    text("title", "what it is"),
+    text("id", "alert ID; see docs/operations.md"),
+    text("level", "`critical`, `warning` or `info`"),
+    text("title", "summary"),
     text("text", "explanation and remedy"),
-    instant("since", "first seen by the process that answers"),
-    text("command", "command that helps"),
+    instant("since", "when the queried process first saw the alert"),
+    text("command", "suggested command"),
 ];
 
 const GATES: &[Column] = &[
-    text("node", "process that has the gate"),
-    text("name", "name of the gate"),
-    text("state", "`open`, `draining`, `closed`; `unknown` in a silent process"),
-    integer("epoch", "epoch of its lease, or of the last one"),
-    integer("remaining_ms", "time that the lease has left"),
-    integer("refused", "writes refused in the last hour"),
-    text("reason", "reason for which it is not open"),
+    text("node", "process that owns the gate"),
+    text("name", "gate name"),
+    text("state", "`open`, `draining`, `closed`, or `unknown` if unreachable"),
+    integer("epoch", "epoch of the current or most recent lease"),
+    integer("remaining_ms", "time until the lease expires"),
+    integer("rejected", "writes rejected in the last hour"),
+    text("reason", "why the gate is not open"),
 ];
 
 const LEASES: &[Column] = &[
-    text("office", "name of the office"),
-    text("holder", "node that has it"),
-    integer("epoch", "number that grows with each holder"),
-    integer("remaining_ms", "time for which the holder may still act"),
+    text("lease_key", "lease key"),
+    text("holder", "node that holds the lease"),
+    integer("epoch", "epoch, which increases with each new holder"),
+    integer("remaining_ms", "time until the lease expires"),
 ];
 
 const LOCKS: &[Column] = &[
     integer("token", "fencing token"),
-    text("key", "name of the lock"),
+    text("key", "lock name"),
     text("holder", "name of the holder's session"),
-    integer("session", "number of that session"),
-    text("mode", "`exclusive`, `shared`, or permits such as `2 of 3`"),
+    integer("session", "ID of the holder's session"),
+    text("mode", "`exclusive`, `shared`, or semaphore units such as `2 of 3`"),
     integer("held_ms", "time since the grant"),
-    integer("remaining_ms", "time that the grant lives without a renewal"),
-    integer("waiters", "requests that wait for the lock"),
-    text("metadata", "text that the holder has attached"),
+    integer("remaining_ms", "time until the grant expires unless renewed"),
+    integer("waiters", "number of waiting requests"),
+    text("metadata", "metadata attached by the holder"),
 ];
 
 const MEMBERS: &[Column] = &[
-    text("name", "node id"),
-    text("address", "address for other processes"),
-    text("state", "`answers`, `silent`; `unknown` without a cluster's answer"),
-    boolean("leader", "it leads"),
-    boolean("voter", "its vote counts"),
-    integer("behind", "log entries that it lacks"),
-    text("version", "version of the library"),
+    text("name", "node ID"),
+    text("address", "advertised address"),
+    text("state", "`healthy`, `unreachable`, or `unknown` if not queried"),
+    boolean("leader", "whether the member is the Raft leader"),
+    boolean("voter", "whether the member is a voter"),
+    integer("behind", "replication lag, in log entries"),
+    text("version", "library version"),
 ];
 
 const MIGRATIONS: &[Column] = &[
-    integer("id", "number of the migration"),
-    text("shard", "shards that move; null for a member"),
-    text("source", "group or member that gives its place"),
-    text("target", "group or member that takes it"),
-    text("step", "`copy`, `fence`, `clean`, `learn`, `replace` or `undo`"),
+    integer("id", "migration ID"),
+    text("shard", "migrating shards; null for a replica migration"),
+    text("source", "source group or node"),
+    text("target", "destination group or node"),
+    text("step", "`copy`, `fence`, `cleanup`, `catch_up`, `replace` or `rollback`"),
     integer("copied_bytes", "bytes copied"),
-    integer("total_bytes", "bytes to be copied, as far as they are known"),
-    integer("age_ms", "time since the order"),
+    integer("total_bytes", "total bytes to copy, if known"),
+    integer("age_ms", "time since the migration was requested"),
     integer("idle_ms", "time since the last progress"),
-    text("note", "explanation by the source's leader"),
+    text("note", "note from the source's primary"),
 ];
 
 const PEERS: &[Column] = &[
-    text("node", "process that answers"),
-    text("peer", "node id of the other process"),
-    text("state", "`alive`, `suspect`, `dead` or `left`; without gossip one of the first two"),
-    text("breaker", "`open` while requests to it fail at once"),
-    integer("since_ms", "time for which the state has been known"),
-    text("address", "address at which it is asked"),
-    integer("rtt_ms", "time until a member answered, rounded up"),
+    text("node", "queried process"),
+    text("peer", "node ID of the peer"),
+    text("state", "`alive` or `suspect`; with gossip, also `dead` or `left`"),
+    text("breaker", "circuit breaker state; requests fail fast while it is `open`"),
+    integer("since_ms", "time in this state"),
+    text("address", "address of the peer"),
+    integer("rtt_ms", "round-trip time to a member, rounded up"),
 ];
 
 const CHANGES: &[Column] = &[
-    integer("version", "schema version that the change has made"),
-    text("id", "number of the change"),
-    text("by", "name of the session that committed it"),
-    integer("age_ms", "time since then"),
-    integer("steps", "number of its effects"),
-    boolean("settled", "no host uses an older definition"),
-    text("waits_for", "hosts that delay this"),
+    integer("version", "schema version created by the change"),
+    text("id", "change ID"),
+    text("by", "name of the committing session"),
+    integer("age_ms", "time since the commit"),
+    integer("steps", "number of steps in the change"),
+    boolean("converged", "whether all hosts have stopped using older definitions"),
+    text("waits_for", "hosts that have not converged"),
 ];
 
 const HOSTS: &[Column] = &[
-    text("node", "name of the host"),
-    integer("applied", "last schema version that it has applied"),
-    integer("old_leases", "objects of which it uses older definitions"),
-    integer("oldest_ms", "time for which it has done so"),
-    text("stalled", "error because of which it does not follow"),
+    text("node", "host name"),
+    integer("applied", "last schema version that the host has applied"),
+    integer("old_leases", "number of objects that the host uses at an older version"),
+    integer("oldest_ms", "how long the host has been using an older version"),
+    text("stalled", "error that prevents the host from applying changes"),
 ];
 
 const OBJECTS: &[Column] = &[
-    integer("id", "number of the object"),
-    text("kind", "kind of the object"),
-    text("name", "name of the object"),
-    text("parent", "object to which it belongs"),
-    integer("version", "version of the object"),
-    integer("changed", "schema version at which it last changed"),
-    text("payload", "definition in the form of the hosts"),
+    integer("id", "object ID"),
+    text("kind", "object kind"),
+    text("name", "object name"),
+    text("parent", "parent object"),
+    integer("version", "object version"),
+    integer("changed", "schema version of the last change"),
+    text("payload", "definition, in a host-defined format"),
 ];
 
 const RUNS: &[Column] = &[
-    integer("run", "number of the run"),
-    integer("token", "fencing token of the attempt; null before it begins"),
-    text("schedule", "id of the schedule"),
+    integer("run", "run ID"),
+    integer("token", "fencing token of the attempt; null before it starts"),
+    text("schedule", "schedule ID"),
     text("target", "node or shard; null for a singleton"),
-    instant("tick", "time for which it runs"),
-    integer("attempt", "number of the attempt"),
-    text("node", "node that has it"),
-    text("state", "state of the run"),
+    instant("tick", "scheduled time"),
+    integer("attempt", "attempt number"),
+    text("node", "assigned node"),
+    text("state", "run state"),
     real("progress", "from 0 to 1"),
-    text("reason", "reason for which it waits or stops"),
+    text("reason", "why the run is waiting or stopping"),
 ];
 
 const SCHEDULES: &[Column] = &[
-    text("id", "id of the schedule"),
-    boolean("enabled", "it is switched on"),
-    boolean("paused", "nothing of it starts until it is resumed"),
+    text("id", "schedule ID"),
+    boolean("enabled", "whether the schedule is enabled"),
+    boolean("paused", "whether the schedule is paused"),
     instant("next_fire", "next tick"),
-    instant("last_tick", "tick of the last run that has ended"),
-    text("last_state", "end of that run"),
+    instant("last_tick", "scheduled time of the last finished run"),
+    text("last_state", "final state of the last finished run"),
 ];
 
 const SESSIONS: &[Column] = &[
-    integer("id", "number of the session"),
-    text("name", "node id, or the name that its owner gave"),
-    integer("ttl_ms", "time that it lives without a renewal"),
-    integer("remaining_ms", "time that it has left"),
+    integer("id", "session ID"),
+    text("name", "node ID, or the name given by the session's owner"),
+    integer("ttl_ms", "session TTL"),
+    integer("remaining_ms", "time until the session expires"),
 ];
 
 const WAITERS: &[Column] = &[
-    integer("request", "number of the request within its session"),
-    text("key", "name of the lock"),
-    integer("place", "place in the queue, from 1"),
-    text("name", "name of the session that waits"),
+    integer("request", "request ID, unique within its session"),
+    text("key", "lock name"),
+    integer("queue_position", "position in the queue, starting at 1"),
+    text("name", "name of the waiting session"),
     integer("waited_ms", "time waited so far"),
 ];
 
 const RANGES: &[Column] = &[
     integer("first", "first shard"),
     integer("last", "last shard"),
-    text("group_id", "group that has them; null for none"),
-    text("leader", "node that serves them; null while there is none"),
-    text("address", "address at which clients of the database reach the leader"),
-    integer("token", "fencing token of the leader's office"),
-    text("members", "members of the group"),
+    text("group_id", "owning group; null if unassigned"),
+    text("primary_node", "the group's primary; null if there is none"),
+    text("address", "address at which database clients reach the primary"),
+    integer("token", "fencing token of the primary's lease"),
+    text("replicas", "nodes that host the group"),
 ];
 
 /// Columns of `SHOW ROUTING`.
 pub(super) const ROUTING: &[Column] = &[
-    integer("shard", "number of the shard"),
-    text("group_id", "group that has it"),
-    text("leader", "node that serves it"),
-    text("address", "address at which clients of the database reach the leader"),
-    integer("token", "fencing token of the leader's office"),
+    integer("shard", "shard number"),
+    text("group_id", "owning group"),
+    text("primary_node", "the group's primary"),
+    text("address", "address at which database clients reach the primary"),
+    integer("token", "fencing token of the primary's lease"),
 ];
 
 /// Columns of `SHOW tenure.read_consistency`.
 pub(super) const READ_CONSISTENCY: &[Column] =
-    &[text("tenure.read_consistency", "how recent the rows of a table have to be")];
+    &[text("tenure.read_consistency", "consistency level of table reads")];
 
 /// Columns of `SHOW SCHEMA VERSION`.
 pub(super) const SCHEMA_VERSION: &[Column] = &[
-    text("node", "name of the host"),
-    integer("applied", "last schema version that it has applied"),
-    integer("min", "smallest one of all hosts"),
+    text("node", "host name"),
+    integer("applied", "last schema version that the host has applied"),
+    integer("min", "lowest version applied by any host"),
     integer("max", "schema version of the catalog"),
 ];
 
 /// Columns of `SHOW tenure.ddl_wait`.
 pub(super) const DEFINITION_WAIT: &[Column] =
-    &[integer("tenure.ddl_wait", "how long a change of definitions waits for the hosts, s")];
+    &[integer("tenure.ddl_wait", "how long DDL waits for hosts to converge, in seconds")];
 
 /// Columns of `SHOW tenure.read_age_ms`.
 pub(super) const READ_AGE: &[Column] =
-    &[integer("tenure.read_age_ms", "age of the rows that were read last")];
+    &[integer("tenure.read_age_ms", "staleness of the last query result")];
 
 // Result columns of the administration commands.
 pub(super) const NODE_STATE: &[Column] =
-    &[text("node", "name of the node"), text("state", "state after the order")];
+    &[text("node", "node name"), text("state", "state after the command")];
 pub(super) const LOCK_HOLDER: &[Column] = &[
-    text("key", "name of the lock"),
+    text("key", "lock name"),
     integer("token", "fencing token of the grant"),
     text("holder", "name of the holder's session"),
 ];
 pub(super) const SCHEDULE_RUN: &[Column] = &[
-    text("schedule", "id of the schedule"),
-    integer("run", "number of the run; null for a pause or its end"),
-    text("state", "state after the order"),
+    text("schedule", "schedule ID"),
+    integer("run", "run ID; null for PAUSE and RESUME"),
+    text("state", "state after the command"),
 ];
 pub(super) const MIGRATION_ORDER: &[Column] = &[
-    integer("id", "number of the migration; null for one that has not begun"),
-    text("shard", "shards that move; null for a member"),
-    text("source", "group or member that gives its place"),
-    text("target", "group or member that takes it"),
-    text("state", "step, or `planned`, `aborted`"),
+    integer("id", "migration ID; null if the migration has not started"),
+    text("shard", "migrating shards; null for a replica migration"),
+    text("source", "source group or node"),
+    text("target", "destination group or node"),
+    text("state", "current step, `planned` or `aborted`"),
 ];
 pub(super) const DECOMMISSION: &[Column] = &[
-    text("group_id", "group concerned; null for all"),
-    text("step", "what happens"),
-    boolean("allowed", "nothing forbids it"),
-    text("reason", "reason against it, or a note"),
+    text("group_id", "affected group; null for all groups"),
+    text("step", "planned action"),
+    boolean("allowed", "whether the decommission is allowed"),
+    text("reason", "why the decommission is rejected, or a note"),
 ];

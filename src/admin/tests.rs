@@ -47,6 +47,9 @@ const STATEMENTS: &[&str] = &[
     "SET tenure.ddl_wait = 0",
 ];
 
+const CREATE_SCHEDULE: &str = r#"CREATE SCHEDULE nightly AS
+    '{"tasks": [{"kind": "t"}], "every_ms": 60000, "scope": "singleton"}'"#;
+
 fn code(text: &str) -> &'static str {
     parser::parse(text).unwrap_err().sqlstate.code()
 }
@@ -109,12 +112,12 @@ fn errors_name_the_place_and_a_remedy() {
     assert!(text.contains("byte 0") && text.contains("\"DRAIN\""), "{text}");
     let (_, text) = error("HELP");
     assert!(
-        text.starts_with("no statement begins with \"HELP\"") && text.contains("docs/"),
+        text.starts_with("unknown statement \"HELP\"") && text.contains("docs/"),
         "{text}"
     );
     let (_, text) = error("SHOW LOCKS WHERE key = 1");
-    assert!(text.contains("\"WHERE\" does not belong to the statement, at byte 11"), "{text}");
-    assert!(error("MOVE SHARD 4 g2").1.contains("TO is missing before \"g2\", at byte 13"));
+    assert!(text.contains("unexpected \"WHERE\" at byte 11"), "{text}");
+    assert!(error("MOVE SHARD 4 g2").1.contains("expected TO before \"g2\", at byte 13"));
     assert_eq!(error("SET tenure.read_consistency = 'linear'").0, "22023");
     assert_eq!(error("SET tenure.read_age_ms = 3").0, "22023");
     assert_eq!(error("SET work_mem = 3").0, "42704");
@@ -226,9 +229,8 @@ fn a_block_of_definitions_happens_whole_or_not_at_all() {
     run("BEGIN").unwrap();
     run("CREATE COLLECTION orders AS 'a'").unwrap();
     run("CREATE INDEX by_day ON orders AS 'b'").unwrap();
-    run("CREATE SCHEDULE nightly AS '{\"tasks\": [{\"kind\": \"t\"}], \"every_ms\": 60000, \"scope\": \"singleton\"}'")
-        .unwrap();
-    assert!(names().is_empty(), "what is not committed is not seen");
+    run(CREATE_SCHEDULE).unwrap();
+    assert!(names().is_empty(), "uncommitted objects are invisible");
     assert_eq!(run("DRAIN NODE a").unwrap_err().sqlstate, SqlState::ActiveBlock);
     assert_eq!(run("SHOW LOCKS").unwrap_err().sqlstate, SqlState::InFailedBlock);
     assert_eq!(run("COMMIT").unwrap().tag, "ROLLBACK");
@@ -277,9 +279,9 @@ fn a_misspelt_statement_fails_its_block_and_one_in_doubt_is_only_ended() {
     lock(&statements.state).block = Some(block);
     assert_eq!(run("ROLLBACK TO a").unwrap_err().sqlstate, SqlState::InFailedBlock);
     let refused = run("CREATE COLLECTION orders AS 'a'").unwrap_err();
-    assert!(refused.error.message().contains("COMMIT finds out"), "{refused:?}");
-    assert!(run("ROLLBACK").unwrap().notice.is_some(), "it may have happened");
-    assert!(run("ROLLBACK").unwrap().notice.is_some(), "there is none left");
+    assert!(refused.error.message().contains("run COMMIT again"), "{refused:?}");
+    assert!(run("ROLLBACK").unwrap().notice.is_some(), "the outcome is unknown");
+    assert!(run("ROLLBACK").unwrap().notice.is_some(), "no transaction is in progress");
 }
 
 #[test]
@@ -312,8 +314,7 @@ fn a_schedule_lives_and_dies_by_statements() {
     let run = |text: &str| statements.execute(text);
     let paused =
         || run("SHOW SCHEDULES").unwrap().rows.into_iter().map(|row| row[2].clone()).next();
-    run("CREATE SCHEDULE nightly AS '{\"tasks\": [{\"kind\": \"t\"}], \"every_ms\": 60000, \"scope\": \"singleton\"}'")
-        .unwrap();
+    run(CREATE_SCHEDULE).unwrap();
     assert_eq!(paused(), Some(SqlValue::Boolean(false)));
     run("PAUSE SCHEDULE nightly").unwrap();
     assert_eq!(paused(), Some(SqlValue::Boolean(true)));

@@ -109,7 +109,7 @@ mod tests {
         let mut code = -1;
         // SAFETY: `child` was just forked, and `code` is writable.
         unsafe { libc::waitpid(child, &mut code, 0) };
-        assert!(libc::WIFEXITED(code) && libc::WEXITSTATUS(code) < 2, "the number stays in use");
+        assert!(libc::WIFEXITED(code) && libc::WEXITSTATUS(code) < 2, "the descriptor must stay open");
         libc::WEXITSTATUS(code) == 1
     }
 

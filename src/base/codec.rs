@@ -132,10 +132,10 @@ pub fn encode_into<T: Encode>(kind: EnvelopeKind, value: &T, out: &mut Vec<u8>) 
     let written = bincode::encode_into_std_write(value, out, config());
     let length = out.len() - start - HEADER;
     let failed = match written {
-        Err(cause) => Some(Error::new(Status::Internal, format!("encoding {kind:?}: {cause}"))),
+        Err(cause) => Some(Error::new(Status::Internal, format!("cannot encode {kind:?}: {cause}"))),
         Ok(_) if length > DECODE_LIMIT => Some(Error::new(
             Status::Limit,
-            format!("{kind:?} of {length} bytes exceeds {DECODE_LIMIT}"),
+            format!("cannot encode {kind:?}: {length} bytes exceeds the limit of {DECODE_LIMIT}"),
         )),
         Ok(_) => None,
     };
@@ -157,7 +157,7 @@ pub fn seal_into(kind: EnvelopeKind, parts: &[&[u8]], out: &mut Vec<u8>) -> Resu
     if length > DECODE_LIMIT {
         return Err(Error::new(
             Status::Limit,
-            format!("{kind:?} of {length} bytes exceeds {DECODE_LIMIT}"),
+            format!("cannot encode {kind:?}: {length} bytes exceeds the limit of {DECODE_LIMIT}"),
         ));
     }
 
@@ -186,12 +186,12 @@ impl EnvelopeHeader {
     /// number.
     pub fn parse(head: &[u8; HEADER]) -> Result<EnvelopeHeader> {
         if head[..2] != MAGIC.to_le_bytes() {
-            return Err(Error::new(Status::DataCorrupt, "not one of ours"));
+            return Err(Error::new(Status::DataCorrupt, "bad magic number"));
         }
         if head[2] > VERSION {
             return Err(Error::new(
                 Status::DataVersion,
-                format!("version {} is newer than {VERSION}", head[2]),
+                format!("format version {} is newer than the supported version {VERSION}", head[2]),
             ));
         }
         let number =
@@ -216,18 +216,18 @@ impl EnvelopeHeader {
 fn open(kind: EnvelopeKind, bytes: &[u8], cap: usize) -> Result<&[u8]> {
     let bad = |what: &str| Err(Error::new(Status::DataCorrupt, format!("{kind:?}: {what}")));
     if bytes.len() < HEADER {
-        return bad("shorter than its header");
+        return bad("truncated header");
     }
     let (head, body) = bytes.split_at(HEADER);
     if head[..2] != MAGIC.to_le_bytes() {
-        return bad("not one of ours");
+        return bad("bad magic number");
     }
     let length = u32::from_le_bytes([head[4], head[5], head[6], head[7]]) as usize;
     if length > cap {
-        return bad("longer than allowed");
+        return bad("length exceeds the limit");
     }
     if length != body.len() {
-        return bad("length differs from the header's");
+        return bad("length does not match the header");
     }
     if checksum(&head[2..8], body).to_le_bytes() != head[8..12] {
         return bad("checksum mismatch");
@@ -236,11 +236,11 @@ fn open(kind: EnvelopeKind, bytes: &[u8], cap: usize) -> Result<&[u8]> {
     if head[2] > VERSION {
         return Err(Error::new(
             Status::DataVersion,
-            format!("{kind:?}: version {} is newer than {VERSION}", head[2]),
+            format!("{kind:?}: format version {} is newer than the supported version {VERSION}", head[2]),
         ));
     }
     if head[3] != kind as u8 {
-        return bad("of another kind");
+        return bad("unexpected envelope kind");
     }
     Ok(body)
 }
@@ -253,12 +253,12 @@ fn whole<T>(
 ) -> Result<T> {
     match decoded {
         Ok((value, used)) if used == body.len() => Ok(value),
-        Ok(_) => Err(Error::new(Status::DataCorrupt, format!("{kind:?}: bytes left over"))),
+        Ok(_) => Err(Error::new(Status::DataCorrupt, format!("{kind:?}: trailing bytes"))),
         // Variants are only ever added, so an unknown one comes from a newer version.
         Err(DecodeError::UnexpectedVariant { type_name, found, .. }) => Err(Error::new(
             Status::DataVersion,
             format!(
-                "{kind:?}: variant {found} of {type_name} is not known to this release: a later one wrote it"
+                "{kind:?}: unknown variant {found} of {type_name}, written by a newer release"
             ),
         )),
         Err(cause) => Err(Error::new(Status::DataCorrupt, format!("{kind:?}: {cause}"))),
@@ -309,13 +309,13 @@ pub fn decode_logged<T: Decode<()>>(
     bytes: &[u8],
     cap: usize,
 ) -> Result<Option<T>> {
-    let cut = || Error::new(Status::DataCorrupt, format!("{kind:?}: shorter than its header"));
+    let cut = || Error::new(Status::DataCorrupt, format!("{kind:?}: truncated header"));
     let (head, body) = bytes.split_first_chunk::<HEADER>().ok_or_else(cut)?;
     let head = EnvelopeHeader::parse(head)?;
     if head.kind != kind as u8 || !head.matches(body) {
         return Err(Error::new(
             Status::DataCorrupt,
-            format!("{kind:?}: of another kind, or its checksum differs"),
+            format!("{kind:?}: unexpected envelope kind or checksum mismatch"),
         ));
     }
     match decode(kind, bytes, cap) {
@@ -348,7 +348,7 @@ mod tests {
                 0x54, 0x4e, 1, 5, 8, 0, 0, 0, bytes[8], bytes[9], bytes[10], bytes[11], 2, b'a',
                 b'b', 251, 44, 1, 1, 7
             ],
-            "the stored form must never change under version 1"
+            "the version 1 format must never change"
         );
         assert_eq!(
             u32::from_le_bytes([bytes[8], bytes[9], bytes[10], bytes[11]]),
@@ -410,7 +410,7 @@ mod tests {
         let same = encode(EnvelopeKind::Meta, &7u8).unwrap();
         let mut sealed = Vec::new();
         seal_into(EnvelopeKind::Meta, &[&[7]], &mut sealed).unwrap();
-        assert_eq!(sealed, same, "both ways of writing one envelope agree");
+        assert_eq!(sealed, same, "seal_into and encode must agree");
     }
 
     proptest! {
@@ -423,7 +423,8 @@ mod tests {
 
         #[test]
         fn a_flipped_bit_is_seen(count: u64, bit in 0usize..160) {
-            let mut bytes = encode(EnvelopeKind::Meta, &Sample { name: b"name".to_vec(), count, next: None }).unwrap();
+            let value = Sample { name: b"name".to_vec(), count, next: None };
+            let mut bytes = encode(EnvelopeKind::Meta, &value).unwrap();
             let bit = bit % (bytes.len() * 8);
             bytes[bit / 8] ^= 1 << (bit % 8);
             prop_assert!(decode::<Sample>(EnvelopeKind::Meta, &bytes, 1 << 20).is_err());

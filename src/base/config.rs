@@ -43,148 +43,193 @@ const BOOL: SettingType = SettingType::Choice(&["false", "true"]);
 /// Every setting, sorted by name.
 pub const SETTINGS: &[Setting] = &[
     Setting {
+        name: "acl_file",
+        form: SettingType::Text("path"),
+        default: "",
+        text: "File that contains this member's ACL for clients. It applies only while the \
+               cluster has no ACL of its own (`tenure acl`).",
+    },
+    Setting {
         name: "advertise",
         form: SettingType::Text("host:port"),
         default: "",
-        text: "Address at which the other members reach this one. Without it: its own in `peers`, or where it listens.",
+        text: "Address that other members use to reach this member. Defaults to this node's entry \
+               in `peers`, or to the `listen` address.",
     },
     Setting {
         name: "advertise_clients",
         form: SettingType::Text("host:port"),
         default: "",
-        text: "Address at which clients reach this member, with `listen_clients`. Without it: where it listens for them.",
+        text: "Address that clients use to reach this member when `listen_clients` is set. \
+               Defaults to the `listen_clients` address.",
     },
     Setting {
         name: "boot_id_path",
         form: SettingType::Text("path"),
         default: "/proc/sys/kernel/random/boot_id",
-        text: "File that names this boot of the machine. When it changes under a running node, the node was moved to another machine: its gates close.",
+        text: "File that contains the kernel's boot ID. If the ID changes while the node is \
+               running, the process has been moved to another machine, and its gates close.",
     },
     Setting {
         name: "breaker_cooldown_ms",
         form: SettingType::Number(10, 60_000),
         default: "1000",
-        text: "How long nothing is sent to a member that does not answer, a quarter more or less. Then one request tries it; each failure doubles the time, up to ten times.",
+        text: "How long an open circuit breaker blocks requests to a member before it allows one \
+               trial request, with 25% jitter. Each failed trial doubles the cooldown, up to ten \
+               times this value.",
     },
     Setting {
         name: "breaker_failures",
         form: SettingType::Number(1, 100),
         default: "5",
-        text: "After so many requests or connections in a row that end without any answer, a connected member gets no more requests until it answers. Elections and the log go on. The status lists such members under `net`, as `silent`.",
+        text: "Number of consecutive requests or connection attempts without a response that \
+               opens a member's circuit breaker. The member then receives no requests until it \
+               responds again. Raft elections and replication bypass the breaker. The status \
+               lists these members in `net.unreachable`.",
+    },
+    Setting {
+        name: "breaker_probe_interval_ms",
+        form: SettingType::Number(10, 60_000),
+        default: "1000",
+        text: "Interval between pings to members whose circuit breaker is open, so that requests \
+               resume soon after they recover.",
+    },
+    Setting {
+        name: "breaker_probe_peers",
+        form: SettingType::Number(1, 1_024),
+        default: "16",
+        text: "Maximum number of members pinged per `breaker_probe_interval_ms`, in round-robin \
+               order.",
     },
     Setting {
         name: "cluster_id",
         form: SettingType::Text("name"),
         default: "tenure",
-        text: "Name of the cluster. A data directory of another cluster is refused.",
+        text: "Name of the cluster. A data directory that belongs to another cluster is rejected.",
     },
     Setting {
         name: "connect",
         form: SettingType::Text("host:port,..."),
         default: "",
-        text: "Addresses of members of a cluster that this process uses without being one of them. It keeps nothing on disk.",
+        text: "Member addresses of the cluster to connect to as a client. A client is not a Raft \
+               member and stores nothing on disk.",
     },
     Setting {
         name: "data_dir",
         form: SettingType::Text("path"),
         default: "",
-        text: "Directory for durable state. Without it the node lives in memory and forgets everything when it closes.",
+        text: "Directory for durable state. If unset, the node runs in memory and loses all state \
+               when it closes.",
     },
     Setting {
         name: "data_dir_create",
         form: BOOL,
         default: "true",
-        text: "Whether a data directory that does not exist, or is empty and unmarked, may be initialised. A directory that has lost its files is refused either way.",
+        text: "Whether the node may initialize a data directory that is missing, or is empty and \
+               unmarked. A directory that has lost its files is always rejected.",
     },
     Setting {
         name: "delivery",
         form: SettingType::Choice(&["thread", "fd"]),
         default: "thread",
-        text: "Where completions and events are called: on the library's own thread, or by the host's call of dispatch when the event file descriptor is readable.",
+        text: "Where completion and event callbacks run: on the library's thread (`thread`), or \
+               inside the host's dispatch call once the event file descriptor is readable (`fd`).",
     },
     Setting {
         name: "election_max_ms",
         form: SettingType::Number(50, 60_000),
         default: "260",
-        text: "A member that has not heard of its leader for this long, and then for a random time between `election_min_ms` and this, stands for election. Measured round-trip times are added. On a LAN, a silent leader is replaced after 1.5 to 2 times this. At least three times `heartbeat_ms`.",
+        text: "Maximum election timeout. A member starts an election when it has had no leader \
+               contact for this long, plus a random time between `election_min_ms` and this \
+               value, plus the measured round-trip times. On a LAN, an unreachable leader is \
+               replaced after 1.5 to 2 times this value. Must be at least three times \
+               `heartbeat_ms`.",
     },
     Setting {
         name: "election_min_ms",
         form: SettingType::Number(30, 60_000),
         default: "120",
-        text: "See `election_max_ms`. Longer than `heartbeat_ms`.",
+        text: "Minimum election timeout; see `election_max_ms`. Must be greater than \
+               `heartbeat_ms`.",
     },
     Setting {
         name: "etcd",
         form: SettingType::Text("http://host:port,..."),
         default: "",
-        text: "Addresses of an etcd cluster, in which the node then keeps its locks; with https:// the files are tls_ca, tls_cert and tls_key. Unsupported in a build without the cargo feature `etcd`.",
+        text: "Endpoints of an etcd cluster that stores this node's locks. https:// endpoints use \
+               `tls_ca`, `tls_cert` and `tls_key`. Requires the cargo feature `etcd`.",
     },
     Setting {
         name: "etcd_prefix",
         form: SettingType::Text("text"),
         default: "tenure/locks/",
-        text: "How the names of the keys in etcd begin.",
+        text: "Prefix of the lock keys in etcd.",
     },
     Setting {
         name: "first_token",
         form: SettingType::Number(0, 1 << 62),
         default: "0",
-        text: "The last known fencing token of a cluster whose data directories are all lost. The cluster that this node founds begins 4294967296 above it, so that resources which remember tokens go on. 0: there was none. The same on all founders.",
-    },
-    Setting {
-        name: "gate.beat_timeout_ms",
-        form: SettingType::Number(0, 3_600_000),
-        default: "0",
-        text: "How long the host may go without a call of beat: then the gate closes and its lease is not renewed. 0: the host need not call it.",
+        text: "For disaster recovery: the last known fencing token of a cluster that has lost all \
+               its data directories. The newly bootstrapped cluster issues tokens from this value \
+               plus 4294967296, so fenced resources accept them. 0 means there was no previous \
+               cluster. Must be the same on all initial members.",
     },
     Setting {
         name: "gate.clock",
         form: SettingType::Choice(&["boottime", "tsc"]),
         default: "boottime",
-        text: "Clock of the hot path. tsc is the named weaker mode: it needs an invariant TSC, does not count a suspend by itself, and falls back to boottime when it disagrees.",
+        text: "Clock source for deadline checks on the write path. `tsc` is an unsafe option: it \
+               requires an invariant TSC, does not itself count time spent suspended, and falls \
+               back to `boottime` if the two clocks disagree.",
     },
     Setting {
         name: "gate.drain_budget_ms",
         form: SettingType::Number(0, 60_000),
         default: "0",
-        text: "How long before the hard deadline new writes are refused, so that those in flight can finish. 0: a tenth of the lease.",
+        text: "How long before lease expiry the gate starts to reject new writes, so that \
+               in-flight writes can finish. 0 means a tenth of the lease TTL.",
     },
     Setting {
         name: "gate.epoch_jump_max",
         form: SettingType::Number(1, 1 << 62),
         default: "1099511627776",
-        text: "The largest step by which a heartbeat may raise the epoch. A larger one is refused with an error. `tenure recover` raises epochs by up to 549755813888.",
-    },
-    Setting {
-        name: "gate.leash_ms",
-        form: SettingType::Number(20, 10_000),
-        default: "1000",
-        text: "The longest time for which a published deadline may be used without being looked at again by the library's thread.",
+        text: "Maximum epoch increase in one heartbeat. A larger increase is rejected with an \
+               error. `tenure recover` raises epochs by up to 549755813888.",
     },
     Setting {
         name: "gate.mode",
         form: SettingType::Choice(&["disabled", "log-only", "block-write"]),
         default: "block-write",
-        text: "What a closed gate does. disabled and log-only are the named weaker modes: they let every write pass.",
+        text: "How a closed gate treats writes. `block-write` rejects them. `disabled` and \
+               `log-only` are unsafe options that admit every write.",
     },
     Setting {
         name: "gate.on_expiry",
         form: SettingType::Choice(&["none", "abort", "abort-always"]),
         default: "none",
-        text: "What happens when a lease ends without a hand-over: abort ends the process by SIGABRT if writes are in flight, abort-always in any case.",
+        text: "Action when a lease expires without a switchover. `abort` terminates the process \
+               with SIGABRT if writes are in flight; `abort-always` does so unconditionally.",
+    },
+    Setting {
+        name: "gate.refresh_window_ms",
+        form: SettingType::Number(20, 10_000),
+        default: "1000",
+        text: "The gate closes if the background thread does not refresh its deadline within this \
+               time.",
     },
     Setting {
         name: "gate.start_open",
         form: BOOL,
         default: "false",
-        text: "Named weaker mode: the gate is open from its creation until the first grant.",
+        text: "Unsafe option: the gate admits writes from its creation until its first lease \
+               grant.",
     },
     Setting {
         name: "gate.trust_receipt",
         form: BOOL,
         default: "false",
-        text: "Named weaker mode: a heartbeat without a nonce is counted from its receipt, so one that waited in a socket renews too much.",
+        text: "Unsafe option: accept heartbeats without a nonce, and count their TTL from \
+               receipt. A delayed heartbeat then extends the lease too far.",
     },
     Setting {
         name: "gate.ttl_max_ms",
@@ -196,265 +241,305 @@ pub const SETTINGS: &[Setting] = &[
         name: "gate.ttl_min_ms",
         form: SettingType::Number(20, 86_400_000),
         default: "100",
-        text: "Shortest lease that a heartbeat may give; a shorter one is refused.",
+        text: "Minimum lease TTL in a heartbeat. A heartbeat with a shorter TTL is rejected.",
     },
     Setting {
-        name: "gate.watchdog",
+        name: "gate.watchdog_device",
         form: SettingType::Text("path"),
         default: "",
-        text: "Watchdog device, such as /dev/watchdog, fed by the library's thread while the gate is open, and disarmed when no write is in flight after that. Empty: none.",
+        text: "Hardware watchdog device, such as /dev/watchdog. The background thread feeds it \
+               while the gate is open, and disarms it once the gate is closed and no write is in \
+               flight. Empty disables it.",
+    },
+    Setting {
+        name: "gate.watchdog_timeout_ms",
+        form: SettingType::Number(0, 3_600_000),
+        default: "0",
+        text: "Maximum interval between the host's watchdog pings (`ping_watchdog`). If it is \
+               exceeded, the gate closes and its lease is not renewed. 0 disables the check.",
     },
     Setting {
         name: "gossip_advertise",
         form: SettingType::Text("host:port"),
         default: "",
-        text: "Address at which the datagrams of other processes reach this one. Without it: where it listens.",
+        text: "UDP address that other processes use to reach this process. Defaults to the \
+               `gossip_listen` address.",
     },
     Setting {
         name: "gossip_direct_ms",
         form: SettingType::Number(5, 60_000),
         default: "300",
-        text: "How long a process has to answer a probe before others are asked to probe it. With `gossip_indirect_ms` less than `gossip_interval_ms`.",
-    },
-    Setting {
-        name: "gossip_helpers",
-        form: SettingType::Number(0, 8),
-        default: "3",
-        text: "How many others are asked to probe a process that has not answered.",
+        text: "Timeout of a direct probe, after which indirect probes start. The sum of this and \
+               `gossip_indirect_ms` must be less than `gossip_interval_ms`.",
     },
     Setting {
         name: "gossip_indirect_ms",
         form: SettingType::Number(5, 60_000),
         default: "300",
-        text: "How long these others have, before the process is suspected.",
+        text: "Timeout of the indirect probes, after which the process is suspected.",
+    },
+    Setting {
+        name: "gossip_indirect_probes",
+        form: SettingType::Number(0, 8),
+        default: "3",
+        text: "Number of peers that probe a process indirectly after a direct probe times out.",
     },
     Setting {
         name: "gossip_interval_ms",
         form: SettingType::Number(50, 60_000),
         default: "1000",
-        text: "How often a process probes one of the others.",
+        text: "Interval between probes. Each process probes one peer per interval.",
     },
     Setting {
         name: "gossip_listen",
         form: SettingType::Text("host:port"),
         default: "",
-        text: "Where this process takes part in gossip, by UDP: the processes of a cluster probe each other, and tell who answers. Only a hint, see `docs/membership.md`. It needs `listen` or `connect`. Without it gossip is off.",
+        text: "UDP address for gossip failure detection. Gossip results are only hints; see \
+               `docs/membership.md`. Requires `listen` or `connect`. If unset, gossip is \
+               disabled.",
     },
     Setting {
         name: "gossip_suspicion",
         form: SettingType::Number(1, 20),
         default: "4",
-        text: "How many intervals a suspected process has to contradict before it counts as dead; more in a cluster of more than 10 processes.",
+        text: "Suspicion timeout, in probe intervals. A suspected process that does not refute \
+               the suspicion in time is declared dead. The timeout is scaled up in clusters of \
+               more than 10 processes.",
     },
     Setting {
         name: "gossip_suspicion_min_ms",
         form: SettingType::Number(10, 600_000),
         default: "2000",
-        text: "The shortest such time. At least `gossip_direct_ms` and `gossip_indirect_ms` together.",
+        text: "Minimum suspicion timeout. Must be at least the sum of `gossip_direct_ms` and \
+               `gossip_indirect_ms`.",
     },
     Setting {
         name: "granter_trust_receipt",
         form: BOOL,
         default: "false",
-        text: "Named weaker mode: a granter may send leases without a nonce, whose holders count from receipt. Such a lease can outlive what was promised by as long as it was under way.",
+        text: "Unsafe option: a granter may issue leases without a nonce, whose TTL the holder \
+               counts from receipt. The holder's lease can then outlast the granter's record of \
+               it by the message delay.",
     },
     Setting {
         name: "heartbeat_ms",
         form: SettingType::Number(5, 10_000),
         default: "80",
-        text: "How often a leader that has nothing to say says so.",
+        text: "Raft heartbeat interval.",
     },
     Setting {
         name: "insecure",
         form: BOOL,
         default: "false",
-        text: "Named weaker mode: members talk in plain text, to other machines too. Whoever reaches the port can do everything.",
+        text: "Unsafe option: allow unencrypted connections, including to other machines. Anyone \
+               who can reach the port has full access.",
     },
     Setting {
         name: "join_token",
         form: SettingType::Text("token"),
         default: "",
-        text: "What a node that joins by `seeds` shows, once, to be let in. It never appears in a log or a status.",
+        text: "One-time token that a node presents when it joins through `seeds`. It never \
+               appears in logs or status output.",
     },
     Setting {
         name: "join_tokens",
         form: SettingType::Choice(&["auto", "off", "required"]),
         default: "auto",
-        text: "Whether the cluster that this node founds lets a new node in only by a one-time token; kept by the cluster from then on. auto: required unless its members talk in plain text on loopback. off is the named weaker mode elsewhere.",
+        text: "Whether new members need a one-time join token. Takes effect at bootstrap and is \
+               then stored in the cluster. `auto` requires a token unless the members communicate \
+               unencrypted over loopback. Outside that case, `off` is an unsafe option.",
     },
     Setting {
         name: "listen",
         form: SettingType::Text("host:port"),
         default: "",
-        text: "Where this node listens for other members and clients. Without it there is no network. It needs `peers` or `seeds`, which make the node a member of a cluster.",
+        text: "Address on which this node accepts connections from members and clients. Requires \
+               `peers` or `seeds`, which make the node a cluster member. If unset, the node does \
+               not listen.",
     },
     Setting {
         name: "listen_clients",
         form: SettingType::Text("host:port"),
         default: "",
-        text: "Address at which a member serves clients. `listen` then takes members only. Without it clients come in by `listen` too.",
+        text: "Separate address for client connections. If set, `listen` accepts only members; \
+               otherwise it accepts clients too.",
     },
     Setting {
         name: "max_connections",
         form: SettingType::Number(16, 1 << 20),
         default: "20480",
-        text: "Maximum number of connections to one member. Set the file descriptor limit (`ulimit -n`) to at least this value plus 192.",
+        text: "Maximum number of connections to one member. Set the file descriptor limit \
+               (`ulimit -n`) to at least this value plus 192.",
     },
     Setting {
         name: "max_locks",
         form: SettingType::Number(1, 1 << 32),
         default: "16777216",
-        text: "Most lock names in use at once.",
+        text: "Maximum number of lock keys in use at one time.",
     },
     Setting {
         name: "max_sessions",
         form: SettingType::Number(1, 1 << 24),
         default: "65536",
-        text: "Most sessions at once.",
+        text: "Maximum number of concurrent sessions.",
     },
     Setting {
         name: "max_waiters_per_key",
         form: SettingType::Number(1, 1 << 20),
         default: "1024",
-        text: "Most waiters in the queue of one lock.",
+        text: "Maximum length of one lock's wait queue.",
     },
     Setting {
-        name: "memory_shards",
+        name: "memory_stripes",
         form: SettingType::Number(0, 65_536),
         default: "0",
-        text: "Parts into which an in-memory node divides its lock table, rounded up to a power of two; more let more threads work at once and take more of the cache. 0: 512 for each processor.",
+        text: "Number of stripes in an in-memory node's lock table, rounded up to a power of two. \
+               More stripes reduce contention between threads but use more CPU cache. 0 means 512 \
+               per CPU.",
     },
     Setting {
         name: "net_bytes",
         form: SettingType::Number(1 << 20, 1 << 40),
         default: "67108864",
-        text: "Bytes that a member holds for all clients together: requests, answers and events that were not taken yet. Beyond it the client that holds most loses its connection.",
+        text: "Maximum number of bytes that a member buffers for all clients together: requests, \
+               responses and undelivered events. Above the limit, the client with the most \
+               buffered data is disconnected.",
     },
     Setting {
         name: "node_id",
         form: SettingType::NodeId,
         default: "",
-        text: "This node's name, unique in the cluster. Without it: a random one, kept in the data directory where there is one.",
+        text: "Name of this node, unique in the cluster. Defaults to a random name, which is \
+               stored in the data directory if there is one.",
     },
     Setting {
         name: "ops_listen",
         form: SettingType::Text("host:port or off"),
         default: "off",
-        text: "Where this process answers HTTP requests of probes, load balancers and monitoring, see `docs/probes.md`. If the address is taken, the node runs without, logs a warning and tries again every second. `tenure node` listens at 127.0.0.1:7080 unless told otherwise.",
+        text: "HTTP address for health probes, load balancers and monitoring; see \
+               `docs/probes.md`. If the address is in use, the node starts anyway, logs a warning \
+               and retries every second. For `tenure node`, the default is 127.0.0.1:7080.",
     },
     Setting {
         name: "ops_token_file",
         form: SettingType::Text("path"),
         default: "",
-        text: "File with a token of 16 bytes or more, mode 0600: what such a request has to show to drain the node, and from other machines to see more than its health and metrics. Read at each such request.",
+        text: "File that contains the bearer token for `ops_listen`: at least 16 bytes, mode \
+               0600. The token is required for /health/drain, and for remote access to anything \
+               but health checks and metrics. The file is read on each such request.",
     },
     Setting {
         name: "peers",
         form: SettingType::Text("name=host:port,..."),
         default: "",
-        text: "The members that found the cluster together, this node included; the same list on all of them.",
-    },
-    Setting {
-        name: "reach_interval_ms",
-        form: SettingType::Number(10, 60_000),
-        default: "1000",
-        text: "How often members that do not answer are pinged, so that they get requests again soon after they answer.",
-    },
-    Setting {
-        name: "reach_peers",
-        form: SettingType::Number(1, 1_024),
-        default: "16",
-        text: "Most members that are pinged in one `reach_interval_ms`, in turn.",
+        text: "Initial members of the cluster, including this node. The list must be the same on \
+               all of them.",
     },
     Setting {
         name: "request_timeout_ms",
         form: SettingType::Number(100, 600_000),
         default: "3000",
-        text: "Within this a member answers an operation, with Unavailable when no majority could be asked. Waiting for a lock is not counted. Over a lock service of the host's: a call that takes longer is given up.",
-    },
-    Setting {
-        name: "rights",
-        form: SettingType::Text("path"),
-        default: "",
-        text: "File that says what each client may do, for a member: it counts while the cluster has no rights of its own (`tenure rights`).",
+        text: "Request timeout, excluding time spent waiting for a lock. A request that cannot \
+               reach a quorum in this time fails with Unavailable. With an external lock service, \
+               a call that takes longer is abandoned.",
     },
     Setting {
         name: "secret_file",
         form: SettingType::Text("path"),
         default: "",
-        text: "File with a secret of 16 bytes or more, mode 0600, the same for all members and clients. Without TLS it keeps the machine's other users out.",
+        text: "File that contains a secret shared by all members and clients: at least 16 bytes, \
+               mode 0600. Without TLS, it prevents other users on the machine from connecting.",
     },
     Setting {
         name: "seeds",
         form: SettingType::Text("host:port,..."),
         default: "",
-        text: "Members to ask to be let in; nodes that start at once with the same seeds, their own addresses among them, form one cluster.",
+        text: "Addresses of members to join through. Nodes that start at the same time with the \
+               same seeds, including their own addresses, form one cluster.",
     },
     Setting {
         name: "service_poll_ms",
         form: SettingType::Number(1, 60_000),
         default: "100",
-        text: "For a node over a lock service of the host's: how long a waiter leaves between two attempts, a quarter more or less, where the service cannot wait by itself.",
+        text: "Interval between acquisition attempts, with 25% jitter, for an external lock \
+               service that cannot block until a lock is free.",
     },
     Setting {
         name: "service_unfenced_gates",
         form: BOOL,
         default: "false",
-        text: "Named weaker mode: gates may hold office over a lock service that gives no fencing tokens. Their epochs are then this process's own count, and fence nobody.",
+        text: "Unsafe option: gates may hold leases from a lock service that has no fencing \
+               tokens. Their epochs then come from a counter in this process and provide no \
+               fencing.",
     },
     Setting {
         name: "session_ttl_ms",
         form: SettingType::Number(100, 86_400_000),
         default: "10000",
-        text: "How long the node's own session lives without a renewal. It is renewed every third of it.",
+        text: "TTL of the node's own session. The session is renewed every third of its TTL.",
     },
     Setting {
         name: "snapshot_bytes",
-        form: SettingType::Number(1 << 16, 1 << 40),
-        default: "16777216",
-        text: "Log size after which a durable node writes a snapshot and recycles the log.",
+        // Must fit the journal's 12 MiB cache, so that a snapshot need not read the log from disk.
+        form: SettingType::Number(1 << 16, 8 << 20),
+        default: "8388608",
+        text: "Log growth, in bytes, after which a durable node writes a snapshot and truncates \
+               its log. If the previous snapshot is larger than this value, its size is the \
+               threshold instead. A node that is low on disk space writes a snapshot earlier.",
     },
     Setting {
         name: "take_over",
         form: SettingType::Choice(&["off", "release", "keep"]),
         default: "off",
-        text: "What a node with a data directory does with the session that its process before has left by a crash, given that it ran with this setting too. `off`: it runs out. `release`: its locks are lost at once, and free when their lock-delays are over. `keep`: its locks become this process's, each under a new fencing token, once they are asked for. After a reboot, or in a copy of the directory, the old process cannot be proven dead, so its gate leases stay unavailable for one TTL.",
+        text: "What a durable node does with the session left by its crashed predecessor, \
+               provided that the predecessor also ran with this setting. `off`: the session \
+               expires normally. `release`: its locks are lost immediately, and become available \
+               after their lock delays. `keep`: this process takes over each lock when it \
+               requests it, with a new fencing token. After a reboot, or in a copy of the \
+               directory, the old process cannot be proven dead, so its gate leases stay \
+               unavailable for one TTL.",
     },
     Setting {
         name: "tls_ca",
         form: SettingType::Text("path"),
         default: "",
-        text: "PEM file: who may sign certificates of this cluster. With `tls_cert` and `tls_key` members talk TLS 1.3 and check each other.",
+        text: "PEM file with the cluster's CA certificates. Together with `tls_cert` and \
+               `tls_key`, it enables mutual TLS 1.3.",
     },
     Setting {
         name: "tls_cert",
         form: SettingType::Text("path"),
         default: "",
-        text: "PEM file: this node's certificate, whose only URI name is `tenure://cluster_id/node_id`. Replaced files are taken over while running.",
+        text: "PEM file with this node's certificate, whose only URI SAN must be \
+               `tenure://cluster_id/node_id`. Changed files are reloaded without a restart.",
     },
     Setting {
         name: "tls_key",
         form: SettingType::Text("path"),
         default: "",
-        text: "PEM file: its private key, readable by owner and group at most.",
+        text: "PEM file with the private key for `tls_cert`. It must be readable only by its \
+               owner and group.",
     },
     Setting {
         name: "tls_revoked",
         form: SettingType::Text("path"),
         default: "",
-        text: "File with the SHA-256 fingerprints of certificates that count no more, one a line. Read again when it changes.",
+        text: "File with the SHA-256 fingerprints of revoked certificates, one per line. It is \
+               reloaded when it changes.",
     },
     Setting {
         name: "vmgenid_path",
         form: SettingType::Text("path"),
         default: "/sys/firmware/qemu_fw_cfg/by_name/etc/vmgenid_guid/raw",
-        text: "File with the virtual machine's generation id, where the hypervisor gives one. When it changes the machine was restored or cloned: gates close, and only a higher epoch opens them.",
+        text: "File that contains the VM generation ID, if the hypervisor provides one. A change \
+               means that the machine was restored or cloned: gates close, and only a higher \
+               epoch reopens them.",
     },
     Setting {
         name: "wal_segment_bytes",
         form: SettingType::Number(1 << 16, 1 << 30),
         default: "2097152",
-        text: "Size of one preallocated segment of the log.",
+        text: "Size of each preallocated write-ahead log segment, in bytes.",
     },
 ];
 
@@ -529,7 +614,7 @@ impl Config {
     pub fn number(&self, name: &str) -> Result<u64> {
         let text = self.get(name)?;
         text.parse()
-            .map_err(|_| Error::invalid(name, format_args!("{text:?} is not a whole number")))
+            .map_err(|_| Error::invalid(name, format_args!("{text:?} is not a non-negative integer")))
     }
 
     /// Returns the value of a boolean setting.
@@ -546,7 +631,7 @@ fn find(name: &str) -> Result<&'static Setting> {
         || {
             Error::new(
                 Status::UnknownOption,
-                format!("no setting is called {:?}", name.escape_debug().to_string()),
+                format!("unknown setting {:?}", name.escape_debug().to_string()),
             )
         },
     )
@@ -555,7 +640,7 @@ fn find(name: &str) -> Result<&'static Setting> {
 fn check(setting: &Setting, value: &str) -> Result<()> {
     match setting.form {
         SettingType::Text(_) if value.contains('\0') => {
-            Err(Error::invalid(setting.name, "holds a NUL byte"))
+            Err(Error::invalid(setting.name, "must not contain a NUL byte"))
         }
         // An empty string often comes from an unset variable in the host, and would silently
         // disable persistence or TLS. `gate.*` settings allow it, to override the node's value.
@@ -564,23 +649,23 @@ fn check(setting: &Setting, value: &str) -> Result<()> {
                 && setting.default.is_empty()
                 && !setting.name.starts_with("gate.") =>
         {
-            Err(Error::invalid(setting.name, "is empty; leave the setting out for its default"))
+            Err(Error::invalid(setting.name, "must not be empty; omit the setting to use its default"))
         }
         SettingType::Text(_) => Ok(()),
         SettingType::NodeId => NodeId::new(value).map(|_| ()),
         SettingType::Number(low, high) => match value.parse::<u64>() {
             Ok(n) if (low..=high).contains(&n) => Ok(()),
             Ok(n) => {
-                Err(Error::invalid(setting.name, format_args!("{n} is not in {low}..={high}")))
+                Err(Error::invalid(setting.name, format_args!("{n} is out of range ({low} to {high})")))
             }
             Err(_) => {
-                Err(Error::invalid(setting.name, format_args!("{value:?} is not a whole number")))
+                Err(Error::invalid(setting.name, format_args!("{value:?} is not a non-negative integer")))
             }
         },
         SettingType::Choice(words) if words.contains(&value) => Ok(()),
         SettingType::Choice(words) => Err(Error::invalid(
             setting.name,
-            format_args!("{value:?} is none of {}", words.join(", ")),
+            format_args!("{value:?} is not one of {}", words.join(", ")),
         )),
     }
 }
@@ -619,7 +704,7 @@ mod tests {
             assert_eq!(c.set(name, "").unwrap_err().status(), Status::InvalidArgument, "{name}");
             assert_eq!(c.get(name).unwrap(), "", "{name}");
         }
-        c.set("gate.watchdog", "").unwrap();
+        c.set("gate.watchdog_device", "").unwrap();
     }
 
     #[test]

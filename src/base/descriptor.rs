@@ -55,7 +55,7 @@ impl Descriptor {
         if identity(self.raw()).is_ok_and(|now| now == self.identity) {
             return Ok(&self.file);
         }
-        Err(io::Error::other("this process has closed a descriptor that the library had opened"))
+        Err(io::Error::other("the host closed a descriptor that belongs to the library"))
     }
 
     /// Like [`Descriptor::get`], but also checks that the file has not been unlinked. Data written
@@ -68,7 +68,7 @@ impl Descriptor {
         if self.has_name && file.metadata()?.nlink() == 0 {
             return Err(io::Error::new(
                 io::ErrorKind::NotFound,
-                "the file was deleted while it is in use",
+                "the file was deleted while in use",
             ));
         }
         Ok(file)

@@ -88,7 +88,7 @@ pub fn check() -> Result<()> {
     if !is_interrupted() {
         return Ok(());
     }
-    Err(Error::new(Status::Unavailable, "the caller was told to stop before the answer came"))
+    Err(Error::new(Status::Unavailable, "outcome unknown: interrupted before the response arrived"))
 }
 
 /// Returns how long to block before the next [`check`], given the remaining timeout `left`.

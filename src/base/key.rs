@@ -83,7 +83,7 @@ impl Key {
             String::from_utf8_lossy(name.get(..64).unwrap_or(name)).escape_debug().to_string();
         Error::invalid(
             "key",
-            format_args!("{name} begins with tenure/, which the library keeps for itself"),
+            format_args!("{name} starts with the reserved prefix tenure/"),
         )
     }
 

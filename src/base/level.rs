@@ -30,7 +30,7 @@ impl FeatureLevel {
     /// Returns the first release that supports this level.
     pub fn release(self) -> &'static str {
         let known = usize::from(self.0).checked_sub(1).and_then(|at| RELEASES.get(at));
-        known.copied().unwrap_or("of a later level")
+        known.copied().unwrap_or("(unknown)")
     }
 
     /// Returns the error to report when `member` does not support this level.
@@ -39,7 +39,8 @@ impl FeatureLevel {
         Error::new(
             Status::Unsupported,
             format!(
-                "the operation needs release {release} or a later one on every member, and {member} has an older one: upgrade {member} first"
+                "the operation requires release {release} or later on every member, but {member} \
+                 runs an older release; upgrade {member} first"
             ),
         )
     }
@@ -52,8 +53,8 @@ mod tests {
     #[test]
     fn a_level_names_its_first_release() {
         assert_eq!(FeatureLevel::FIRST.release(), "0.1.0");
-        assert!(FeatureLevel::OWN > FeatureLevel::FIRST, "with the operation of these tests");
-        assert_eq!(FeatureLevel(99).release(), "of a later level");
-        assert_eq!(FeatureLevel(0).release(), "of a later level");
+        assert!(FeatureLevel::OWN > FeatureLevel::FIRST, "tests add a feature level");
+        assert_eq!(FeatureLevel(99).release(), "(unknown)");
+        assert_eq!(FeatureLevel(0).release(), "(unknown)");
     }
 }

@@ -89,7 +89,7 @@ pub fn with_enough_stack<R: Send>(body: impl FnOnce() -> R + Send) -> Result<R> 
         return Ok(body());
     }
     std::thread::scope(|scope| {
-        let thread = start("tenure-room", |thread| thread.spawn_scoped(scope, body))?;
+        let thread = start("tenure-stack", |thread| thread.spawn_scoped(scope, body))?;
         thread.join().or_else(|panic| std::panic::resume_unwind(panic))
     })
 }
@@ -138,7 +138,7 @@ fn start<T>(name: &'static str, spawn: impl FnOnce(Builder) -> std::io::Result<T
     let started = spawn(Builder::new().name(name.to_owned()).stack_size(STACK));
     // SAFETY: `old` was written by the call above.
     unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, old.as_ptr(), std::ptr::null_mut()) };
-    started.map_err(|e| Error::io(format_args!("starting thread {name}"), &e))
+    started.map_err(|e| Error::io(format_args!("cannot start thread {name}"), &e))
 }
 
 #[cfg(test)]

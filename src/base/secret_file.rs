@@ -20,7 +20,7 @@ pub fn read(path: &Path) -> Result<Vec<u8>> {
     let refused = |why: &str| Error::new(Status::Refused, format!("{}: {why}", path.display()));
     let file = File::open(path).map_err(failed)?;
     if file.metadata().map_err(failed)?.permissions().mode() & 0o077 != 0 {
-        return Err(refused("a secret that others than its owner may use: chmod 600"));
+        return Err(refused("the secret file is accessible to other users; run chmod 600"));
     }
     let mut bytes = Vec::new();
     file.take(*LENGTHS.end() as u64 + 1).read_to_end(&mut bytes).map_err(failed)?;
@@ -28,7 +28,7 @@ pub fn read(path: &Path) -> Result<Vec<u8>> {
         bytes.pop();
     }
     if !LENGTHS.contains(&bytes.len()) {
-        return Err(refused("a secret has 16 to 4096 bytes"));
+        return Err(refused("the secret must be 16 to 4096 bytes long"));
     }
     Ok(bytes)
 }

@@ -29,5 +29,5 @@ impl Drop for Timekeeping {
 
 /// Asserts in debug builds that the current thread is allowed to block on disk I/O.
 pub(crate) fn assert_may_sync() {
-    debug_assert!(!KEEPS_TIME.get(), "a thread that keeps time must not sync");
+    debug_assert!(!KEEPS_TIME.get(), "a timing-critical thread must not call fsync");
 }

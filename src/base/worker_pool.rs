@@ -73,7 +73,7 @@ impl WorkerPool {
                 Ok(_) => queue.threads += 1,
                 // The existing threads will run the job.
                 Err(error) if queue.threads > 0 && self.most != usize::MAX => {
-                    tracing::warn!(pool = self.name, %error, "no further thread")
+                    tracing::warn!(pool = self.name, %error, "cannot start another pool thread")
                 }
                 Err(error) => {
                     // Drop the job outside the lock, because its destructor may submit another job.

@@ -268,7 +268,7 @@ impl RequestDispatcher {
         }
         if self.targets().current_id() != target {
             // While we waited for the mutex, another call failed over or switched to the leader.
-            return Err(ConnectError::transient("another member is in use by now"));
+            return Err(ConnectError::transient("the client has switched to another member"));
         }
         // The previous connection's events are about to be dropped, so reusing that connection will
         // require attaching the sessions again.
@@ -384,7 +384,7 @@ impl RequestDispatcher {
         while let Some(deadline) = batch.iter().flatten().map(|p| p.deadline).min() {
             match call.next(deadline).await {
                 Progress::Deadline => {
-                    let error = call.timed_out("; whether it was done is not known");
+                    let error = call.timed_out("; outcome unknown");
                     let now = now();
                     self.fail_where(&mut batch, &error, |p| p.deadline <= now);
                 }
@@ -417,7 +417,7 @@ impl RequestDispatcher {
                         }
                         Err(Error::new(
                             Status::Internal,
-                            "a member answered less than it was asked",
+                            "the member returned the wrong number of results",
                         ))
                     });
                     let retry = match response {
@@ -425,7 +425,7 @@ impl RequestDispatcher {
                         Err(error) => {
                             // The member may still have executed the operations.
                             let text =
-                                format!("{}; whether it was done is not known", error.message());
+                                format!("{}; outcome unknown", error.message());
                             for &position in &positions {
                                 let one = &mut batch[position..=position];
                                 let unknown = unavailable(text.clone());
@@ -536,7 +536,7 @@ impl RequestDispatcher {
         self: Arc<RequestDispatcher>,
         query: ClientQuery,
     ) -> Result<ClientQueryResult> {
-        let nothing = || Error::new(Status::Internal, "a member answered a query without a result");
+        let nothing = || Error::new(Status::Internal, "the member's response has no query result");
         self.ask_any(ClientRequest::Query(query)).await?.query_result.ok_or_else(nothing)
     }
 

@@ -104,12 +104,12 @@ impl<T: Send + 'static> HedgedCall<T> {
     pub fn timed_out(&self, outcome: &str) -> Error {
         let cause = match &self.last_error {
             Some(error) => error.message(),
-            None if self.busy.is_empty() => "no member was reached",
-            None => "the member is slow, or has no quorum",
+            None if self.busy.is_empty() => "no member is reachable",
+            None => "the member is slow or has no quorum",
         };
         let timeout_ms = self.dispatcher.timeout.as_millis();
         unavailable(format!(
-            "the cluster did not answer in time (request_timeout_ms = {timeout_ms}: \
+            "the request to the cluster timed out (request_timeout_ms = {timeout_ms}: \
              {cause}){outcome}"
         ))
     }

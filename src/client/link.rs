@@ -75,7 +75,7 @@ struct EventHandler(Weak<RequestDispatcher>);
 
 impl ConnectionHandler for EventHandler {
     fn handle(&self, _from: Connection, _request: net::IncomingRequest) -> ResponseFuture {
-        Box::pin(async { Err(Error::new(Status::InvalidArgument, "a client answers nothing")) })
+        Box::pin(async { Err(Error::new(Status::InvalidArgument, "clients do not serve requests")) })
     }
 
     fn event(&self, from: &Connection, method: Method, body: Bytes) {
@@ -199,7 +199,7 @@ impl ClusterLink {
                 .build()
             {
                 Ok(runtime) => runtime,
-                Err(e) => return drop(tell.send(Err(Error::io("starting the runtime", &e)))),
+                Err(e) => return drop(tell.send(Err(Error::io("cannot start the client runtime", &e)))),
             };
             runtime.block_on(async {
                 match open_net(options, &inside) {
@@ -220,7 +220,7 @@ impl ClusterLink {
         })?;
         let runtime = told
             .recv()
-            .unwrap_or_else(|_| Err(Error::new(Status::Panic, "the client's thread panicked")))?;
+            .unwrap_or_else(|_| Err(Error::new(Status::Panic, "the client thread panicked")))?;
         Ok(ClusterLink {
             shared,
             runtime,
@@ -245,7 +245,8 @@ impl ClusterLink {
             None if queue.waiting.len() >= WAITING_MAX && request.op != Op::RenewSession => {
                 Error::new(
                     Status::Limit,
-                    format!("{WAITING_MAX} operations wait already, which is the limit"),
+                    format!("cannot queue the operation: the send queue is full \
+                         ({WAITING_MAX} operations)"),
                 )
             }
             None => {
@@ -380,7 +381,7 @@ impl ClusterLink {
             && let Some(connection) = self.attached().filter(|c| name_of(c) == name)
         {
             self.shared.targets().leave_connection(net, &connection);
-            connection.close(unavailable(format!("{name} does not answer its peers")));
+            connection.close(unavailable(format!("other members report {name} as unreachable")));
         }
     }
 

@@ -222,9 +222,9 @@ fn a_session_that_was_opened_over_the_last_connection_goes_on_over_the_next() {
         SessionId(0),
         Op::OpenSession { nonce: 1, name: "s".into(), ttl_ms: 1000 },
     );
-    wait_until("the opening is under way", || first.openings.load(SeqCst) > 0);
+    wait_until("the OpenSession request arrives", || first.openings.load(SeqCst) > 0);
     *first.leader.lock().unwrap() = Some(next);
-    wait_until("the other member is asked", || {
+    wait_until("the client attaches to the second member", || {
         submit(link, &process, SessionId(0), Op::Tick).recv_timeout(*LIMIT).unwrap().unwrap();
         second.attached.load(SeqCst) > 0
     });
@@ -252,7 +252,7 @@ fn a_member_that_may_not_answer_is_left() {
     wait_until("the connection", || link.member().as_deref() == Some("b"));
     *first.leader.lock().unwrap() = None;
     link.leave_member("a");
-    assert_eq!(link.member().as_deref(), Some("b"), "another one is in use");
+    assert_eq!(link.member().as_deref(), Some("b"), "the current member is not the suspected one");
     link.leave_member("b");
     wait_until("the other member is used", || link.member().as_deref() == Some("a"));
     link.close();
@@ -284,13 +284,13 @@ fn a_member_that_breaks_off_leaves_the_link_with_the_one_before() {
     second.breaks.store(true, SeqCst);
     let (link, process) = link(&address);
     *first.leader.lock().unwrap() = Some(next);
-    wait_until("the other member is asked", || {
+    wait_until("the client attaches to the second member", || {
         submit(link, &process, SessionId(0), Op::Tick).recv_timeout(*LIMIT).unwrap().unwrap();
         second.attached.load(SeqCst) > 0
     });
     *first.leader.lock().unwrap() = None;
     let news = encode_events(&[SessionEvent::Granted(SESSION, 1, Token(1), 1000)]).unwrap();
-    wait_until("news are heard again", || {
+    wait_until("events are received again", || {
         submit(link, &process, SessionId(0), Op::Tick).recv_timeout(*LIMIT).unwrap().unwrap();
         let asked = first.last.lock().unwrap().clone().unwrap();
         drop(asked.send_event(NEWS, &news));

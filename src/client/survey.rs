@@ -39,7 +39,7 @@ async fn members(
         ClientResponse {
             query_result: Some(ClientQueryResult::Members(term, members)), ..
         } => Ok((term, members)),
-        _ => Err(Error::new(Status::Internal, "a member did not say who the members are")),
+        _ => Err(Error::new(Status::Internal, "the member's response has no member list")),
     }
 }
 
@@ -80,7 +80,7 @@ async fn see(
             query_result: Some(ClientQueryResult::Ledger(QueryResult::Counts(counts))),
             ..
         }) => Ok(counts),
-        Ok(_) => Err(Error::new(Status::Internal, "a member did not say what it counts")),
+        Ok(_) => Err(Error::new(Status::Internal, "the member's response has no ledger counts")),
         Err(error) => Err(error),
     };
     // A leader may have been elected since the first response.

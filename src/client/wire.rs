@@ -225,12 +225,14 @@ fn encode_within(answer: &ClientResponse, max: usize) -> Result<Vec<u8>> {
     let length = bytes.len();
     let text = match answer.query_result.as_ref().and_then(only_lock) {
         Some(lock) => format!(
-            "lock {}, with {} holders and {} waiters, takes {length} bytes, limit {max}",
+            "cannot return lock {}: with {} holders and {} waiters, the response is {length} \
+             bytes (limit {max})",
             lock.key,
             lock.holders.len(),
             lock.waiters.len()
         ),
-        None => format!("the answer has {length} bytes, limit {max}: ask for less at once"),
+        None => format!("cannot send the response: it is {length} bytes (limit {max}); \
+             request fewer entries"),
     };
     Err(Error::new(Status::Limit, text))
 }
@@ -420,9 +422,9 @@ mod tests {
         assert_eq!(decode_response(&encode_long_response(&long).unwrap()).unwrap(), long);
         let error = encode_long_response(&answer(vec![lock(20_000)])).unwrap_err();
         assert_eq!(error.status(), Status::Limit);
-        assert!(error.message().starts_with("lock busy, with 0 holders and 20000 waiters"));
+        assert!(error.message().starts_with("cannot return lock busy: with 0 holders and 20000 waiters"));
         let error = encode_long_response(&answer(vec![lock(10_000); 2])).unwrap_err();
-        assert!(error.message().ends_with("ask for less at once"), "{error}");
+        assert!(error.message().ends_with("request fewer entries"), "{error}");
     }
 
     #[test]

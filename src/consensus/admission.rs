@@ -211,7 +211,7 @@ impl MemberCore {
             return Err(Error::new(
                 Status::Limit,
                 format!(
-                    "node {}: {KNOWN_MAX} nodes are remembered, which is the limit",
+                    "cannot admit node {}: the limit of {KNOWN_MAX} known nodes is reached",
                     sender.name
                 ),
             ));
@@ -236,7 +236,7 @@ fn note_sighting(core: &Arc<MemberCore>, sender: &SenderIdentity) {
         (core.clone(), RosterChange::Seen { name: sender.name.clone(), sighting: sender.sighting });
     drop(spawn(async move {
         if let Err(error) = core.write_roster_change(&note).await {
-            tracing::debug!(%error, "a node's sighting is not noted yet");
+            tracing::debug!(%error, "cannot record the node instance; will retry");
         }
         lock(&core.starts_being_written).remove(&key);
     }));
@@ -299,7 +299,7 @@ fn refuse(core: &MemberCore, sender: &SenderIdentity) -> Error {
     Error::new(
         Status::Refused,
         format!(
-            "node {name} is no member of this cluster, with this data directory: it may only ask to join"
+            "node {name} with this data directory is not a member; it must join first"
         ),
     )
 }
@@ -312,7 +312,8 @@ fn check_term(core: &MemberCore, sender: &SenderIdentity, ballot: &StoredVote) -
     }
     core.admission.term.fetch_add(1, Relaxed);
     let why = format!(
-        "node {} is {step} terms ahead, more than {TERM_STEP_MAX}: it is not believed",
+        "cannot accept a message from node {}: it is {step} terms ahead, and the limit is \
+         {TERM_STEP_MAX}",
         sender.name
     );
     Err(Error::new(Status::Refused, why))
@@ -329,7 +330,7 @@ fn check_stranger(core: &Arc<MemberCore>, sender: &SenderIdentity) -> Result<()>
     }
     core.admission.not_member.fetch_add(1, Relaxed);
     Err(unavailable(format!(
-        "node {} is no member as far as this one knows; the others are being asked",
+        "node {} is not a member in this node's view; checking with the other members",
         sender.name
     )))
 }
@@ -387,7 +388,8 @@ async fn ask_about(core: &Arc<MemberCore>, (name, disk): &(String, u128)) -> boo
     }
     tracing::warn!(
         node = name,
-        "a node acts as a member, but no known member confirms that it is one; if it is, add current members to this node's seeds"
+        "cannot confirm the node's membership; if it is a member, add current members to this \
+         node's seeds"
     );
     false
 }

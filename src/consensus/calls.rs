@@ -48,7 +48,7 @@ async fn call(
         Ok(Ok(PeerResponse::Call(response))) => Ok((response, start.elapsed())),
         Ok(Ok(_)) => Err(unavailable("the member sent an unexpected response")),
         Ok(Err(error)) => Err(error),
-        Err(_) => Err(unavailable(format!("no answer within {timeout:?}"))),
+        Err(_) => Err(unavailable(format!("no response within {timeout:?}"))),
     };
     MemberResponse { name: member.name, address: member.address, result }
 }

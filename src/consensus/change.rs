@@ -49,7 +49,7 @@ impl RaftProposal {
             Ok(again) if again == *note => Ok(RaftProposal(out.into())),
             _ => Err(Error::new(
                 Status::Limit,
-                format!("a note of {} bytes, at most {NOTE_CAP}", out.len()),
+                format!("roster change of {} bytes exceeds the limit of {NOTE_CAP}", out.len()),
             )),
         }
     }
@@ -106,7 +106,7 @@ impl ReplicatedState {
             _ => {
                 return Err(Error::new(
                     Status::DataVersion,
-                    format!("entry {}: of a form that this version does not know", at.index),
+                    format!("cannot apply entry {}: unknown command format; upgrade this node", at.index),
                 ));
             }
         };

@@ -43,7 +43,7 @@ impl ClusterChronicle {
             && let Some(member) = members.get_node(&leader)
         {
             self.leader = Some((leader, term));
-            changes.push(format!("{} leads the cluster, term {term}.", member.name));
+            changes.push(format!("{} is the leader in term {term}.", member.name));
         }
         changes
     }
@@ -51,13 +51,13 @@ impl ClusterChronicle {
 
 fn differences(before: &BTreeMap<String, bool>, now: &BTreeMap<String, bool>) -> Vec<String> {
     let changed = now.iter().filter_map(|(name, votes)| match (before.get(name), votes) {
-        (None, true) => Some(format!("{name} is a member with a vote.")),
-        (None, false) => Some(format!("{name} has joined, and is catching up.")),
-        (Some(false), true) => Some(format!("{name} has a vote from now on.")),
+        (None, true) => Some(format!("{name} joined as a voter.")),
+        (None, false) => Some(format!("{name} joined as a learner.")),
+        (Some(false), true) => Some(format!("{name} was promoted to voter.")),
         _ => None,
     });
     let gone = before.keys().filter(|name| !now.contains_key(*name));
-    changed.chain(gone.map(|name| format!("{name} is no member any more."))).collect()
+    changed.chain(gone.map(|name| format!("{name} was removed from the cluster."))).collect()
 }
 
 #[cfg(test)]
@@ -72,9 +72,9 @@ mod tests {
         let before = seen(&[("a", true), ("b", false), ("c", true)]);
         let now = seen(&[("a", true), ("b", true), ("d", false)]);
         let told = [
-            "b has a vote from now on.",
-            "d has joined, and is catching up.",
-            "c is no member any more.",
+            "b was promoted to voter.",
+            "d joined as a learner.",
+            "c was removed from the cluster.",
         ];
         assert_eq!(differences(&before, &now), told);
         assert!(differences(&now, &now).is_empty());

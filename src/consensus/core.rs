@@ -372,7 +372,7 @@ impl MemberCore {
         match told.await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(unavailable(error.to_string())),
-            Err(_) => Err(unavailable("the proposal was given up")),
+            Err(_) => Err(unavailable("the proposal was dropped")),
         }
     }
 
@@ -394,7 +394,7 @@ impl MemberCore {
         });
         if first {
             if why.status() != Status::Closed {
-                tracing::error!(node = %self.me.name, error = %why, "this node's part in the cluster has ended");
+                tracing::error!(node = %self.me.name, error = %why, "member stopped");
             }
             // First, so that the node's gates are closed before any caller sees the error.
             self.shared.observer.ended(why);

@@ -154,7 +154,7 @@ impl DiskSpace {
             Some(error) => reserve.report_shortage(error, inner.now_ns()),
             None => {
                 if let Err(error) = reserve.keep_ballast() {
-                    tracing::warn!(%error, "no disk space could be reserved for the time when the disk is full");
+                    tracing::warn!(%error, "cannot create the ballast file");
                 }
             }
         }

@@ -142,7 +142,7 @@ pub(super) fn decode_position(record: &[u8]) -> Result<LogPosition> {
         (Some(&(BLANK | COMMAND | MEMBERSHIP)), Some(index), Some(term), Some(leader)) => {
             Ok(LogPosition { term, leader, index })
         }
-        _ => Err(Error::new(Status::DataCorrupt, "not an entry's record")),
+        _ => Err(Error::new(Status::DataCorrupt, "not a log entry record")),
     }
 }
 

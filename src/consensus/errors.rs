@@ -4,7 +4,7 @@ use crate::base::{Error, Status};
 
 /// Wraps a fatal openraft error, after which this member cannot continue.
 pub(super) fn fatal(error: impl std::fmt::Display) -> Error {
-    Error::new(Status::Poisoned, format!("consensus has ended: {error}"))
+    Error::new(Status::Poisoned, format!("consensus stopped: {error}"))
 }
 
 /// Translates a local error for peers and clients. A failure of this member alone becomes
@@ -16,7 +16,7 @@ pub(crate) fn error_for_peers(error: Error) -> Error {
         | Status::Limit
         | Status::Misuse
         | Status::Unsupported => error,
-        _ => unavailable(format!("that member takes no part any more: {}", error.message())),
+        _ => unavailable(format!("the member has stopped: {}", error.message())),
     }
 }
 
@@ -27,7 +27,7 @@ pub(crate) fn undecodable(error: Error) -> Error {
     }
     Error::new(
         Status::Unsupported,
-        "the request is of a later release than the member that was asked: upgrade the member",
+        "cannot decode the request: it comes from a newer release; upgrade the receiving member",
     )
 }
 

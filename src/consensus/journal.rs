@@ -99,7 +99,7 @@ impl JournalIndex {
             } else if place.index != expected {
                 return Err(Error::new(
                     Status::DataCorrupt,
-                    format!("the log has entry {} where {expected} belongs", place.index),
+                    format!("the log has entry {} where entry {expected} was expected", place.index),
                 ));
             }
             index.slots.push_back(IndexedEntry {
@@ -117,7 +117,7 @@ impl JournalIndex {
             return Err(Error::new(
                 Status::DataCorrupt,
                 format!(
-                    "the log begins with entry {}, which does not follow what is purged",
+                    "the log starts at entry {}, which does not follow the last purged entry",
                     index.first
                 ),
             ));
@@ -155,7 +155,7 @@ impl JournalIndex {
         if place.index != self.end() {
             return Err(Error::new(
                 Status::Internal,
-                format!("entry {} added to a log that ends at {}", place.index, self.end()),
+                format!("cannot append entry {}: the log ends at {}", place.index, self.end()),
             ));
         }
         self.cached += record.len();
@@ -350,7 +350,7 @@ mod tests {
         write(&mut log, &mut index, 21..23);
         let back = JournalIndex::load(&log).unwrap();
         assert_eq!((back.first, back.end(), back.last().unwrap().index), (21, 23, 22));
-        assert!(index.push(entry(30).0, entry(30).1).is_err(), "a hole");
+        assert!(index.push(entry(30).0, entry(30).1).is_err(), "gaps are rejected");
     }
 
     #[test]
@@ -363,6 +363,6 @@ mod tests {
         assert!(index.cached() <= CACHE);
         assert!(matches!(index.find(0, 1, 1)[..], [RecordLocation::Stored(1)]));
         assert!(matches!(index.find(4, 5, 1)[..], [RecordLocation::Cached(_)]));
-        assert_eq!(index.find(0, 5, 1).len(), 1, "at least one, and no more than fits");
+        assert_eq!(index.find(0, 5, 1).len(), 1, "returns one entry even if it exceeds the budget");
     }
 }

@@ -27,7 +27,8 @@ pub(super) fn check_node(core: &MemberCore, name: &str, level: FeatureLevel) -> 
     Err(Error::new(
         Status::Refused,
         format!(
-            "node {name} runs an older release, which cannot read operations of release {release} that this cluster has used: start {release} or a later one on {name}"
+            "cannot admit node {name}: the cluster uses features of release {release}; \
+             upgrade {name} to {release} or later"
         ),
     ))
 }
@@ -55,7 +56,8 @@ pub(super) fn refuse_unreadable(
         let away = || {
             let name = others().find(|name| !levels.contains_key(*name))?;
             Some(unavailable(format!(
-                "the operation is new in release {}, and nobody knows which release {name} will have when it comes back: start {name}, or remove it from the cluster",
+                "the operation requires release {} on all members, but {name} is offline; \
+                 start {name}, or remove it from the cluster",
                 needed.release()
             )))
         };

@@ -31,8 +31,8 @@ use crate::base::{Error, Result, Status, process};
 use crate::store::LogStore;
 
 #[cfg(test)]
-#[path = "simulated_sight.rs"]
-pub(super) mod sight;
+#[path = "log_inspection.rs"]
+pub(super) mod inspection;
 
 /// Approximate size limit of one read by openraft, in bytes.
 const READ_BUDGET: usize = 1 << 20;
@@ -110,7 +110,7 @@ impl RaftLog {
         let index = JournalIndex::load(store.as_ref())?;
         let writing = LogWriterState {
             #[cfg(test)]
-            synced: sight::SyncedState::read(&index, store.as_ref()),
+            synced: inspection::SyncedState::read(&index, store.as_ref()),
             store,
             room,
             dead: Arc::default(),
@@ -197,7 +197,7 @@ impl RaftLog {
         let (tell, told) = channel();
         self.fetch(start, end, REPLAY_BUDGET, Box::new(move |records| drop(tell.send(records))));
         told.recv()
-            .unwrap_or_else(|_| Err(Error::new(Status::Poisoned, "the log's thread has ended")))
+            .unwrap_or_else(|_| Err(Error::new(Status::Poisoned, "the log writer thread has exited")))
     }
 
     async fn read(&self, start: u64, end: u64, budget: usize) -> io::Result<Vec<Entry>> {
@@ -219,7 +219,7 @@ impl RaftLog {
         change(&mut inner.index);
         let (record, unneeded) = inner.index.state_record().map_err(|e| to_io(&e))?;
         #[cfg(test)]
-        let tell = sight::tell_after(inner.sync_time, tell);
+        let tell = inspection::tell_after(inner.sync_time, tell);
         inner.writer.give(LogJob::Write {
             records: vec![record],
             give_up: give_up.then_some(unneeded),
@@ -242,7 +242,7 @@ impl RaftLog {
             .writer
             .give(LogJob::Close { tell: Box::new(move |done| drop(tell.send(done.clone()))) });
         told.recv()
-            .unwrap_or_else(|_| Err(Error::new(Status::Poisoned, "the log's thread has ended")))
+            .unwrap_or_else(|_| Err(Error::new(Status::Poisoned, "the log writer thread has exited")))
     }
 }
 
@@ -334,7 +334,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         let tell: WriteCallback =
             Box::new(move |done| callback.io_completed(done.clone().map_err(|e| to_io(&e))));
         #[cfg(test)]
-        let tell = sight::tell_after(inner.sync_time, tell);
+        let tell = inspection::tell_after(inner.sync_time, tell);
         inner.writer.give(LogJob::Write { records, give_up: None, tell });
         Ok(())
     }
@@ -359,7 +359,7 @@ struct LogWriterState {
     /// the log is closed.
     preparing: Arc<WorkerPool>,
     #[cfg(test)]
-    synced: sight::SyncedState,
+    synced: inspection::SyncedState,
 }
 
 impl LogWriter {
@@ -384,7 +384,7 @@ fn prepare(writing: &mut LogWriterState) {
             let done = upkeep.run();
             room.prepared(&done);
             if let Err(error) = done {
-                tracing::warn!(%error, "no space was prepared for the log");
+                tracing::warn!(%error, "cannot preallocate a log segment");
             }
         }));
     }
@@ -469,7 +469,10 @@ impl LogWriterState {
         if let Err(error) = done
             && self.dead.set(error.clone()).is_ok()
         {
-            tracing::error!(%error, "the log failed; this node's part in the cluster is over until it is opened again");
+            tracing::error!(
+                %error,
+                "log write failed; the member is stopped until it is reopened"
+            );
         }
     }
 

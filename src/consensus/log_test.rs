@@ -15,7 +15,7 @@ fn much_that_gathered_does_not_end_the_log_when_space_runs_out_within_it() {
     disk.set_capacity(3 * SEGMENT);
     let store =
         Wal::create(Arc::new(disk.clone()), 1, SEGMENT, Box::new(SeededRng::new(1))).unwrap();
-    let synced = sight::SyncedState::read(&JournalIndex::load(&store).unwrap(), &store);
+    let synced = inspection::SyncedState::read(&JournalIndex::load(&store).unwrap(), &store);
     let mut writing = LogWriterState {
         store: Box::new(store),
         room: DiskSpace::default(),

@@ -80,7 +80,7 @@ pub(super) fn declare(core: &Arc<MemberCore>) {
             failed => failed,
         };
         if let Err(error) = declared {
-            tracing::debug!(%error, "the cluster's first entry is not written yet");
+            tracing::debug!(%error, "cannot commit the bootstrap command; retrying");
             tokio::time::sleep(RETRY).await;
         }
         core.declaring.store(false, Relaxed);
@@ -105,7 +105,7 @@ pub(super) async fn mark(core: Arc<MemberCore>) {
         if !ends.is_empty()
             && let Err(error) = core.write_roster_change(&RosterChange::Marked { ends }).await
         {
-            tracing::debug!(%error, "what members have acknowledged is not written down yet");
+            tracing::debug!(%error, "cannot record replication progress; will retry");
         }
     }
 }
@@ -155,7 +155,7 @@ pub(super) async fn finish_changes(core: Arc<MemberCore>) {
             && let Err(error) =
                 raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), true).await
         {
-            tracing::debug!(%error, "a change of the voters is not finished yet");
+            tracing::debug!(%error, "cannot complete the membership change; will retry");
         }
         before = begun;
     }
@@ -218,14 +218,14 @@ async fn try_to_found(
             Ok((sender, PeerResponse::Probed { founded: true, member: false })) => {
                 missing = true;
                 if named {
-                    let me = &core.options.name;
+                    let own_name = &core.options.name;
                     let why = format!(
-                        "node {me}: {name} belongs to a cluster without this data directory: it was \
-                         replaced, or the cluster was recovered without it. Start with `seeds` \
-                         instead of `peers` to join"
+                        "node {own_name}: {name} belongs to a cluster that excludes this data \
+                         directory, after a replacement or recovery; set `seeds` instead of \
+                         `peers` to join"
                     );
                     if strange.insert(name.clone()) {
-                        tracing::warn!("no cluster is founded yet. {why}");
+                        tracing::warn!("cannot bootstrap the cluster: {why}");
                     }
                     core.refused_by(&sender, &Error::new(Status::DataForeign, why));
                 }
@@ -235,7 +235,11 @@ async fn try_to_found(
                 drop(members.insert(number_of(sender.sighting.disk), sender.member()))
             }
             Err(error) => {
-                tracing::debug!(%error, founder = %address, "not there yet");
+                tracing::debug!(
+                    %error,
+                    member = %address,
+                    "cannot reach an initial member; retrying"
+                );
                 missing = true;
             }
         }
@@ -246,14 +250,15 @@ async fn try_to_found(
     if members.len() != founders.len() {
         return Err(Error::new(
             Status::DataForeign,
-            "two founders have the same data directory, or one has two addresses",
+            "cannot bootstrap the cluster: two initial members share a data directory, or one \
+             is listed under two addresses",
         ));
     }
     check_members(members.values())?;
     match raft.initialize(members).await {
         Ok(()) => Ok(true),
         Err(error) => {
-            tracing::debug!(%error, "not founded");
+            tracing::debug!(%error, "cannot bootstrap the cluster; retrying");
             Ok(false)
         }
     }
@@ -301,7 +306,7 @@ async fn probe(
         }
         _ => Err(Error::new(
             Status::Unavailable,
-            format!("{} answers where {} was expected", sender.name, to.name),
+            format!("node {} responded at the address of {}", sender.name, to.name),
         )),
     }
 }
@@ -329,7 +334,9 @@ pub(super) async fn join(core: Arc<MemberCore>) {
             Ok(_) => {}
             // Only the leader checks tokens, so this rejection is final.
             Err(error) if error.status() == Status::Refused => core.end(&error),
-            Err(error) => tracing::debug!(%error, seed = %to.address, "not let in yet"),
+            Err(error) => {
+                tracing::debug!(%error, seed = %to.address, "cannot join the cluster; retrying")
+            }
         }
         tokio::time::sleep(RETRY).await;
     }
@@ -355,7 +362,10 @@ pub(super) async fn introduce(core: Arc<MemberCore>) {
                         .ask(&member, MessageLane::Control, &PeerRequest::Probe, &[], PROBE_TIMEOUT)
                         .await
                 {
-                    tracing::debug!(%error, "the leader does not know of this start yet");
+                    tracing::debug!(
+                        %error,
+                        "cannot announce this instance to the leader; retrying"
+                    );
                 }
             }
             RaftRole::Leaderless => {}
@@ -425,13 +435,13 @@ async fn check_token(
     token: Option<[u8; 32]>,
 ) -> Result<()> {
     let refused = |what: &str| {
-        Err(Error::new(Status::Refused, format!("node {} is not let in: {what}", member.name)))
+        Err(Error::new(Status::Refused, format!("cannot admit node {}: {what}", member.name)))
     };
     if !core.shared.live().state.roster.tokens_required() {
         return Ok(());
     }
     let Some(hash) = token else {
-        return refused("this cluster asks for a join token, and none was shown");
+        return refused("this cluster requires a join token");
     };
     // An unknown token writes nothing, so that guessing cannot fill the log.
     super::node::linearize(core).await?;
@@ -447,7 +457,7 @@ async fn check_token(
     if core.shared.live().state.roster.was_let_in(&hash, member.disk) {
         return Ok(());
     }
-    refused("its join token is unknown, has run out, was used, or is another node's")
+    refused("its join token is unknown, expired, already used, or issued for another node")
 }
 
 /// On the leader: executes an admin command.
@@ -466,7 +476,7 @@ pub(super) async fn carry_out(core: &Arc<MemberCore>, command: AdminCommand) -> 
                 let most = roster::RETIRED_MAX;
                 return Err(Error::new(
                     Status::Limit,
-                    format!("{most} removed data directories are remembered, which is the limit"),
+                    format!("cannot remove the member: the limit of {most} removed members is reached"),
                 ));
             }
             let (number, member) = match named(&name) {
@@ -482,12 +492,12 @@ pub(super) async fn carry_out(core: &Arc<MemberCore>, command: AdminCommand) -> 
                 }
             };
             if voters.len() == 1 && voters.contains(&number) {
-                return Err(Error::new(Status::Misuse, "the last voter cannot be removed"));
+                return Err(Error::new(Status::Misuse, "cannot remove the last voter"));
             }
             if number == core.number {
                 hand_over(core, None, &voters).await?;
                 return Err(unavailable(
-                    "the leader was to be removed; it has handed over, ask again",
+                    "cannot remove the leader: it has transferred leadership; retry",
                 ));
             }
             remove(core, number, &member, &voters).await
@@ -503,7 +513,7 @@ pub(super) async fn carry_out(core: &Arc<MemberCore>, command: AdminCommand) -> 
             }
             Err(Error::new(
                 Status::Limit,
-                format!("{} join tokens are good already, which is the limit", roster::TOKENS_MAX),
+                format!("cannot create a join token: the limit of {} unexpired tokens is reached", roster::TOKENS_MAX),
             ))
         }
     }
@@ -537,8 +547,8 @@ async fn remove(
         let answers = answering(core, &left)?.len();
         if answers <= left.len() / 2 {
             return Err(unavailable(format!(
-                "without {} only {answers} of the other {} voters would answer, which is no \
-                 majority: start those that are down first",
+                "cannot remove {}: only {answers} of the other {} voters are healthy, which \
+                 is not a quorum; start the unreachable members first",
                 member.name,
                 left.len()
             )));
@@ -577,17 +587,17 @@ async fn hand_over(core: &Arc<MemberCore>, to: Option<u64>, voters: &BTreeSet<u6
         Some(to) if to == core.number => return super::serve::read_index(core).await.map(drop),
         Some(to) => to,
         None if voters.len() == 1 => {
-            return Err(Error::new(Status::Misuse, "there is no other voter that could lead"));
+            return Err(Error::new(Status::Misuse, "cannot transfer leadership: there is no other voter"));
         }
         None => {
-            furthest().ok_or_else(|| unavailable("no other voter answers, so none can lead"))?
+            furthest().ok_or_else(|| unavailable("cannot transfer leadership: no other voter is reachable"))?
         }
     };
     if !voters.contains(&to) {
         return Err(Error::invalid("name", "is not a voter"));
     }
     if !answering.contains(&to) {
-        return Err(unavailable("the member that is to lead does not answer"));
+        return Err(unavailable("cannot transfer leadership: the target member is unreachable"));
     }
     raft.trigger().transfer_leader(to).await.map_err(fatal)?;
     let mut roles = raft.server_metrics();
@@ -599,7 +609,7 @@ async fn hand_over(core: &Arc<MemberCore>, to: Option<u64>, voters: &BTreeSet<u6
             }
         }
     });
-    waited.await.map_err(|_| unavailable("the leadership was not taken over in time"))
+    waited.await.map_err(|_| unavailable("the leadership transfer timed out"))
 }
 
 /// Executes an admin command on the leader. Retries while the leader is unavailable, until the
@@ -626,7 +636,7 @@ pub(super) async fn admin(core: Arc<MemberCore>, command: AdminCommand) -> Resul
                         Err(error) => Err(unreached(error)),
                     }
                 }
-                None => Err(unavailable("the leader is not known")),
+                None => Err(unavailable("the leader is unknown")),
             },
             RaftRole::Leaderless => Err(unavailable("there is no leader")),
         };

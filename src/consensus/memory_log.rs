@@ -51,7 +51,7 @@ impl MemoryLog {
 
     fn works(&self) -> Result<()> {
         if self.broken.load(SeqCst) {
-            Err(Error::new(Status::Io, "the disk is broken").with_errno(libc::EIO))
+            Err(Error::new(Status::Io, "simulated disk failure").with_errno(libc::EIO))
         } else {
             Ok(())
         }

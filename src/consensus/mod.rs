@@ -58,7 +58,7 @@ pub(crate) use wire::{failure, sample_messages, survive_message, wish_to_join};
 #[cfg(test)]
 pub(crate) use change::{is_command, sample_commands};
 #[cfg(test)]
-pub(crate) use log::sight::{
+pub(crate) use log::inspection::{
     LogView, ObservedDisk, ObservedEntry, ObservedMember, ObservedPosition, ObservedVote,
 };
 #[cfg(test)]

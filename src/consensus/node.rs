@@ -155,8 +155,9 @@ impl RunningMember {
             return Err(Error::new(
                 Code::DataLost,
                 format!(
-                    "the stored state ends before entry {state_end}, and the log begins with entry \
-                     {log_start}: the files of the data directory are of different times"
+                    "cannot restore the state: the snapshot ends before entry {state_end}, \
+                     but the log starts at entry {log_start}; the data directory mixes files \
+                     from different times"
                 ),
             ));
         }
@@ -218,10 +219,10 @@ impl RunningMember {
         if let Some(raft) = self.core.raft.get()
             && let Err(error) = raft.shutdown().await
         {
-            tracing::warn!(%error, "consensus did not shut down in good order");
+            tracing::warn!(%error, "cannot shut down consensus gracefully");
         }
         if let Err(error) = self.core.shared.log.close() {
-            tracing::warn!(%error, "the log was not closed in good order");
+            tracing::warn!(%error, "cannot close the log cleanly");
         }
         if let Some(workers) = &self.core.shared.workers {
             workers.retire();
@@ -297,7 +298,7 @@ async fn watch(core: Arc<MemberCore>) {
             biased;
             changed = metrics.changed() => if changed.is_err() {
                 let why = raft.metrics().borrow_watched().running_state.clone().err();
-                let unknown = || Error::new(Code::Poisoned, "consensus has ended");
+                let unknown = || Error::new(Code::Poisoned, "consensus stopped");
                 core.end(&why.map_or_else(unknown, fatal));
             },
             _ = ended.changed() => {}
@@ -332,7 +333,7 @@ impl Consensus {
             }
             let runtime = match builder.enable_time().thread_name("tenure-block").build() {
                 Ok(runtime) => runtime,
-                Err(e) => return drop(tell.send(Err(Error::io("starting the runtime", &e)))),
+                Err(e) => return drop(tell.send(Err(Error::io("cannot start the runtime", &e)))),
             };
             runtime.block_on(async {
                 let started = match prepare().await {
@@ -623,7 +624,7 @@ pub(super) async fn expect_commits(core: Arc<MemberCore>) {
     if let RaftRole::Follower { .. } = core.role()
         && let Err(error) = linearize(&core).await
     {
-        tracing::debug!(%error, "the leader does not know yet that somebody waits here");
+        tracing::debug!(%error, "cannot request commit updates from the leader");
     }
 }
 
@@ -669,7 +670,7 @@ async fn read_index(core: &Arc<MemberCore>) -> Result<u64> {
         RaftRole::Follower { leader } => core.member(leader),
         RaftRole::Leaderless => return Err(unavailable("there is no leader")),
     };
-    let leader = leader.ok_or_else(|| unavailable("the leader is not known"))?;
+    let leader = leader.ok_or_else(|| unavailable("the leader is unknown"))?;
     let timeout = core.options.timeout;
     match core.ask(&leader, MessageLane::Client, &PeerRequest::ReadIndex, &[], timeout).await? {
         PeerResponse::ReadFrom(index) => Ok(index),

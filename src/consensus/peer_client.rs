@@ -74,7 +74,7 @@ fn failed(error: &Error) -> RPCError<TypeConfig> {
 }
 
 fn unexpected(answer: &PeerResponse) -> Error {
-    Error::new(Status::Internal, format!("an answer that does not fit: {answer:?}"))
+    Error::new(Status::Internal, format!("unexpected response: {answer:?}"))
 }
 
 impl PeerClient {
@@ -158,12 +158,12 @@ impl PeerClient {
         let SnapshotContent::Stored(store) = snapshot.snapshot else {
             return Err(Error::new(
                 Status::Internal,
-                "a snapshot that is not stored cannot be sent",
+                "cannot send a snapshot that is not stored",
             ));
         };
         let id = self.core.options.boot ^ (self.core.transfers.fetch_add(1, Relaxed) << 32);
         let mut stored = parts(store, &self.core.shared.workers)?;
-        let gone = || Error::new(Status::Internal, "the stored snapshot is cut short");
+        let gone = || Error::new(Status::Internal, "the stored snapshot is truncated");
         let about = stored.recv().await.ok_or_else(gone)??;
         self.expect_done(&PeerRequest::SnapshotBegin { id, about }, timeout).await?;
         let mut number = 0;
@@ -247,7 +247,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 Ok(AppendEntriesResponse::Conflict) if prev.is_some() && prev <= had => (
                     Err(failed(&Error::new(
                         Status::Unavailable,
-                        "entries came out of their order",
+                        "append requests were reordered",
                     ))),
                     false,
                 ),
@@ -256,7 +256,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                     None => (
                         Err(failed(&Error::new(
                             Status::Internal,
-                            "the start of the log is refused",
+                            "the follower rejected the first log entry",
                         ))),
                         false,
                     ),

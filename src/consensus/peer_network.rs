@@ -66,7 +66,7 @@ impl net::ConnectionHandler for InboundRouter {
             }
             Party::Client(_) => self.clients.handle(from, request),
             Party::Node(_) => Box::pin(async {
-                Err(Error::new(Status::InvalidArgument, "not a message of members"))
+                Err(Error::new(Status::InvalidArgument, "unknown peer RPC method"))
             }),
         }
     }

@@ -261,7 +261,11 @@ async fn propose(core: &Arc<MemberCore>, mut batch: OperationBatch, term: u64) {
     if let Some(why) = core.shared.room.refusal(core.shared.snapshot_bytes.load(Relaxed)) {
         match if core.is_alone() { FullDiskAction::Refuses } else { core.shared.room.as_leader() } {
             FullDiskAction::HandsOver => {
-                tracing::warn!(node = %core.me.name, error = %why, "another member is to lead");
+                tracing::warn!(
+                    node = %core.me.name,
+                    error = %why,
+                    "disk is full; transferring leadership"
+                );
                 let order = super::members::admin(core.clone(), AdminCommand::TransferLeader(None));
                 drop(spawn(async move { drop(order.await) }));
             }
@@ -331,9 +335,13 @@ async fn forward(
         }
         Ok(PeerResponse::NotLeader(_)) => core.queue.put_back(batch, false),
         Ok(other) => batch
-            .fail(&Error::new(Status::Internal, format!("an answer that does not fit: {other:?}"))),
+            .fail(&Error::new(Status::Internal, format!("unexpected response: {other:?}"))),
         Err(error) => {
-            tracing::debug!(node = %core.me.name, %error, "operations were handed to the leader without an answer");
+            tracing::debug!(
+                node = %core.me.name,
+                %error,
+                "no response to operations forwarded to the leader"
+            );
             // Only `Status::Io` guarantees that the request was not sent.
             core.queue.put_back(batch, error.status() != Status::Io);
         }

@@ -80,7 +80,7 @@ impl OperationBatch {
             let result = results.next();
             if let Some(ProposalWaiter { done, .. }) = waiting {
                 done(result.unwrap_or_else(|| {
-                    Err(Error::new(Status::Internal, "an operation was applied without an answer"))
+                    Err(Error::new(Status::Internal, "the applied operation has no result"))
                 }));
             }
         }
@@ -232,12 +232,12 @@ impl ProposalQueue {
         } else if inner.waiting.len() >= bounds.ops {
             Error::new(
                 Status::Limit,
-                format!("{} operations wait already, which is the limit", bounds.ops),
+                format!("the proposal queue is full: the limit is {} operations", bounds.ops),
             )
         } else if inner.bytes + bytes > bounds.bytes {
             Error::new(
                 Status::Limit,
-                format!("{} bytes of operations wait already, limit {}", inner.bytes, bounds.bytes),
+                format!("the proposal queue is full: {} of {} bytes are in use", inner.bytes, bounds.bytes),
             )
         } else {
             // Wake the proposer if the queue was empty, or has only renewals, which it may be
@@ -380,7 +380,7 @@ impl ProposalQueue {
         }
         drop(inner);
         let error = ended.unwrap_or_else(|| {
-            unavailable("the leader changed; whether the operation was applied is not known")
+            unavailable("outcome unknown: the leader changed")
         });
         for done in lost.into_iter().rev() {
             done(Err(error.clone()));
@@ -417,9 +417,9 @@ impl ProposalQueue {
         inner.under_way.values().filter_map(OperationBatch::deadline).for_each(&mut near);
         drop(inner);
         let unsent =
-            unavailable("no leader could be reached in time; the operation was not applied");
+            unavailable("timed out waiting for a leader; the operation was not applied");
         let error = unavailable(
-            "no majority has answered in time; whether the operation was applied is not known",
+            "outcome unknown: timed out waiting for a quorum",
         );
         for QueuedProposal { waiting, .. } in late {
             (waiting.done)(Err(if waiting.maybe_applied { &error } else { &unsent }.clone()));
@@ -507,7 +507,7 @@ mod tests {
         let refused = |op| submit(&queue, request(9, op), 9_000).try_recv().is_ok();
         assert!(refused(Op::Tick));
         assert!(!refused(Op::RenewSession));
-        assert!(refused(Op::RenewSession), "that has its bound too");
+        assert!(refused(Op::RenewSession), "the headroom is bounded too");
     }
 
     #[test]
@@ -571,7 +571,7 @@ mod tests {
         queue.put_back(queue.take().unwrap(), false);
         tokio::time::advance(Duration::from_millis(60)).await;
         queue.sweep();
-        for (result, expected) in [(uncertain, "is not known"), (rejected, "was not applied")] {
+        for (result, expected) in [(uncertain, "outcome unknown"), (rejected, "was not applied")] {
             let error = result.try_recv().unwrap().unwrap_err();
             assert!(error.message().contains(expected), "{error}");
         }

@@ -95,7 +95,7 @@ impl Survivor {
             Some(last) => Ok(Survivor { log, state, seated, last, committed_end, disk }),
             None => Err(Error::new(
                 Status::Misuse,
-                "the data directory has nothing of a cluster, so there is nothing to recover",
+                "cannot recover: the data directory contains no cluster state",
             )),
         }
     }
@@ -145,18 +145,18 @@ impl Survivor {
         if known > KNOWN_TOKEN_MAX {
             return Err(Error::invalid(
                 "tokens_above",
-                format_args!("{known} is more than {KNOWN_TOKEN_MAX}"),
+                format_args!("{known} exceeds the limit of {KNOWN_TOKEN_MAX}"),
             ));
         }
         let (members, own) = (self.seated.membership(), number_of(self.disk));
         let misuse = |why: &'static str| Error::new(Status::Misuse, why);
         let found = members.nodes().find(|(number, _)| **number == own);
         let (_, member) = found.ok_or_else(|| {
-            misuse("the data directory was removed from its cluster, or never let in")
+            misuse("cannot recover: the node was removed from its cluster or never joined")
         })?;
         if members.voter_ids().eq([own]) {
             return Err(misuse(
-                "the member is the only voter of its cluster, and needs no recovery: start it",
+                "the member is the only voter and needs no recovery; start it normally",
             ));
         }
         Ok(member.clone())

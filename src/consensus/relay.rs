@@ -101,7 +101,7 @@ pub(super) async fn forward(
 fn unwrap(response: Bytes) -> Result<Vec<u8>> {
     match wire::decode_response(response)? {
         (_, PeerResponse::Relayed(inner)) => Ok(inner),
-        (hop, _) => Err(unavailable(format!("member {} refused a relayed request", hop.name))),
+        (hop, _) => Err(unavailable(format!("member {} rejected a relayed request", hop.name))),
     }
 }
 

@@ -60,26 +60,30 @@ impl NodeRefusal {
             NodeRefusal::Removed => Error::new(
                 Status::DataForeign,
                 format!(
-                    "node {name}: this data directory was removed from the cluster, or the cluster was recovered without it. Let the node join with an empty directory"
+                    "node {name}: this data directory was removed from the cluster, or the \
+                     cluster was recovered without it; rejoin with an empty directory"
                 ),
             ),
             NodeRefusal::OtherDisk => Error::new(
                 Status::DataForeign,
                 format!(
-                    "node {name}: the cluster knows it with another data directory. Remove it before it joins again"
+                    "node {name}: the cluster has it registered with another data directory; \
+                     remove the member before it rejoins"
                 ),
             ),
             NodeRefusal::Old { has, at_least } => Error::new(
                 Status::DataLost,
                 format!(
-                    "node {name}: its data is older than what the cluster remembers of it: {has}, not {at_least}"
+                    "node {name}: its data directory is older than the cluster has recorded: \
+                     the open count or log end is {has}, expected at least {at_least}"
                 ),
             ),
             NodeRefusal::Twin => Error::new(
                 Status::DataLocked,
                 format!(
-                    "node {name}: its data directory is a copy, restored from a backup or made while another process had the original. Start the \
-                     original; if it is lost, remove the node and let it join with an empty directory"
+                    "node {name}: its data directory is a copy or a restored backup; start \
+                     the original or, if it is lost, remove the member and rejoin with an \
+                     empty directory"
                 ),
             ),
         }
@@ -364,25 +368,25 @@ mod tests {
                 Err(NodeRefusal::OtherDisk),
             ),
             (
-                "an old copy, opened less often",
+                "a backup with a lower open count",
                 NodeInstance { opens: 2, boot: 103, ..first },
                 0,
                 Err(NodeRefusal::Old { has: 2, at_least: 3 }),
             ),
             (
-                "a copy of the same opening",
+                "a clone with the same open count",
                 NodeInstance { boot: 104, ..first },
                 0,
                 Err(NodeRefusal::Twin),
             ),
             (
-                "a copy from during this opening, behind what was acknowledged",
+                "a backup that lacks acknowledged entries",
                 NodeInstance { opens: 4, boot: 105, log_end: 80, ..first },
                 90,
                 Err(NodeRefusal::Old { has: 80, at_least: 90 }),
             ),
             (
-                "a log without what was committed",
+                "a log that lacks committed entries",
                 NodeInstance { opens: 4, boot: 106, log_end: 39, ..first },
                 0,
                 Err(NodeRefusal::Old { has: 39, at_least: 40 }),
@@ -408,7 +412,7 @@ mod tests {
         assert_eq!(
             roster.check("b", &first, 0),
             Err(NodeRefusal::Removed),
-            "a disk does not come back under another name"
+            "a removed disk is rejected under any name"
         );
     }
 
@@ -467,7 +471,7 @@ mod tests {
         assert_eq!((roster.lineage(), roster.retired.len()), (8, RETIRED_MAX));
         assert!(roster.is_retired(7) && roster.is_retired(3) && !roster.is_retired(1));
         assert_eq!(roster.check("b", &seen(2), 0), Err(NodeRefusal::Removed));
-        assert_eq!(roster.check("b", &seen(4), 0), Ok(()), "with another disk it may come back");
+        assert_eq!(roster.check("b", &seen(4), 0), Ok(()), "the node may rejoin with a new disk");
         let copy = NodeInstance { opens: 2, ..seen(1) };
         assert_eq!(roster.check("a", &copy, 0), Err(NodeRefusal::Old { has: 2, at_least: 3 }));
     }

@@ -98,7 +98,7 @@ async fn check_and_answer(core: Arc<MemberCore>, origin: Origin, body: Bytes) ->
     {
         return Err(Error::new(
             Status::InvalidArgument,
-            "a message under another name than its connection",
+            "the message's sender does not match the connection's peer",
         ));
     }
     // A stopped member must not validate other nodes, because its roster may be stale.
@@ -216,7 +216,7 @@ async fn answer(
                 Some(incoming) if incoming.id == id && incoming.next == number + 1 => {
                     incoming.push(bytes).await
                 }
-                _ => Err(unavailable("the snapshot is not being taken, or a part is missing")),
+                _ => Err(unavailable("unknown snapshot transfer, or a part is missing")),
             };
             if taken.is_err() {
                 *slot = None;
@@ -228,7 +228,7 @@ async fn answer(
             let incoming =
                 core.incoming.lock().await.take_if(|i| i.id == id && i.next == parts + 1);
             let Some(incoming) = incoming else {
-                return Err(unavailable("the snapshot is not being taken, or a part is missing"));
+                return Err(unavailable("unknown snapshot transfer, or a part is missing"));
             };
             let (about, state) = incoming.finish().await?;
             // openraft must not install a snapshot that ends inside the local log: it would lose
@@ -279,7 +279,7 @@ async fn answer(
             if founded && !core.knows_members() {
                 // openraft's metrics lag the log slightly. Until they catch up, the sender would
                 // wrongly be reported as a non-member.
-                return Err(unavailable("the node is learning who the members are"));
+                return Err(unavailable("the node is still loading the membership"));
             }
             PeerResponse::Probed {
                 founded,
@@ -377,7 +377,7 @@ async fn operations(
         answers.push(match told.await {
             Ok(result) => result.map_err(|error| (&error_for_peers(error)).into()),
             // The queue dropped the operation. The sender retries it with the next leader.
-            Err(_) => return Err(unavailable("this member no longer leads")),
+            Err(_) => return Err(unavailable("this member is no longer the leader")),
         });
     }
     Ok(PeerResponse::Operations(answers))

@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 
 use super::change;
 use super::encoding;
-use super::log::sight::{ObservedEntry, ObservedPosition};
+use super::log::inspection::{ObservedEntry, ObservedPosition};
 use super::node::{Consensus, ConsensusParts, RunningMember};
 use super::options::ConsensusOptions;
 use super::simulated_watch::OrderedWatch;
@@ -264,7 +264,7 @@ impl AsyncRuntime for SimulatedRuntime {
         }));
         match asked.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(rng) => rng,
-            Poll::Pending => unreachable!("it waits for nothing"),
+            Poll::Pending => unreachable!("the future never waits"),
         }
     }
 

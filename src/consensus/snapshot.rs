@@ -126,10 +126,10 @@ impl SnapshotAssembler {
     }
 
     pub fn finish(self) -> Result<(ClusterSnapshotHeader, ReplicatedState)> {
-        let about = self.about.ok_or_else(|| Error::new(Status::DataCorrupt, "snapshot: empty"))?;
+        let about = self.about.ok_or_else(|| Error::new(Status::DataCorrupt, "the snapshot is empty"))?;
         let ledger = self.restore.finish()?;
         if ledger.applied().index > about.last.index {
-            return Err(Error::new(Status::DataCorrupt, "snapshot: its ledger is ahead of it"));
+            return Err(Error::new(Status::DataCorrupt, "the snapshot's ledger is ahead of its header"));
         }
         let state =
             ReplicatedState { ledger, roster: about.roster.clone(), applied: Some(about.last) };
@@ -180,7 +180,7 @@ pub(super) fn store_with(
     values: &[(&str, &[u8])],
 ) -> Result<u64> {
     let last =
-        state.applied.ok_or_else(|| Error::new(Status::Internal, "a snapshot of nothing"))?;
+        state.applied.ok_or_else(|| Error::new(Status::Internal, "cannot snapshot an empty state"))?;
     let about = ClusterSnapshotHeader { last, seated, roster: state.roster.clone() };
     let mut parts = vec![codec::encode(EnvelopeKind::Meta, &about)?];
     state.ledger.snapshot(&mut |piece| {
@@ -208,7 +208,7 @@ pub(super) fn replay(
         if records.is_empty() {
             return Err(Error::new(
                 Status::Internal,
-                format!("entry {next} is needed for a snapshot and is gone"),
+                format!("cannot build a snapshot: entry {next} is missing from the log"),
             ));
         }
         for record in &records {
@@ -216,7 +216,7 @@ pub(super) fn replay(
             if at.index != next {
                 return Err(Error::new(
                     Status::Internal,
-                    format!("entry {} read in the place of {next}", at.index),
+                    format!("read entry {}, expected entry {next}", at.index),
                 ));
             }
             match encoding::decode_entry(record)?.payload {
@@ -357,7 +357,7 @@ impl IncomingSnapshot {
             SnapshotSink::Thread { give, .. } => give
                 .send(part)
                 .await
-                .map_err(|_| Error::new(Status::DataCorrupt, "snapshot: a part is damaged")),
+                .map_err(|_| Error::new(Status::DataCorrupt, "a snapshot part is corrupt")),
         }
     }
 
@@ -368,7 +368,7 @@ impl IncomingSnapshot {
             SnapshotSink::Thread { give, done } => {
                 drop(give);
                 done.await.unwrap_or_else(|_| {
-                    Err(Error::new(Status::Panic, "the thread that reads a snapshot panicked"))
+                    Err(Error::new(Status::Panic, "the snapshot reader thread panicked"))
                 })
             }
         }

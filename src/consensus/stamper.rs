@@ -153,7 +153,7 @@ mod tests {
         clock.slew(10_000_000, 4_000_000);
         assert_eq!(stamper.ticks_ms(), 7);
         clock.slew(1_000_000, 9_000_000);
-        assert_eq!(stamper.ticks_ms(), 8, "a slow step is not made up for by a fast one");
+        assert_eq!(stamper.ticks_ms(), 8, "a fast step does not compensate for a slow one");
         clock.suspend(60_000_000_000);
         assert_eq!(stamper.ticks_ms(), 8);
     }
@@ -228,7 +228,7 @@ mod tests {
         lives.clock.slew(900 * NS_PER_MS, 500 * NS_PER_MS);
         assert_eq!(lives.next(9), 499, "the smaller of both clocks");
         lives.clock.suspend(60_000 * NS_PER_MS);
-        assert_eq!(lives.next(9), 0, "a suspend counts for nothing");
+        assert_eq!(lives.next(9), 0, "time in suspend is not counted");
         // A process killed during catch-up leaves the remaining downtime to the next one.
         lives.clock.advance(10_000 * NS_PER_MS);
         assert_eq!(lives.next(2), 3_000);
@@ -246,7 +246,7 @@ mod tests {
         let mut lives = RestartingLedger::new();
         lives.clock.advance(4_000 * NS_PER_MS);
         lives.clock.restart();
-        assert_eq!(lives.next(9), 0, "the machine was started anew");
+        assert_eq!(lives.next(9), 0, "the machine rebooted");
         // The last stamp in the log is newer than the mark.
         let mut stamper = lives.begin();
         lives.apply(&mut stamper, Op::Tick);
@@ -273,10 +273,10 @@ mod tests {
         assert!(second.recover_elapsed(&lives.ledger));
         lives.apply(&mut second, Op::Tick);
         let old = lives.disk.content("clock");
-        assert!(!second.add_missed_time(&lives.ledger), "nothing can run out");
+        assert!(!second.add_missed_time(&lives.ledger), "nothing can expire");
         lives.apply(&mut second, Op::OpenSession { nonce: 2, name: "t".into(), ttl_ms: 3_600_000 });
         // Simulate a failed write of the later mark.
         lives.disk.put("clock", &old);
-        assert_eq!(lives.next(99), 0, "the new session is as young as before");
+        assert_eq!(lives.next(99), 0, "the new session loses none of its TTL");
     }
 }

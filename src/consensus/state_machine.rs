@@ -185,7 +185,7 @@ impl LedgerStateMachine {
                         tracing::error!(
                             entry = at.index,
                             bytes = command.bytes.len(),
-                            "an entry cannot be read; all members leave it out"
+                            "cannot decode a log entry; all members skip it"
                         );
                     }
                 }
@@ -227,7 +227,7 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
         let mut events = 0;
         while let Some(next) = entries.try_next().await? {
             events += self.apply_one(next).map_err(|error| {
-                tracing::error!(%error, "an entry cannot be applied; this node stops");
+                tracing::error!(%error, "cannot apply a log entry; stopping the member");
                 failed(&error)
             })?;
             if events >= EVENTS_PER_TURN {
@@ -255,7 +255,7 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
         data: SnapshotContent,
     ) -> io::Result<()> {
         let SnapshotContent::Received(state) = data else {
-            return Err(io::Error::other("a snapshot of this node's own was sent to it"));
+            return Err(io::Error::other("cannot install this node's own snapshot"));
         };
         let seated = meta.last_membership.clone();
         let (shared, stored_seat) = (self.shared.clone(), LoggedMembership::from(&seated));
@@ -318,7 +318,7 @@ impl RaftSnapshotBuilder<TypeConfig> for LedgerSnapshotBuilder {
 
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
         let Some(upto) = self.upto else {
-            return Err(io::Error::other("nothing is applied yet"));
+            return Err(io::Error::other("cannot build a snapshot: no entry has been applied"));
         };
         let (shared, params, seated) = (self.shared.clone(), self.params, self.seated.clone());
         let made = snapshot::run_on_thread(&self.shared.workers, move || {
@@ -329,7 +329,7 @@ impl RaftSnapshotBuilder<TypeConfig> for LedgerSnapshotBuilder {
         });
         let Some((about, bytes)) = made.await.map_err(|e| failed(&e))? else {
             let later = LedgerStateMachine::new(self.shared.clone()).get_current_snapshot().await?;
-            return later.ok_or_else(|| io::Error::other("the later snapshot is gone"));
+            return later.ok_or_else(|| io::Error::other("the newer snapshot is missing"));
         };
         self.shared.snapshot_bytes.store(bytes, Relaxed);
         described(&about, &self.shared.store).map_err(|e| failed(&e))

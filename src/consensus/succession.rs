@@ -71,7 +71,7 @@ async fn replace_dead_leader(core: &Arc<MemberCore>) {
     for _ in 0..ATTEMPTS {
         let Some(leader) = dead_leader(core).await else { return };
         if let Err(error) = stand_for(core, &leader).await {
-            tracing::debug!(%error, "the leader is not replaced yet");
+            tracing::debug!(%error, "fast failover attempt failed");
         }
         if tokio::time::timeout(pause, ended.changed()).await.is_ok() {
             return;
@@ -118,7 +118,10 @@ async fn stand_for(core: &Arc<MemberCore>, leader: &MemberIdentity) -> Result<()
     }
     // Another election may have started while this member waited for its turn.
     if StoredVote::from(&raft.server_metrics().borrow_watched().vote) == ballot {
-        tracing::info!(leader = leader.name, "the leader's process has ended: electing another");
+        tracing::info!(
+            leader = leader.name,
+            "the leader's process has exited; starting an election"
+        );
         // A leadership transfer to itself starts an election that bypasses the leader lease.
         let own_turn = TransferLeaderRequest::new(vote, core.number, None);
         drop(raft.handle_transfer_leader(own_turn).await.map_err(fatal)?);

@@ -37,7 +37,7 @@ impl MemberIdentity {
         match self.address.len() {
             length if length > ADDRESS_MAX => Err(Error::invalid(
                 "address",
-                format_args!("{length} bytes, at most {ADDRESS_MAX}"),
+                format_args!("{length} bytes exceed the limit of {ADDRESS_MAX}"),
             )),
             _ => Ok(()),
         }
@@ -54,7 +54,7 @@ pub(super) fn check_members<'a>(
     if members.clone().count() > MEMBERS_MAX {
         return Err(Error::new(
             Status::Limit,
-            format!("{MEMBERS_MAX} members, which is the limit"),
+            format!("a cluster can have at most {MEMBERS_MAX} members"),
         ));
     }
     members.clone().try_for_each(MemberIdentity::check)

@@ -196,7 +196,7 @@ fn decode<T: Decode<()>>(mut bytes: Bytes) -> Result<(SenderIdentity, T, Vec<Byt
 }
 
 fn take(bytes: &mut Bytes) -> Result<Bytes> {
-    let cut = || Error::new(Status::DataCorrupt, "a message between members is cut short");
+    let cut = || Error::new(Status::DataCorrupt, "truncated peer message");
     if bytes.len() < 4 {
         return Err(cut());
     }
@@ -345,7 +345,8 @@ mod tests {
         #[test]
         fn any_bytes_are_survived(bytes: Vec<u8>, cut in 0usize..200) {
             let _ = decode_request(bytes.clone().into());
-            let good = encode_request(&sender(), &PeerRequest::Probe, &[Bytes::from(bytes)]).unwrap();
+            let records = [Bytes::from(bytes)];
+            let good = encode_request(&sender(), &PeerRequest::Probe, &records).unwrap();
             let _ = decode_request(Bytes::from(good).slice(..).split_to(cut.min(4)));
         }
     }

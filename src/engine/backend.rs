@@ -241,7 +241,8 @@ impl Engine {
         match self.lock_service() {
             None => Ok(()),
             Some(_) => {
-                Err(Error::new(Status::Misuse, format!("a host's lock service keeps no {what}")))
+                Err(Error::new(Status::Misuse, format!("cannot use {what}: this node uses an \
+                     external lock service, which stores only locks")))
             }
         }
     }

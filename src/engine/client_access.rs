@@ -119,7 +119,7 @@ impl ClientAccess {
             && name != client
         {
             // Usage is accounted by session name, so another name would bypass the quota.
-            let why = format_args!("{name:?}, but the certificate names {client}");
+            let why = format_args!("{name:?} does not match the client certificate, which is for {client}");
             return Err(Error::invalid("name", why));
         }
         let hides_holder = rights.hides_holder(client, &request.op);
@@ -157,7 +157,7 @@ impl ClientAccess {
         }
         Err(ConnectionRefusal::new(
             RefusalReason::Busy,
-            format!("client {client} has {open} connections, which is its share at this member"),
+            format!("client {client} has reached its quota of {open} connections to this member"),
         ))
     }
 
@@ -214,7 +214,7 @@ mod tests {
         let mut ledger = Ledger::new(Params::default());
         set(&mut ledger, "ops share 20%");
         let rights = access.rights(&ledger);
-        assert!(!rights.allows(Some("web"), Verb::Lock, b"x"), "the cluster is open to everybody");
+        assert!(!rights.allows(Some("web"), Verb::Lock, b"x"), "the configured ACL must apply");
         assert_eq!(rights.share("ops"), 20);
         set(&mut ledger, "web * operate");
         assert!(!access.rights(&ledger).allows(Some("ops"), Verb::Operate, b""));
@@ -236,7 +236,7 @@ mod tests {
 
         // Two locks are 10 % of 20.
         let pending = [admit(&ledger, 1).unwrap(), admit(&ledger, 2).unwrap()];
-        assert!(admit(&ledger, 3).is_err_and(|e| is_over_share(&e)), "two are on their way");
+        assert!(admit(&ledger, 3).is_err_and(|e| is_over_share(&e)), "two are pending");
         drop(pending);
         drop(admit(&ledger, 3).unwrap());
 

@@ -246,7 +246,7 @@ impl ClientService {
             Err(error) => return refuse(error),
         };
         if ops.len() > OPERATIONS_MAX {
-            let why = format_args!("{} in a message, at most {OPERATIONS_MAX}", ops.len());
+            let why = format_args!("{} in one request exceeds the limit of {OPERATIONS_MAX}", ops.len());
             return refuse(Error::invalid("operations", why));
         }
         let may_run = self.sessions.may_run(&from, &ops);
@@ -420,7 +420,7 @@ impl ClientService {
         {
             return Err(Error::invalid(
                 "prefix",
-                format_args!("{} bytes, at most {KEY_MAX}", prefix.len()),
+                format_args!("{} bytes exceeds the limit of {KEY_MAX}", prefix.len()),
             ));
         }
         let (member, rights) = self.member_and_rights()?;
@@ -511,7 +511,7 @@ impl ConnectionHandler for Arc<ClientService> {
     fn handle(&self, from: Connection, request: net::IncomingRequest) -> ResponseFuture {
         if request.method != CALL {
             return Box::pin(async {
-                Err(Error::new(Status::InvalidArgument, "not a question of clients"))
+                Err(Error::new(Status::InvalidArgument, "clients cannot call this RPC method"))
             });
         }
         let request = match client::decode_request(&request.body) {

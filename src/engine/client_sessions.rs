@@ -51,7 +51,7 @@ impl ClientSessions {
         let owns = |session: SessionId| {
             session.0 == 0 || owned.is_some_and(|owned| owned.contains(&session))
         };
-        requests.iter().map(|r| owns(r.session) || mutant!("anybody-uses-a-session")).collect()
+        requests.iter().map(|r| owns(r.session) || mutant!("session-owner-unchecked")).collect()
     }
 
     /// Returns whether the connection owns all of these sessions.

@@ -80,7 +80,7 @@ impl TestClient {
     fn take_away(&self, name: &str) {
         let op = Op::ForceRelease { key: key(name), token: None, delay_ms: None };
         let request = Request { session: SessionId(0), seq: 0, op };
-        wait_until("the lock to be taken away", || self.engine.execute(&request).is_ok());
+        wait_until("the forced release", || self.engine.execute(&request).is_ok());
     }
 
     fn wait(&self, name: &str, req: u64) -> mpsc::Receiver<Result<Outcome>> {
@@ -116,7 +116,7 @@ fn a_client_takes_and_gives_back_and_sees() {
     assert_eq!(client.engine.locks(b"", None, 10).unwrap().len(), 1);
     wait_until("all members to be known", || client.engine.members().unwrap().1.len() == 3);
     let waits = other.wait("k", 2);
-    wait_until("the wait to be seen", || {
+    wait_until("the waiter to be queued", || {
         !client.engine.lock(&key("k")).unwrap().unwrap().waiters.is_empty()
     });
     assert_eq!(client.run(Op::Release { key: key("k"), token }).unwrap(), Outcome::Released);
@@ -131,8 +131,8 @@ fn a_client_takes_and_gives_back_and_sees() {
         token: next,
         why: TerminationReason::Forced,
     };
-    wait_until("the loss to be told", || other.seen.0.lock().unwrap().contains(&lost));
-    assert!(client.seen.0.lock().unwrap().is_empty(), "what concerns others is not told");
+    wait_until("the Lost event", || other.seen.0.lock().unwrap().contains(&lost));
+    assert!(client.seen.0.lock().unwrap().is_empty(), "received another session's event");
     drop(members);
 }
 
@@ -173,7 +173,7 @@ fn a_wait_and_a_loss_survive_the_death_of_the_member_that_was_asked() {
     let kept = holder.try_acquire("kept", 2).unwrap();
     let other = TestClient::new(connect(&place, "c2", &[0, 1, 2]), 2);
     let waits = other.wait("k", 7);
-    wait_until("the wait to be seen", || {
+    wait_until("the waiter to be queued", || {
         holder.engine.lock(&key("k")).unwrap().is_some_and(|l| l.waiters.len() == 1)
     });
     let asked = wait_until("a connection", || other.engine.status().unwrap().member);
@@ -193,12 +193,12 @@ fn a_wait_and_a_loss_survive_the_death_of_the_member_that_was_asked() {
         token: kept,
         why: TerminationReason::Forced,
     };
-    wait_until("the loss to be told", || holder.seen.0.lock().unwrap().contains(&lost));
+    wait_until("the Lost event", || holder.seen.0.lock().unwrap().contains(&lost));
     let again = other.engine.lock(&key("k")).unwrap().unwrap();
     assert_eq!(
         (again.holders.len(), again.waiters.len(), again.holders[0].token),
         (1, 0, next),
-        "it was granted once"
+        "the lock is granted exactly once"
     );
 }
 

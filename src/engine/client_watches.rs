@@ -48,7 +48,8 @@ impl ClientWatch {
         let all = self.drain(BEGINS_MAX + 1);
         if all.len() > BEGINS_MAX {
             let text = format!(
-                "more than {BEGINS_MAX} locks with these names are held, too many to watch through a client: watch a longer prefix"
+                "cannot watch the prefix from a client: more than {BEGINS_MAX} matching locks \
+                 are held; watch a longer prefix"
             );
             return Err(Error::new(Status::Limit, text));
         }
@@ -104,7 +105,8 @@ impl ClientWatches {
             return Err(Error::new(
                 Status::Limit,
                 format!(
-                    "{PATTERNS_MAX} patterns are watched over this connection, which is the limit"
+                    "cannot start the watch: this connection has reached the limit of \
+                     {PATTERNS_MAX} watched patterns"
                 ),
             ));
         }

@@ -70,20 +70,20 @@ impl<'a> ClusterEngine<'a> {
         let (failures, advice) = match self {
             ClusterEngine::Member(engine) => {
                 if let Some(refusal) = engine.status().refused.into_values().next() {
-                    return Some(format!("the session is not open. {refusal}"));
+                    return Some(format!("cannot open the session: {refusal}"));
                 }
-                let advice = "a majority of the members has to run, each with its address in \
+                let advice = "check that a quorum of members is running and listed in \
                               `peers` or `seeds`";
                 (engine.failures(), advice)
             }
             ClusterEngine::Client(engine) => (
                 engine.failures(),
-                "the members have to run, and `connect` has to name where they listen",
+                "check that the members are running and that `connect` lists their addresses",
             ),
         };
         let missing: Vec<String> =
             failures.iter().map(|(who, why)| format!("{who} ({})", why.message())).collect();
         let missing = Some(missing.join(", ")).filter(|missing| !missing.is_empty())?;
-        Some(format!("the session is not open, for no answer comes from {missing}; {advice}"))
+        Some(format!("cannot open the session: no response from {missing}; {advice}"))
     }
 }

@@ -113,8 +113,8 @@ impl FuzzedMember {
     /// Asserts that the member still serves requests and could decode every log entry.
     fn assert_healthy(&self) {
         let ended = self.engine.status().ended;
-        assert!(ended.is_none(), "the member has ended: {ended:?}");
-        assert_eq!(self.engine.consensus().skipped_entries(), 0, "an entry cannot be read");
+        assert!(ended.is_none(), "the member has stopped: {ended:?}");
+        assert_eq!(self.engine.consensus().skipped_entries(), 0, "undecodable log entry");
         self.engine.execute(&preparation()[0]).unwrap();
     }
 }
@@ -200,7 +200,7 @@ impl RawConnection {
                 continue;
             }
             match received.unwrap() {
-                0 => panic!("the member has hung up"),
+                0 => panic!("the member closed the connection"),
                 n => self.read.extend_from_slice(&bytes[..n]),
             }
         }
@@ -281,7 +281,7 @@ fn say(
             assert_eq!(
                 too_long(failure.clone()),
                 length > field.most,
-                "{} of {length}, by a {role:?}: {failure:?}",
+                "{} of length {length}, sent by a {role:?}: {failure:?}",
                 field.name
             );
         }
@@ -302,7 +302,7 @@ fn say(
             assert_eq!(
                 too_long(failure.clone()),
                 !(1..=NODE_ID_MAX).contains(&length),
-                "a name of {length}: {failure:?}"
+                "name of length {length}: {failure:?}"
             );
         }
         ConversationStep::Join(length) => {
@@ -310,7 +310,7 @@ fn say(
                 node.ask(MESSAGE, &consensus::wish_to_join(OTHER.0, OTHER.1, "a".repeat(length)));
             assert!(
                 answer.map_or_else(Some, |answer| consensus::failure(answer.to_vec())).is_some(),
-                "it had no token"
+                "a join without a token must be rejected"
             );
         }
         ConversationStep::Raw(bytes) if role == PartyRole::Client => {
@@ -387,7 +387,7 @@ mod tests {
         let latest = Op::Annotate { key, token: Token(1), metadata: LATEST.to_vec() };
         member.engine.execute(&asked(latest)).unwrap();
         let refused = connect(PartyRole::Member).unwrap_err();
-        assert!(refused.contains("node x runs an older release"), "{refused}");
+        assert!(refused.contains("cannot admit node x"), "{refused}");
         assert_eq!(connect(PartyRole::Client), Ok(()), "clients do not read the log");
     }
 

@@ -114,7 +114,7 @@ fn expiry_grants_the_next_and_says_so_in_order() {
     clock.advance(MS);
     assert!(
         engine.lock(&key("k")).unwrap().unwrap().holders.is_empty(),
-        "never shown as held once it has run out"
+        "an expired lock must not be reported as held"
     );
     engine.tick().unwrap();
     assert!(token(told.try_recv().unwrap().unwrap()) > held);
@@ -197,7 +197,7 @@ impl Clock for PanickingClock {
         0
     }
     fn monotonic_ns(&self) -> u64 {
-        assert!(!self.0.load(SeqCst), "planted");
+        assert!(!self.0.load(SeqCst), "injected panic");
         0
     }
     fn realtime_ns(&self) -> u64 {
@@ -229,7 +229,7 @@ fn a_panic_inside_poisons_everything() {
     let releaser = engine.clone();
     assert!(
         thread::spawn(move || releaser.release(a, &key("k"), held)).join().is_err(),
-        "the release needs the time"
+        "the release must read the clock"
     );
     assert_eq!(waiter.join().unwrap().unwrap_err().status(), Status::Poisoned);
     assert_eq!(
@@ -288,7 +288,7 @@ fn threads_exclude_each_other_and_all_get_served() {
             let spec = Spec { ttl_ms: HOUR_MS, ..Spec::default() };
             let enter = |at: usize, token: u64| {
                 assert_eq!(inside[at].fetch_add(1, SeqCst), 0, "two holders of {}", names[at]);
-                assert!(last[at].swap(token, SeqCst) < token, "tokens of {} went back", names[at]);
+                assert!(last[at].swap(token, SeqCst) < token, "token of {} decreased", names[at]);
             };
             for round in 0..ROUNDS {
                 let at = rng.below(3) as usize;
@@ -446,7 +446,7 @@ fn threads_and_time_leave_nothing_behind() {
     };
     let workers: Vec<_> = (0..THREADS).map(work).collect();
     workers.into_iter().for_each(|w| w.join().unwrap());
-    wait_until("everything to run out", || {
+    wait_until("all sessions to expire", || {
         clock.advance(3 * MS);
         engine.counts().unwrap().sessions == 0
     });
@@ -454,9 +454,9 @@ fn threads_and_time_leave_nothing_behind() {
     keeper.join().unwrap();
     let counts = engine.counts().unwrap();
     assert_eq!((counts.locks, counts.sessions), (0, 0));
-    assert_eq!(answered.load(SeqCst), asked.load(SeqCst), "every request is answered once");
+    assert_eq!(answered.load(SeqCst), asked.load(SeqCst), "every request completes once");
     let expired = |e: &&Event| matches!(e, Event::Lost { why: TerminationReason::Expired, .. });
-    assert_ne!(log.take().iter().filter(expired).count(), 0, "no lease ran out");
+    assert_ne!(log.take().iter().filter(expired).count(), 0, "no lease expired");
     // A lock-delay may still be running.
     clock.advance(1_000 * MS);
     while engine.next_tick() == Some(Duration::ZERO) {

@@ -37,14 +37,11 @@ use super::{
     SessionRequestId, StorageStatus,
 };
 
-/// Upper bound on log growth between snapshots, in bytes. The log caches this much in memory, so
-/// that building a snapshot does not read the log from disk.
-const SNAPSHOT_AFTER: u64 = 8 << 20;
 /// Number of log entries retained after a snapshot, for followers that lag slightly.
 const KEEP: u64 = 512;
 
 /// Metadata key for the cluster incarnation.
-pub(super) const LINEAGE: &str = "cluster.lineage";
+pub(super) const LINEAGE: &str = "cluster.incarnation";
 /// Metadata key for the cluster's message about this member's removal. The value is empty or absent
 /// while the node is a member.
 pub(super) const REMOVED: &str = "cluster.removed";
@@ -116,7 +113,7 @@ struct RaftEngineCore {
     /// simulations.
     writer: Option<Arc<WorkerPool>>,
     clients: Arc<ClientService>,
-    ended: Mutex<Option<Error>>,
+    stop_error: Mutex<Option<Error>>,
 }
 
 impl RaftEngineCore {
@@ -131,7 +128,7 @@ impl RaftEngineCore {
             delivery: OutcomeDelivery::new(sink),
             state: state.clone(),
             writer,
-            ended: Mutex::default(),
+            stop_error: Mutex::default(),
         })
     }
 
@@ -160,8 +157,8 @@ impl RaftEngineCore {
         }
     }
 
-    fn ended(&self) -> Option<Error> {
-        lock(&self.ended).clone()
+    fn stop_error(&self) -> Option<Error> {
+        lock(&self.stop_error).clone()
     }
 
     fn answer(&self, op: SessionRequestId, answer: Result<Outcome>) {
@@ -191,7 +188,8 @@ impl ConsensusObserver for RaftEngineCore {
         self.clients.close_listeners("this member fell behind and may have missed events");
         self.delivery.watches().restart(start);
         self.delivery.sink().missed_events();
-        let why = "this member fell behind and may have missed how the wait ended";
+        let why = "outcome unknown: this member fell behind and may have missed the result of \
+             the wait";
         self.delivery.fail(&Error::new(Status::Unavailable, why));
         self.delivery.deliver();
     }
@@ -211,7 +209,7 @@ impl ConsensusObserver for RaftEngineCore {
     }
 
     fn ended(&self, why: &Error) {
-        lock(&self.ended).get_or_insert_with(|| why.clone());
+        lock(&self.stop_error).get_or_insert_with(|| why.clone());
         self.delivery.end(why);
         self.delivery.deliver();
         if why.status() != Status::Closed {
@@ -243,7 +241,7 @@ impl std::fmt::Debug for RaftEngine {
 
 /// Returns the error for a wait whose result did not arrive in time.
 pub(super) fn late_end() -> Error {
-    let why = "the cluster has not said in time how the wait ended";
+    let why = "outcome unknown: the cluster did not report the result of the wait in time";
     Error::new(Status::Unavailable, why)
 }
 
@@ -312,7 +310,7 @@ impl RaftEngine {
             Box::new(SystemRng::new()?),
         )?;
         if !recovery.clean && crate::store::LogStore::last_index(&log) > 0 {
-            tracing::info!(node = %options.node, "the log was not closed in good order; its last write may be gone");
+            tracing::info!(node = %options.node, "the log was not closed cleanly; its last write may be lost");
         }
         let state = Arc::new(RedbState::open(files.disk.as_ref(), files.id, !recovery.clean)?);
         let room = if dir.is_some() {
@@ -343,7 +341,8 @@ impl RaftEngine {
             Some(Err(_)) => {
                 return Err(Error::new(
                     Status::DataCorrupt,
-                    "the cluster's identity kept in the data directory is no number",
+                    "cannot read the cluster incarnation in the data directory: the stored \
+                     value is not 16 bytes long",
                 ));
             }
         };
@@ -368,7 +367,7 @@ impl RaftEngine {
                 timing: options.timing,
                 timeout,
                 bounds: QueueBounds::default(),
-                snapshot_after: SNAPSHOT_AFTER.min(options.snapshot_bytes),
+                snapshot_after: options.snapshot_bytes,
                 keep: KEEP,
                 inline: false,
             };
@@ -552,7 +551,7 @@ impl Backend for RaftEngine {
         };
         // Park before submitting: the event that completes the wait may arrive before the response.
         self.front.delivery.park(op, done);
-        if let Some(why) = self.front.ended() {
+        if let Some(why) = self.front.stop_error() {
             return self.front.answer(op, Err(why));
         }
         let (front, consensus) = (self.front.clone(), Arc::downgrade(&self.consensus));
@@ -574,11 +573,11 @@ impl Backend for RaftEngine {
     fn execute(&self, request: &Request) -> Result<Outcome> {
         let (tell, told) = mpsc::sync_channel(1);
         self.submit(request, Box::new(move |answer| drop(tell.send(answer))));
-        receive(&told).map_err(|error| self.front.ended().unwrap_or(error))?
+        receive(&told).map_err(|error| self.front.stop_error().unwrap_or(error))?
     }
 
     fn tick(&self) -> Result<()> {
-        self.front.ended().map_or_else(|| self.front.state.check(), Err)
+        self.front.stop_error().map_or_else(|| self.front.state.check(), Err)
     }
 
     fn close(&self) {

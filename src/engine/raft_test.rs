@@ -136,12 +136,12 @@ fn three_members_over_tcp() {
         },
     );
     members[1].as_ref().unwrap().submit(&waiting, Box::new(move |r| tell.send(r).unwrap()));
-    wait_until("it waits", || {
+    wait_until("the waiter is queued", || {
         members[0].as_ref().unwrap().lock(&key).unwrap().is_some_and(|l| l.waiters.len() == 1)
     });
     assert!(told.try_recv().is_err());
     // Retry, because a leader change can lose the response.
-    wait_until("it is released", || {
+    wait_until("the lock is released", || {
         release(members[0].as_ref().unwrap(), session, &key, token).is_ok()
     });
     let Ok(Outcome::Granted { token: next, .. }) = told.recv_timeout(*LIMIT).unwrap() else {
@@ -160,7 +160,7 @@ fn three_members_over_tcp() {
 
     // The old leader restarts with its data and catches up.
     members[leader] = Some(place.open(leader).unwrap());
-    wait_until("it has caught up", || {
+    wait_until("the old leader catches up", || {
         members[leader].as_ref().unwrap().consensus().read_local(|l| l.counts().last_token)
             == third.0
     });
@@ -195,7 +195,7 @@ fn a_member_needs_commits_at_once_while_a_watch_or_a_request_waits_for_them() {
     let place = RaftTestCluster::new(1);
     let engine = place.open(0).unwrap();
     let session = open_session(&engine);
-    assert!(!engine.needs_commits(), "nobody waits");
+    assert!(!engine.needs_commits(), "no watch or waiter");
     let watch = engine.watch(KeyPattern::Prefix(b"k".to_vec())).unwrap();
     assert!(engine.needs_commits(), "a watch is open");
     drop(watch);
@@ -205,8 +205,8 @@ fn a_member_needs_commits_at_once_while_a_watch_or_a_request_waits_for_them() {
     let op = Op::Acquire { key: key.clone(), spec, wait_ms: Some(u64::MAX), req: 2 };
     let (tell, told) = mpsc::channel();
     engine.submit(&request(session, 2, op), Box::new(move |r| tell.send(r).unwrap()));
-    assert!(engine.needs_commits(), "a request waits");
+    assert!(engine.needs_commits(), "a request is waiting");
     release(&engine, session, &key, token).unwrap();
     assert!(matches!(told.recv_timeout(*LIMIT), Ok(Ok(Outcome::Granted { .. }))));
-    wait_until("nobody waits again", || !engine.needs_commits());
+    wait_until("no waiter remains", || !engine.needs_commits());
 }

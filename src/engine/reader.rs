@@ -182,5 +182,5 @@ pub trait LedgerReader {
 }
 
 fn unexpected(result: &impl std::fmt::Debug) -> Error {
-    Error::new(Status::Internal, format!("the answer belongs to another query: {result:?}"))
+    Error::new(Status::Internal, format!("unexpected query result: {result:?}"))
 }

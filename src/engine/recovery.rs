@@ -125,8 +125,9 @@ fn check_others(dir: &DataDir, found: &SurvivorStatus) -> Result<()> {
             return Err(Error::new(
                 Status::Misuse,
                 format!(
-                    "member {name} answers at {address}: if a majority works, nothing has to be \
-                     recovered; else stop all other members first, and recover only one"
+                    "cannot recover: member {name} is reachable at {address}; if the cluster has \
+                     a quorum, no recovery is needed; otherwise stop all other members and \
+                     recover only one"
                 ),
             ));
         }

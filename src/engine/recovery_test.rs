@@ -22,7 +22,7 @@ fn a_recovery_that_is_cut_short_anywhere_has_happened_or_not() {
     let member = survivor_of_three(ID);
     let before = report(&member.copy());
     assert_eq!((before.voters.len(), before.recoveries), (3, 0));
-    assert!(before.log_end > before.applied_end, "its last entry may not be committed: {before:?}");
+    assert!(before.log_end > before.applied_end, "expected an unapplied entry: {before:?}");
     let (mut old, mut new, mut cut) = (0, 0, 0);
     loop {
         let mut hit = false;
@@ -34,8 +34,8 @@ fn a_recovery_that_is_cut_short_anywhere_has_happened_or_not() {
             let disk = disk.power_cycle();
             let found = report(&disk);
             if found.recoveries == 0 {
-                assert_eq!(found, before, "cut {cut}: it is as it was");
-                assert!(done.is_err(), "cut {cut}: a recovery that was reported is there");
+                assert_eq!(found, before, "cut {cut}: state must be unchanged");
+                assert!(done.is_err(), "cut {cut}: an acknowledged recovery was lost");
                 recover(&disk).unwrap();
                 old += 1;
             } else {
@@ -45,7 +45,7 @@ fn a_recovery_that_is_cut_short_anywhere_has_happened_or_not() {
             assert_eq!((found.recoveries, &found.voters[..]), (1, &["a".to_owned()][..]));
             assert!(found.last_token >= before.last_token + (1 << 32), "{found:?}");
             assert_ne!(found.lineage, before.lineage);
-            assert_eq!(recover(&disk).unwrap_err().status(), Status::Misuse, "not twice");
+            assert_eq!(recover(&disk).unwrap_err().status(), Status::Misuse, "already recovered");
         }
         if !hit {
             break;
@@ -84,12 +84,12 @@ fn an_inspection_changes_nothing() {
     let before = files();
     let found = inspect_survivor(&path).unwrap();
     assert_eq!((&found.cluster[..], found.status.members.len()), ("c", 3));
-    assert!(before == files(), "no file has changed");
+    assert!(before == files(), "the inspection modified a file");
     assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o700);
 
     let interrupted = recover_survivor(&path, 0, false, &mut |_| Err(Status::Cancelled.into()));
     assert_eq!(interrupted.unwrap_err().status(), Status::Cancelled);
-    assert_eq!(inspect_survivor(&path).unwrap(), found, "nor by a recovery that was given up");
+    assert_eq!(inspect_survivor(&path).unwrap(), found, "an aborted recovery changed the state");
     let mut paused = Duration::ZERO;
     let known = found.status.last_token + 500;
     let done = recover_survivor(&path, known, false, &mut |pause| {
@@ -98,10 +98,10 @@ fn an_inspection_changes_nothing() {
     });
     let raised = done.unwrap().status.last_token - known;
     assert!(raised.is_multiple_of(1 << 32) && (1..=128).contains(&(raised >> 32)), "{raised}");
-    assert!(paused >= Duration::from_secs(30), "as long as the session's ttl, not {paused:?}");
+    assert!(paused >= Duration::from_secs(30), "{paused:?} is shorter than the session TTL");
     assert_eq!(
         recover_survivor(&path, 0, false, &mut |_| Ok(())).unwrap_err().status(),
         Status::Misuse,
-        "once is enough"
+        "already recovered"
     );
 }

@@ -324,11 +324,11 @@ impl SessionListener for Arc<ClientEngineCore> {
         self.kept().sessions.iter().map(|(id, own)| (*id, own.secret)).collect()
     }
 
-    fn news(&self, news: Vec<SessionEvent>) {
-        let mut events = Vec::with_capacity(news.len());
+    fn news(&self, received: Vec<SessionEvent>) {
+        let mut events = Vec::with_capacity(received.len());
         let mut kept = self.kept();
-        for news in news {
-            match &news {
+        for event in received {
+            match &event {
                 SessionEvent::Granted(session, req, token, _) => {
                     if let Some(request) =
                         kept.waits.remove(&SessionRequestId { session: *session, req: *req })
@@ -347,7 +347,7 @@ impl SessionListener for Arc<ClientEngineCore> {
                 SessionEvent::RevokeRequested(..) => {}
                 SessionEvent::WatchBegins(..) | SessionEvent::WatchTells(..) => {
                     drop(kept);
-                    self.watch_told(news);
+                    self.watch_told(event);
                     kept = self.kept();
                     continue;
                 }
@@ -358,7 +358,7 @@ impl SessionListener for Arc<ClientEngineCore> {
                     }
                 }
             }
-            events.extend(news.into_event());
+            events.extend(event.into_event());
         }
         drop(kept);
         self.delivery.post(events);
@@ -690,7 +690,7 @@ fn is_rejection(error: &Error) -> bool {
 }
 
 fn unexpected(result: &ClientQueryResult) -> Error {
-    Error::new(Status::Internal, format!("the answer belongs to another query: {result:?}"))
+    Error::new(Status::Internal, format!("unexpected query result: {result:?}"))
 }
 
 #[cfg(test)]

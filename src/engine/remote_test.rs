@@ -24,7 +24,7 @@ fn a_wait_whose_end_was_told_over_the_former_connection_ends() {
     other.run(Op::Release { key: key("k"), token }).unwrap();
     // No completion is parked yet, so the event is effectively dropped.
     let is_grant = |event: &Event| matches!(event, Event::Granted { req: 2, .. });
-    wait_until("the grant to be told", || client.seen.0.lock().unwrap().iter().any(is_grant));
+    wait_until("the Granted event", || client.seen.0.lock().unwrap().iter().any(is_grant));
     let (front, op) = (&client.engine.front, SessionRequestId { session, req: 2 });
     let (tell, told) = mpsc::channel();
     front.delivery.park(op, Box::new(move |answer| drop(tell.send(answer))));

@@ -458,7 +458,7 @@ mod tests {
         assert_eq!(all(&watch).len(), 1);
         watches.feed(&change(1, "a", 0));
         watches.feed(&change(2, "a", 2));
-        assert_eq!(rung.load(SeqCst), 2, "once for what was there, once for what came");
+        assert_eq!(rung.load(SeqCst), 2, "once for the initial state, once for the changes");
         watches.end(&Status::Closed.into());
         assert_eq!(watch.next(None).unwrap().unwrap().revision, 1);
         assert_eq!(watch.next(None).unwrap().unwrap().revision, 2);

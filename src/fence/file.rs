@@ -53,7 +53,7 @@ impl Drop for FenceFile {
             self.lock.as_ref().filter(|_| process::check_generation(self.generation).is_ok())
             && let Err(error) = lock.get().and_then(File::unlock)
         {
-            tracing::warn!(%error, "unlocking an epoch fence");
+            tracing::warn!(%error, "cannot unlock the epoch fence");
         }
     }
 }
@@ -72,16 +72,16 @@ impl std::fmt::Debug for EpochFence {
 fn parts(path: &Path) -> Result<(PathBuf, String)> {
     let name = path.file_name().and_then(|n| n.to_str()).filter(|n| !n.is_empty());
     let Some(name) = name else {
-        return Err(Error::invalid("path", "names no file, or one whose name is not UTF-8"));
+        return Err(Error::invalid("path", "must end in a UTF-8 file name"));
     };
     if path.as_os_str().as_bytes().ends_with(b"/") {
-        return Err(Error::invalid("path", "names a directory"));
+        return Err(Error::invalid("path", "must be a file, not a directory"));
     }
     let parent = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
     // The directory path may contain symbolic links, but the file itself must not be one.
     let parent = parent
         .canonicalize()
-        .map_err(|e| Error::io(format_args!("looking for {}", parent.display()), &e))?;
+        .map_err(|e| Error::io(format_args!("cannot resolve {}", parent.display()), &e))?;
     Ok((parent, name.to_owned()))
 }
 
@@ -89,25 +89,25 @@ fn locked(path: &Path) -> Result<(OsDisk, String, Descriptor)> {
     process::watch_forks();
     let (parent, name) = parts(path)?;
     let disk = OsDisk::open(&parent)
-        .map_err(|e| Error::io(format_args!("opening {}", parent.display()), &e))?;
+        .map_err(|e| Error::io(format_args!("cannot open {}", parent.display()), &e))?;
     let io = |what: &str, e: &std::io::Error| {
-        Error::io(format_args!("{what} {}.lock", parent.join(&name).display()), e)
+        Error::io(format_args!("cannot {what} {}.lock", parent.join(&name).display()), e)
     };
     // Lock a separate file, because the epoch file is replaced on every epoch increase.
     let lock = disk
         .lock_file(&format!("{name}.lock"))
         .and_then(Descriptor::new)
-        .map_err(|e| io("opening", &e))?;
+        .map_err(|e| io("open", &e))?;
     match lock.get().map_err(TryLockError::Error).and_then(File::try_lock) {
         Ok(()) => Ok((disk, name, lock)),
         Err(TryLockError::WouldBlock) => {
             let why = format!(
-                "{}: another process, or another fence of this one, has it open",
+                "cannot open {}: it is already open in this or another process",
                 path.display()
             );
             Err(Error::new(Status::DataLocked, why))
         }
-        Err(TryLockError::Error(e)) => Err(io("locking", &e)),
+        Err(TryLockError::Error(e)) => Err(io("lock", &e)),
     }
 }
 
@@ -130,12 +130,12 @@ impl EpochFence {
         let at = || disk.path().join(name).display().to_string();
         let names = disk
             .list()
-            .map_err(|e| Error::io(format_args!("listing {}", disk.path().display()), &e))?;
+            .map_err(|e| Error::io(format_args!("cannot list {}", disk.path().display()), &e))?;
         if names.iter().any(|n| n == name) {
-            return Err(Error::new(Status::Misuse, format!("{}: exists already", at())));
+            return Err(Error::new(Status::Misuse, format!("cannot create {}: the file already exists", at())));
         }
         let bytes = codec::encode(EnvelopeKind::EpochFence, &Vec::<(String, u64)>::new())?;
-        replace(disk, name, &bytes).map_err(|e| Error::io(format_args!("writing {}", at()), &e))
+        replace(disk, name, &bytes).map_err(|e| Error::io(format_args!("cannot write {}", at()), &e))
     }
 
     /// Opens a fence file created by [`EpochFence::create`].
@@ -158,9 +158,10 @@ impl EpochFence {
         let bytes = read_all(disk.as_ref(), name, FILE_MAX).map_err(|e| match e.kind() {
             std::io::ErrorKind::NotFound => Error::new(
                 Status::DataLost,
-                format!("{at}: there is no such file, and none is made in its place"),
+                format!("cannot open {at}: the fence file is missing; it is not recreated, \
+                     because an empty fence would admit stale epochs"),
             ),
-            _ => Error::io(format_args!("reading {at}"), &e),
+            _ => Error::io(format_args!("cannot read {at}"), &e),
         })?;
         let stored: Vec<(String, u64)> =
             codec::decode(EnvelopeKind::EpochFence, &bytes, FILE_MAX as usize)
@@ -225,7 +226,7 @@ impl EpochFence {
         if resource.len() > NAME_MAX {
             return Err(Error::invalid(
                 "resource",
-                format_args!("{} bytes are above {NAME_MAX}", resource.len()),
+                format_args!("length {} exceeds the limit of {NAME_MAX} bytes", resource.len()),
             ));
         }
         let mut state = self.state()?;
@@ -248,7 +249,7 @@ impl EpochFence {
             let Some(wait) = timeout.checked_sub(spent).filter(|w| !w.is_zero()) else {
                 return Err(Error::new(
                     Status::Timeout,
-                    format!("{lower} writes of lower epochs are under way"),
+                    format!("{lower} writes with lower epochs are still in flight"),
                 ));
             };
             drop(self.0.left.wait_timeout(state, interrupt::slice(wait)));
@@ -267,7 +268,7 @@ impl EpochFence {
         if highest == 0 && state.resources.len() >= RESOURCES_MAX {
             return Err(Error::new(
                 Status::Limit,
-                format!("resources: the limit of {RESOURCES_MAX} is reached"),
+                format!("cannot add a resource: the fence has reached its limit of {RESOURCES_MAX}"),
             ));
         }
         let mut next: BTreeMap<&str, u64> =
@@ -276,7 +277,7 @@ impl EpochFence {
         let stored: Vec<(String, u64)> = next.into_iter().map(|(n, e)| (n.to_owned(), e)).collect();
         let bytes = codec::encode(EnvelopeKind::EpochFence, &stored)?;
         if let Err(e) = replace(self.0.disk.as_ref(), &self.0.name, &bytes) {
-            let error = Error::io(format_args!("writing {}", self.path().display()), &e);
+            let error = Error::io(format_args!("cannot write {}", self.path().display()), &e);
             state.broken = Some(
                 Error::new(Status::Poisoned, error.message().to_owned())
                     .with_errno(error.os_errno()),
@@ -290,7 +291,7 @@ impl EpochFence {
 }
 
 /// Guard for an in-flight write. Writes with a higher epoch wait until it is dropped.
-#[must_use = "the write is over when the pass is dropped"]
+#[must_use = "the write counts as finished once this guard is dropped"]
 pub struct FencePass {
     fence: EpochFence,
     resource: String,

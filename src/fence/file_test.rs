@@ -25,7 +25,7 @@ fn what_was_admitted_outlives_every_power_cut() {
             let found = fence.highest("a").unwrap();
             assert!(
                 (admitted..=asked).contains(&found),
-                "seed {seed}: {admitted} was admitted, {asked} asked, {found} found"
+                "seed {seed}: admitted {admitted}, requested {asked}, recovered {found}"
             );
             admitted = found;
             disk.plan(1 + (seed + life * 7) % 9, DiskFault::PowerCut);
@@ -103,7 +103,7 @@ fn a_higher_epoch_waits_for_writes_of_lower_ones_and_refuses_new_ones_at_once() 
         }
     });
     drop(old);
-    assert!(told.try_recv().is_err(), "a write of epoch 4 is under way");
+    assert!(told.try_recv().is_err(), "a write with epoch 4 is still in flight");
     drop(also);
     assert_eq!(waiter.join().unwrap().unwrap(), 5);
 }

@@ -34,7 +34,7 @@ pub(super) fn check_range(epoch: u64) -> Result<()> {
 pub(super) fn fenced(epoch: u64, highest: u64) -> Error {
     Error::new(
         Status::Fenced,
-        format!("epoch {epoch} is below {highest}, which has been admitted here"),
+        format!("epoch {epoch} is stale: this resource has already admitted epoch {highest}"),
     )
     .with_token(highest)
 }
@@ -71,16 +71,16 @@ pub fn read(stored: &[u8]) -> Result<u64> {
     }
     let corrupt = |why: &str| Error::new(Status::DataCorrupt, format!("the epoch record {why}"));
     let Ok(record) = EpochRecord::try_from(stored) else {
-        return Err(corrupt(&format!("has {} bytes and not {RECORD_BYTES}", stored.len())));
+        return Err(corrupt(&format!("has {} bytes, expected {RECORD_BYTES}", stored.len())));
     };
     let word = |at: usize| {
         u32::from_le_bytes([record[at], record[at + 1], record[at + 2], record[at + 3]])
     };
     if record[..8] != *MAGIC || word(20) != 0 {
-        return Err(corrupt("is of another form"));
+        return Err(corrupt("has an unknown format"));
     }
     if word(16) != crc32c::crc32c(&record[..16]) {
-        return Err(corrupt("has a wrong checksum"));
+        return Err(corrupt("has a checksum mismatch"));
     }
     Ok(u64::from(word(8)) | u64::from(word(12)) << 32)
 }

@@ -194,8 +194,8 @@ mod tests {
     fn calibrated() -> TscCalibration {
         let mut c = TscCalibration::default();
         assert_eq!(c.observe(&at(1_000, 0)), None);
-        assert_eq!(c.observe(&at(20_001_000, 52_000_000)), None, "too short to know the rate");
-        assert_eq!(c.observe(&at(90_001_000, 234_000_000)), None, "nothing has confirmed it yet");
+        assert_eq!(c.observe(&at(20_001_000, 52_000_000)), None, "the baseline is too short");
+        assert_eq!(c.observe(&at(90_001_000, 234_000_000)), None, "the rate is not confirmed yet");
         assert_eq!(c.observe(&at(100_001_000, 260_000_000)), Some(260_000_000));
         c
     }

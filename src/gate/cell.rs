@@ -115,7 +115,7 @@ impl DenialReason {
             DenialReason::Closed => "closed",
             DenialReason::Suspended => "suspended",
             DenialReason::Restored => "restored",
-            DenialReason::HostSilent => "host_silent",
+            DenialReason::HostSilent => "watchdog_expired",
         }
     }
 }

@@ -104,8 +104,8 @@ impl GateRef {
         match self.words().mode.load(SeqCst) {
             mode::DISABLED | mode::LOG_ONLY => Err(Error::new(
                 Status::Unsafe,
-                "the gate's mode does not count writes, so nothing can wait for them: set the mode \
-                 to block-write first",
+                "cannot wait for in-flight writes: the gate's mode does not track them; set the \
+                 mode to block-write first",
             )),
             _ => Ok(()),
         }

@@ -92,28 +92,28 @@ impl fmt::Display for GateEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             GateEvent::Granted { epoch, remaining_ns } => {
-                write!(f, "open under epoch {epoch} for {} ms", remaining_ns / 1_000_000)
+                write!(f, "open with epoch {epoch} for {} ms", remaining_ns / 1_000_000)
             }
             GateEvent::AtRisk { epoch, remaining_ns } => {
                 write!(
                     f,
-                    "epoch {epoch} ends in {} ms and was not renewed",
+                    "the lease for epoch {epoch} was not renewed and expires in {} ms",
                     remaining_ns / 1_000_000
                 )
             }
             GateEvent::Lost { epoch, reason } => write!(f, "closed, epoch {epoch} lost: {reason}"),
             GateEvent::SteppingDown { epoch } => write!(f, "stepping down from epoch {epoch}"),
             GateEvent::Overrun { epoch, in_flight } => {
-                write!(f, "epoch {epoch} ended with {in_flight} writes in flight")
+                write!(f, "epoch {epoch} was lost with {in_flight} writes in flight")
             }
             GateEvent::Drained { epoch, took_ns } => {
                 write!(f, "epoch {epoch} drained in {} us", took_ns / 1_000)
             }
             GateEvent::ClockFallback => {
-                f.write_str("the TSC cannot be relied on, CLOCK_BOOTTIME is used")
+                f.write_str("the TSC is unreliable; falling back to CLOCK_BOOTTIME")
             }
             GateEvent::Refused(r) => {
-                f.write_str("refused")?;
+                f.write_str("rejected")?;
                 for (reason, count) in &r.by_reason {
                     write!(f, " {reason}={count}")?;
                 }

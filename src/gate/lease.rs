@@ -80,7 +80,7 @@ impl HeartbeatRefusal {
             HeartbeatRefusal::UnknownNonce => "unknown_nonce",
             HeartbeatRefusal::Expired => "expired",
             HeartbeatRefusal::Draining => "draining",
-            HeartbeatRefusal::HostSilent => "host_silent",
+            HeartbeatRefusal::HostSilent => "watchdog_expired",
         }
     }
 }

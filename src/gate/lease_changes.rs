@@ -314,7 +314,7 @@ impl Publisher {
     /// [`Status::Misuse`] if [`Publisher::begin_drain`] was not called.
     pub fn end_drain(&mut self, now: Moment, events: &mut Vec<GateEvent>) -> Result<()> {
         let Some((since, epoch)) = self.draining else {
-            return Err(Error::new(Status::Misuse, "no drain is under way"));
+            return Err(Error::new(Status::Misuse, "no drain is in progress"));
         };
         let words = self.cell.words();
         // No permits are issued during a drain, so one idle observation is final. A nonzero count
@@ -339,7 +339,7 @@ impl Publisher {
     /// [`Status::Misuse`] if no drain is in progress.
     pub fn cancel_drain(&mut self, now: &ClockReading, events: &mut Vec<GateEvent>) -> Result<()> {
         if self.draining.take().is_none() {
-            return Err(Error::new(Status::Misuse, "no drain is under way"));
+            return Err(Error::new(Status::Misuse, "no drain is in progress"));
         }
         if self.lease.is_none() {
             self.set_reason(Some(DenialReason::Expired));

@@ -15,10 +15,10 @@ use loom::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence};
 use loom::thread;
 
 use super::cell::{CounterSlot, GateCell, PHASE, PermitCounters};
-use super::platform::{AtomicWord, NativePlatform, PlantedMistake, Platform};
+use super::platform::{AtomicWord, NativePlatform, GateMutant, Platform};
 use super::protocol::{self, SlotAccess};
 
-macro_rules! model_word {
+macro_rules! impl_loom_atomic {
     ($atomic:ty, $int:ty) => {
         impl AtomicWord<$int> for $atomic {
             fn new(value: $int) -> Self {
@@ -39,8 +39,8 @@ macro_rules! model_word {
         }
     };
 }
-model_word!(AtomicU32, u32);
-model_word!(AtomicU64, u64);
+impl_loom_atomic!(AtomicU32, u32);
+impl_loom_atomic!(AtomicU64, u64);
 
 /// The loom platform, with mutant number `FAULT` enabled.
 struct LoomPlatform<const FAULT: u8>;
@@ -56,9 +56,9 @@ impl<const FAULT: u8> Platform for LoomPlatform<FAULT> {
     fn full_fence() {
         fence(SeqCst);
     }
-    fn planted(mistake: PlantedMistake) -> bool {
+    fn is_enabled(mutant: GateMutant) -> bool {
         // The unmutated model still picks up the mutant that `make mutants` enables.
-        mistake as u8 == FAULT || FAULT == SOUND && NativePlatform::planted(mistake)
+        mutant as u8 == FAULT || FAULT == SOUND && NativePlatform::is_enabled(mutant)
     }
 }
 
@@ -162,7 +162,7 @@ fn explore(preemptions: Option<usize>, scenario: impl Fn() + Sync + Send + 'stat
 
 /// Races a writer against a drain. No write may take effect or be confirmed after the drain
 /// completes.
-fn drain_is_exact<const FAULT: u8>() {
+fn drain_race<const FAULT: u8>() {
     explore(None, || {
         let world = ModelledGate::<FAULT>::new(5, 10);
         let writer = {
@@ -184,7 +184,7 @@ fn drain_is_exact<const FAULT: u8>() {
 
 /// Epoch 1 expires at time 10, and the gate reopens with epoch 2 at time 20. A write admitted under
 /// epoch 1 may be confirmed only before time 10.
-fn a_lapsed_epoch_is_not_held<const FAULT: u8>() {
+fn expired_epoch<const FAULT: u8>() {
     explore(None, || {
         let world = ModelledGate::<FAULT>::new(5, 10);
         let writer = {
@@ -207,7 +207,7 @@ fn a_lapsed_epoch_is_not_held<const FAULT: u8>() {
 
 /// Epoch 1 expires at time 100. Epoch 2 replaces it at time 20 and expires at 30, but the publisher
 /// stalls until 50. A write admitted under epoch 2 may be confirmed only before time 30.
-fn a_shorter_epoch_is_not_held_by_the_longer<const FAULT: u8>() {
+fn shorter_epoch<const FAULT: u8>() {
     explore(None, || {
         let world = ModelledGate::<FAULT>::new(20, 100);
         let writer = {
@@ -231,7 +231,7 @@ fn a_shorter_epoch_is_not_held_by_the_longer<const FAULT: u8>() {
 
 /// One thread takes two permits and another thread finishes one of them. Neither update may be
 /// lost.
-fn a_remote_finish_is_counted<const FAULT: u8>() {
+fn remote_finish<const FAULT: u8>() {
     explore(None, || {
         let world = ModelledGate::<FAULT>::new(5, 10);
         let own = world.own();
@@ -242,14 +242,14 @@ fn a_remote_finish_is_counted<const FAULT: u8>() {
         };
         assert!(world.finish(own, first).is_some());
         assert!(other.join().unwrap());
-        assert_eq!(world.in_flight(), 0, "a permit was lost count of");
+        assert_eq!(world.in_flight(), 0, "a counter update was lost");
     });
 }
 
 /// Freezes a log, waits for a grace period, then reads the log position. A writer that checks the
 /// frozen flag under its permit must not append afterwards. An earlier grace period flips the
 /// phase, possibly between the writer's phase load and its counter increment.
-fn a_frozen_log_stays_as_it_is<const FAULT: u8>() {
+fn frozen_log<const FAULT: u8>() {
     explore(None, || {
         let world = ModelledGate::<FAULT>::new(5, 10);
         let (frozen, position) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
@@ -275,7 +275,7 @@ fn a_frozen_log_stays_as_it_is<const FAULT: u8>() {
 
 #[test]
 fn no_write_lands_after_the_position() {
-    a_frozen_log_stays_as_it_is::<SOUND>();
+    frozen_log::<SOUND>();
 }
 
 /// One permit is taken before the grace period. A second is taken during it and held until it
@@ -291,7 +291,7 @@ fn grace_waits_for_old_permits_only() {
             let (world, ended, waited) = (world.clone(), ended.clone(), waited.clone());
             thread::spawn(move || {
                 world.grace();
-                assert!(ended.load(Relaxed), "the wait overlooked a permit");
+                assert!(ended.load(Relaxed), "the grace period missed a permit");
                 waited.store(true, Relaxed);
             })
         };
@@ -313,22 +313,22 @@ fn grace_waits_for_old_permits_only() {
 // I-21.
 #[test]
 fn sound_drain() {
-    drain_is_exact::<SOUND>();
+    drain_race::<SOUND>();
 }
 
 #[test]
 fn sound_lapse() {
-    a_lapsed_epoch_is_not_held::<SOUND>();
+    expired_epoch::<SOUND>();
 }
 
 #[test]
 fn sound_shorter_epoch() {
-    a_shorter_epoch_is_not_held_by_the_longer::<SOUND>();
+    shorter_epoch::<SOUND>();
 }
 
 #[test]
 fn sound_remote_finish() {
-    a_remote_finish_is_counted::<SOUND>();
+    remote_finish::<SOUND>();
 }
 
 /// Races threads that share a stripe against a drain.
@@ -366,9 +366,9 @@ fn sound_close() {
                 let Some(epoch) = world.enter(seat) else { return };
                 let closed = world.drained.load(Acquire);
                 let held = world.finish(seat, epoch).is_some();
-                assert!(!(closed && held), "held although closed");
+                assert!(!(closed && held), "confirmed after close");
                 if closed {
-                    assert!(world.enter(seat).is_none(), "let in although closed");
+                    assert!(world.enter(seat).is_none(), "admitted after close");
                 }
             })
         };
@@ -404,34 +404,35 @@ fn sound_drain_and_new_epoch() {
 }
 
 /// Asserts that the scenario panics with a message containing `what`.
-fn must_find(mistake: PlantedMistake, scenario: fn(), what: &str) {
+fn assert_detected(mutant: GateMutant, scenario: fn(), what: &str) {
     let Err(payload) = catch_unwind(AssertUnwindSafe(scenario)) else {
-        panic!("the model checker did not find {mistake:?}")
+        panic!("the model checker did not find {mutant:?}")
     };
     let said = payload
         .downcast_ref::<String>()
         .map(String::as_str)
         .or_else(|| payload.downcast_ref::<&str>().copied());
-    assert!(said.is_some_and(|said| said.contains(what)), "{mistake:?} was found as {said:?}");
+    assert!(said.is_some_and(|said| said.contains(what)), "{mutant:?} failed with an unexpected message: {said:?}");
 }
 
-macro_rules! planted {
-    ($($test:ident: $mistake:ident in $scenario:ident, $what:literal;)*) => {
+macro_rules! mutant_tests {
+    ($($test:ident: $mutant:ident in $scenario:ident, $message:literal;)*) => {
         $(#[test]
         fn $test() {
-            must_find(PlantedMistake::$mistake, $scenario::<{ PlantedMistake::$mistake as u8 }>, $what);
+            let scenario = $scenario::<{ GateMutant::$mutant as u8 }>;
+            assert_detected(GateMutant::$mutant, scenario, $message);
         })*
     };
 }
-planted! {
-    finds_no_barrier: NoBarrier in drain_is_exact, "after the drain";
-    finds_count_late: CountLate in drain_is_exact, "an effect after the drain";
-    finds_leave_early: LeaveEarly in drain_is_exact, "a verdict after the drain";
-    finds_epoch_ignored: EpochIgnored in a_lapsed_epoch_is_not_held, "epoch 1 was held at 20";
-    finds_epoch_read_first: EpochReadFirst in a_lapsed_epoch_is_not_held, "epoch 1 was held at 20";
-    finds_window_first: WindowFirst in a_lapsed_epoch_is_not_held, "epoch 1 was held at 20";
-    finds_no_retract: NoRetract in a_shorter_epoch_is_not_held_by_the_longer, "epoch 2 was held at 50";
-    finds_remote_plain: RemotePlain in a_remote_finish_is_counted, "a permit was lost count of";
-    finds_no_barrier_in_grace: NoBarrier in a_frozen_log_stays_as_it_is, "after the position";
-    finds_no_first_wait: NoFirstWait in a_frozen_log_stays_as_it_is, "after the position";
+mutant_tests! {
+    detects_no_barrier: NoBarrier in drain_race, "after the drain";
+    detects_count_late: CountLate in drain_race, "an effect after the drain";
+    detects_leave_early: LeaveEarly in drain_race, "a verdict after the drain";
+    detects_epoch_ignored: EpochIgnored in expired_epoch, "epoch 1 was held at 20";
+    detects_epoch_read_first: EpochReadFirst in expired_epoch, "epoch 1 was held at 20";
+    detects_window_first: WindowFirst in expired_epoch, "epoch 1 was held at 20";
+    detects_no_retract: NoRetract in shorter_epoch, "epoch 2 was held at 50";
+    detects_remote_plain: RemotePlain in remote_finish, "a counter update was lost";
+    detects_no_barrier_in_grace: NoBarrier in frozen_log, "after the position";
+    detects_no_first_wait: NoFirstWait in frozen_log, "after the position";
 }

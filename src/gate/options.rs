@@ -36,7 +36,7 @@ impl std::str::FromStr for GateMode {
             .ok_or_else(|| {
                 Error::invalid(
                     "mode",
-                    format_args!("{word:?} is none of disabled, log-only, block-write"),
+                    format_args!("{word:?} is not one of disabled, log-only, block-write"),
                 )
             })
     }
@@ -118,7 +118,7 @@ impl GateOptions {
             },
             ttl_min_ns: ms("gate.ttl_min_ms")?,
             ttl_max_ns: ms("gate.ttl_max_ms")?,
-            leash_ns: ms("gate.leash_ms")?,
+            leash_ns: ms("gate.refresh_window_ms")?,
             drain_budget_ns: (budget != 0).then_some(budget),
             epoch_jump_max: config.number("gate.epoch_jump_max")?,
             start_open: config.flag("gate.start_open")?,
@@ -128,10 +128,10 @@ impl GateOptions {
                 "abort-always" => OnExpiry::AbortAlways,
                 _ => OnExpiry::None,
             },
-            beat_timeout_ns: ms("gate.beat_timeout_ms")?,
+            beat_timeout_ns: ms("gate.watchdog_timeout_ms")?,
         };
         if options.ttl_min_ns > options.ttl_max_ns {
-            return Err(Error::invalid("gate.ttl_min_ms", "is above gate.ttl_max_ms"));
+            return Err(Error::invalid("gate.ttl_min_ms", "must not exceed gate.ttl_max_ms"));
         }
         Ok(options)
     }

@@ -22,7 +22,7 @@ pub trait AtomicWord<T>: Send + Sync {
     fn fetch_sub(&self, value: T, order: Ordering) -> T;
 }
 
-macro_rules! native_word {
+macro_rules! impl_native_atomic {
     ($atomic:ty, $int:ty) => {
         impl AtomicWord<$int> for $atomic {
             #[inline(always)]
@@ -48,13 +48,13 @@ macro_rules! native_word {
         }
     };
 }
-native_word!(AtomicU32, u32);
-native_word!(AtomicU64, u64);
+impl_native_atomic!(AtomicU32, u32);
+impl_native_atomic!(AtomicU64, u64);
 
 /// Mutants: deliberate protocol bugs that the model checker must detect. In production builds,
 /// [`NativePlatform`] enables none of them and the checks compile away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PlantedMistake {
+pub enum GateMutant {
     /// The drain and the grace period skip their barriers.
     NoBarrier,
     /// `enter` reads the deadline before it counts the write.
@@ -88,7 +88,7 @@ pub trait Platform: Send + Sync + 'static {
     fn full_fence();
     /// Returns whether the given mutant is enabled.
     #[inline(always)]
-    fn planted(_: PlantedMistake) -> bool {
+    fn is_enabled(_: GateMutant) -> bool {
         false
     }
 }
@@ -109,13 +109,13 @@ impl Platform for NativePlatform {
         fence(Ordering::SeqCst);
     }
     #[cfg(feature = "mutants")]
-    fn planted(mistake: PlantedMistake) -> bool {
-        match mistake {
-            PlantedMistake::NoBarrier => mutant!("drain-without-barrier"),
-            PlantedMistake::EpochIgnored => mutant!("finish-ignores-epoch"),
-            PlantedMistake::LeaveEarly => mutant!("leave-before-verdict"),
-            PlantedMistake::NoRetract => mutant!("old-window-under-new-epoch"),
-            PlantedMistake::NoFirstWait => mutant!("grace-without-first-wait"),
+    fn is_enabled(mutant: GateMutant) -> bool {
+        match mutant {
+            GateMutant::NoBarrier => mutant!("drain-without-barrier"),
+            GateMutant::EpochIgnored => mutant!("finish-ignores-epoch"),
+            GateMutant::LeaveEarly => mutant!("leave-before-verdict"),
+            GateMutant::NoRetract => mutant!("old-window-under-new-epoch"),
+            GateMutant::NoFirstWait => mutant!("grace-without-first-wait"),
             _ => false,
         }
     }

@@ -22,7 +22,7 @@
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
 use super::cell::{DeadlineWindow, GateCell, NEVER, PHASE, PermitCounters};
-use super::platform::{AtomicWord, PlantedMistake, Platform};
+use super::platform::{AtomicWord, GateMutant, Platform};
 
 /// How the current thread may update a set of counters.
 pub(super) enum SlotAccess<'a, P: Platform> {
@@ -66,7 +66,7 @@ impl<P: Platform> SlotAccess<'_, P> {
     pub(super) fn leave(self) {
         match self {
             SlotAccess::Own(s) => s.left.store(s.left.load(Relaxed).wrapping_add(1), Release),
-            SlotAccess::Shared(s) if P::planted(PlantedMistake::RemotePlain) => {
+            SlotAccess::Shared(s) if P::is_enabled(GateMutant::RemotePlain) => {
                 s.left.store(s.left.load(Relaxed).wrapping_add(1), Release)
             }
             SlotAccess::Shared(s) => {
@@ -93,7 +93,7 @@ pub(super) fn admit<P: Platform>(
     fenced: bool,
     clock: impl FnOnce() -> u64,
 ) -> Option<u64> {
-    if P::planted(PlantedMistake::CountLate) {
+    if P::is_enabled(GateMutant::CountLate) {
         let epoch = look(cell, window, clock);
         seat.enter();
         P::light_barrier();
@@ -137,7 +137,7 @@ pub(super) fn verdict<P: Platform>(
     epoch: u64,
     clock: impl FnOnce() -> u64,
 ) -> Option<u64> {
-    let (last, current) = if P::planted(PlantedMistake::EpochReadFirst) {
+    let (last, current) = if P::is_enabled(GateMutant::EpochReadFirst) {
         let current = cell.epoch.load(Acquire);
         (window.last.load(Acquire), current)
     } else {
@@ -145,7 +145,7 @@ pub(super) fn verdict<P: Platform>(
         let last = window.last.load(Acquire);
         (last, cell.epoch.load(Acquire))
     };
-    let same = current == epoch || P::planted(PlantedMistake::EpochIgnored);
+    let same = current == epoch || P::is_enabled(GateMutant::EpochIgnored);
     open(window, last, clock()).filter(|_| same)
 }
 
@@ -153,7 +153,7 @@ pub(super) fn verdict<P: Platform>(
 /// complete before the verdict.
 #[inline(always)]
 pub(super) fn finish<P: Platform, V>(seat: SlotAccess<'_, P>, judge: impl FnOnce() -> V) -> V {
-    if P::planted(PlantedMistake::LeaveEarly) {
+    if P::is_enabled(GateMutant::LeaveEarly) {
         seat.leave();
         return judge();
     }
@@ -180,13 +180,13 @@ pub(super) fn grace<P: Platform, E>(
     barrier: impl Fn() -> Result<(), E>,
     mut wait_idle: impl FnMut(u32) -> Result<(), E>,
 ) -> Result<(), E> {
-    let barrier = || if P::planted(PlantedMistake::NoBarrier) { Ok(()) } else { barrier() };
+    let barrier = || if P::is_enabled(GateMutant::NoBarrier) { Ok(()) } else { barrier() };
     let former = cell.phase.load(Relaxed);
     let next = former ^ PHASE;
     // Make the increments of all outstanding permits visible to this thread.
     barrier()?;
     // A slow writer may have read `next` before the previous phase flip and incremented it since.
-    if !P::planted(PlantedMistake::NoFirstWait) {
+    if !P::is_enabled(GateMutant::NoFirstWait) {
         wait_idle(next)?;
     }
     cell.phase.store(next, Relaxed);
@@ -203,7 +203,7 @@ pub(super) fn begin_drain<P: Platform, R: Default>(
 ) -> R {
     cell.boottime.soft.store(NEVER, Relaxed);
     cell.tsc.soft.store(NEVER, Relaxed);
-    if P::planted(PlantedMistake::NoBarrier) { R::default() } else { barrier() }
+    if P::is_enabled(GateMutant::NoBarrier) { R::default() } else { barrier() }
 }
 
 /// Publisher side: clears all deadlines, so no write is admitted or confirmed.
@@ -219,10 +219,10 @@ pub(super) fn retract<P: Platform>(cell: &GateCell<P>) {
 /// Publisher side: clears the old deadlines, stores `epoch`, then calls `extend` to store the new
 /// deadlines.
 pub(super) fn publish<P: Platform>(cell: &GateCell<P>, epoch: u64, extend: impl FnOnce()) {
-    if !P::planted(PlantedMistake::NoRetract) {
+    if !P::is_enabled(GateMutant::NoRetract) {
         retract(cell);
     }
-    if P::planted(PlantedMistake::WindowFirst) {
+    if P::is_enabled(GateMutant::WindowFirst) {
         extend();
         cell.epoch.store(epoch, Release);
         return;

@@ -452,7 +452,8 @@ impl Publisher {
             let most = self.options.epoch_jump_max;
             return Err(Error::invalid(
                 "epoch",
-                format_args!("{epoch} is more than {most} above {seen}"),
+                format_args!("{epoch} exceeds the highest known epoch {seen} by more than \
+                     gate.epoch_jump_max ({most})"),
             )
             .with_token(seen));
         }

@@ -37,7 +37,7 @@ pub(super) fn map() -> Result<GateRef> {
         )
     };
     if base == libc::MAP_FAILED {
-        return Err(Error::io("mapping a gate", &std::io::Error::last_os_error()));
+        return Err(Error::io("cannot map the gate's memory", &std::io::Error::last_os_error()));
     }
     // SAFETY: the range is exactly the new mapping.
     let wiped = unsafe { libc::madvise(base, BYTES, libc::MADV_WIPEONFORK) } == 0;
@@ -50,7 +50,7 @@ pub(super) fn map() -> Result<GateRef> {
     {
         // SAFETY: no other reference to the mapping exists yet.
         unsafe { libc::munmap(base, BYTES) };
-        return Err(Error::io("pthread_atfork for a gate", &cause));
+        return Err(Error::io("cannot register the gate's fork handler", &cause));
     }
     let cell = base.cast::<GateCell>();
     // SAFETY: the mapping is page-aligned, writable and large enough. Zeroed slots are valid.

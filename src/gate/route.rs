@@ -116,7 +116,7 @@ fn map<T>(count: usize) -> Result<*const T> {
         )
     };
     if base == libc::MAP_FAILED {
-        return Err(Error::io("mapping the routes", &std::io::Error::last_os_error()));
+        return Err(Error::io("cannot map the routing table", &std::io::Error::last_os_error()));
     }
     // Failure is harmless: a child then inherits the entries, but its gates are closed.
     // SAFETY: the range is exactly the new mapping.
@@ -272,7 +272,7 @@ impl RoutePublisher {
     /// [`Status::Limit`] if `number` is [`ROUTED_GATES`] or more.
     pub fn set_gate(&mut self, number: u32, gate: GateRef) -> Result<()> {
         if number as usize >= ROUTED_GATES {
-            let text = format!("{ROUTED_GATES} groups in one process, which is the most");
+            let text = format!("cannot add a group: the limit is {ROUTED_GATES} groups per process");
             return Err(Error::new(Status::Limit, text));
         }
         // SAFETY: `number` was checked against the length of `gates`.

@@ -12,7 +12,7 @@ use super::command::{LogEntry, Op, Request, Spec, WHY_MAX};
 
 /// Test-only metadata that makes an [`Op::Annotate`] require the latest feature level.
 #[cfg(test)]
-pub(crate) const LATEST: &[u8] = b"an operation that only the latest release has";
+pub(crate) const LATEST: &[u8] = b"operation of the latest feature level";
 
 fn keys(keys: &[Key]) -> Result<()> {
     count("keys", keys.len(), KEYS_MAX)
@@ -82,7 +82,7 @@ impl Request {
             Op::Acquire { spec: s, .. } => spec(s),
             Op::AcquireAll { keys: k, spec: s, .. } => keys(k).and_then(|()| spec(s)),
             Op::Cancel { keys: k, .. } => keys(k),
-            Op::Revoke { why, .. } => bytes("why", why, WHY_MAX),
+            Op::Revoke { why, .. } => bytes("reason", why, WHY_MAX),
             Op::Annotate { metadata, .. } => bytes("metadata", metadata, METADATA_MAX),
             Op::HandOver { to, .. } => bytes("to", to, NODE_ID_MAX),
             Op::Component(op) => op.check(),
@@ -107,7 +107,7 @@ impl Request {
         if weight > OPERATION_MAX {
             return Err(Error::invalid(
                 "operation",
-                format_args!("{weight} bytes with all its fields, at most {OPERATION_MAX}"),
+                format_args!("total size of {weight} bytes exceeds the limit of {OPERATION_MAX}"),
             ));
         }
         Ok(weight)
@@ -134,7 +134,7 @@ impl LogEntry {
             return refuse(
                 out,
                 format!(
-                    "{} operations: {length} bytes in the log, at most {ENTRY_MAX}",
+                    "cannot log {} operations: {length} bytes exceeds the limit of {ENTRY_MAX}",
                     self.ops.len()
                 ),
             );
@@ -142,9 +142,9 @@ impl LogEntry {
         // A committed entry that cannot be decoded could not be applied by any replica.
         match codec::decode::<LogEntry>(EnvelopeKind::Entry, &out[start..], ENTRY_MAX) {
             Ok(again) if again == *self => Ok(()),
-            Ok(_) => refuse(out, "an operation reads otherwise than it was written".to_owned()),
+            Ok(_) => refuse(out, "cannot log entry: encoding is not reversible".to_owned()),
             Err(error) => {
-                refuse(out, format!("an operation cannot be read again: {}", error.message()))
+                refuse(out, format!("cannot log entry: decoding failed: {}", error.message()))
             }
         }
     }

@@ -25,7 +25,7 @@ pub const TEXT_MAX: usize = 64 << 10;
 pub(super) fn bytes(field: &str, text: &(impl AsRef<[u8]> + ?Sized), max: usize) -> Result<()> {
     match text.as_ref().len() {
         length if length > max => {
-            Err(Error::invalid(field, format_args!("{length} bytes, at most {max}")))
+            Err(Error::invalid(field, format_args!("{length} bytes exceeds the limit of {max}")))
         }
         _ => Ok(()),
     }
@@ -33,7 +33,7 @@ pub(super) fn bytes(field: &str, text: &(impl AsRef<[u8]> + ?Sized), max: usize)
 
 pub(super) fn count(field: &str, number: usize, max: usize) -> Result<()> {
     if number > max {
-        Err(Error::invalid(field, format_args!("{number} of them, at most {max}")))
+        Err(Error::invalid(field, format_args!("{number} items exceeds the limit of {max}")))
     } else {
         Ok(())
     }

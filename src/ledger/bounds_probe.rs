@@ -265,7 +265,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         op: |n| Op::Annotate { key: key(0), token: LOCK, metadata: vec![7; n] },
     },
     BoundedField {
-        name: "why",
+        name: "reason",
         most: WHY_MAX,
         op: |n| Op::Revoke { key: key(0), token: None, why: text(n), force_after_ms: None },
     },
@@ -287,7 +287,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         },
     },
     BoundedField {
-        name: "rights",
+        name: "acl",
         most: RIGHTS_MAX,
         op: |n| Op::Component(ComponentOp::Rights(RightsOp::Set("#".repeat(n)))),
     },
@@ -331,7 +331,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         op: |n| ordered(RouteOrder::Group(GroupOrder { name: text(n), ..GroupOrder::default() })),
     },
     BoundedField {
-        name: "members",
+        name: "replicas",
         most: MEMBERS_MAX,
         op: |n| {
             let members = names(n).collect();
@@ -339,7 +339,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         },
     },
     BoundedField {
-        name: "members",
+        name: "replicas",
         most: NODE_ID_MAX,
         op: |n| {
             let members = vec![text(n)];
@@ -366,7 +366,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         op: |n| ordered(RouteOrder::Assign { runs: Vec::new(), to: text(n) }),
     },
     BoundedField {
-        name: "member",
+        name: "replica",
         most: NODE_ID_MAX,
         op: |n| {
             let (group, replaces) = (String::new(), String::new());
@@ -705,7 +705,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         },
     },
     BoundedField {
-        name: "trouble",
+        name: "error",
         most: TROUBLE_MAX,
         op: |n| {
             let (number, old) = (1 << 33, Vec::new());

@@ -39,7 +39,7 @@ fn prepared() -> Ledger {
     assert_eq!(
         (ledger.counts().sessions, ledger.last_token().0),
         (1, 2),
-        "a session, its lock and its run"
+        "expected one session, one lock and one run"
     );
     ledger
 }

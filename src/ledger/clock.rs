@@ -127,7 +127,7 @@ mod tests {
     fn only_differences_within_one_process_and_term_count() {
         let mut c = ReplicatedClock::default();
         for (s, log_term, want) in [
-            (stamp(1, 7, 5_000), 1, 0), // the first stamp of a process counts nothing
+            (stamp(1, 7, 5_000), 1, 0), // the first stamp only sets the anchor
             (stamp(1, 7, 5_040), 1, 40),
             (stamp(1, 7, 5_030), 1, 40), // out of order
             (stamp(1, 7, 5_050), 1, 50),
@@ -135,7 +135,7 @@ mod tests {
             (stamp(2, 7, 9_010), 2, 60),
             (stamp(2, 8, 100), 2, 60), // the same term, another process
             (stamp(2, 8, 110), 2, 70),
-            (stamp(2, 8, 900), 3, 70), // stamped before the election that its log entry follows
+            (stamp(2, 8, 900), 3, 70), // stamped in an older term than its log entry
             (stamp(2, 8, 120), 2, 80),
         ] {
             c.advance(&s, log_term, 100);

@@ -110,7 +110,7 @@ macro_rules! components {
         /// The outcome of a [`ComponentOp`]. The variant matches that of the operation.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
         pub enum ComponentOutcome {
-            $(#[doc = concat!("An answer of [`", stringify!($state), "`].")]
+            $(#[doc = concat!("An outcome of [`", stringify!($state), "`].")]
             $name(<$state as Component>::Outcome),)*
         }
 

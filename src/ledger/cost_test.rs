@@ -63,7 +63,7 @@ impl ScaledLedger {
             let name = format!("lock/{n:06}");
             fixture.apply(SESSION, acquire(&name, LockMode::Exclusive, None, n));
             fixture.apply(SESSION, acquire("shared", SHARED, None, n));
-            fixture.apply(SESSION, acquire("permits", PERMIT, None, n));
+            fixture.apply(SESSION, acquire("semaphore", PERMIT, None, n));
             // The remaining tables have lower limits.
             if n % 8 == 0 {
                 fixture.new_session();
@@ -167,7 +167,7 @@ fn operations() -> Vec<CostRow<Op>> {
         Op::Acquire { .. } =>
             acquire("free", LockMode::Exclusive, None, 1),
             acquire("shared", SHARED, None, 1),
-            acquire("permits", PERMIT, None, 1),
+            acquire("semaphore", PERMIT, None, 1),
             acquire("lock/000001", LockMode::Exclusive, Some(1_000), 1);
         Op::AcquireAll { .. } => Op::AcquireAll {
             keys: vec![key("shared"), key("other")], spec: spec(SHARED), wait_ms: None, req: 2,
@@ -232,7 +232,7 @@ fn operations() -> Vec<CostRow<Op>> {
         Component(C::Schedules(OrchOp::Leave)) => Op::from(OrchOp::Leave);
 
         Component(C::Rights(RightsOp::Set(_))) =>
-            Component(C::Rights(RightsOp::Set("ops * operate".into())));
+            Component(C::Rights(RightsOp::Set("ops * admin".into())));
         Component(C::Claims(ClaimOp::Claim { .. })) => ScaledLedger::claim("job");
 
         Component(C::Routes(RouteOp::Join { .. })) =>
@@ -349,7 +349,7 @@ struct Cost {
 
 fn measure_all(size: u64) -> Vec<Cost> {
     let (mut fixture, mut costs) = (ScaledLedger::new(size), Vec::new());
-    let rights = RightsTable::parse("admin * read operate\nguest elsewhere/ read").unwrap();
+    let rights = RightsTable::parse("admin * read admin\nguest elsewhere/ read").unwrap();
     for row in queries() {
         let query = (row.build)(&mut fixture);
         assert!((row.is_match)(&query), "{}", row.name);

@@ -73,7 +73,7 @@ pub enum Refusal {
 impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Error {
         match refusal {
-            Refusal::NoSession => Error::new(Status::Expired, "the session has ended"),
+            Refusal::NoSession => Error::new(Status::Expired, "the session has expired or was closed"),
             Refusal::Limit { kind, max } => {
                 let name = match kind {
                     LimitKind::Locks => "max_locks",
@@ -81,31 +81,31 @@ impl From<Refusal> for Error {
                     LimitKind::WaitersPerKey => "max_waiters_per_key",
                     LimitKind::MetadataBytes => "metadata",
                     LimitKind::KeysPerRequest => "keys",
-                    LimitKind::Offices => "offices",
-                    LimitKind::LocksPerTakeOver => "locks of the session to be taken over",
+                    LimitKind::Offices => "leases",
+                    LimitKind::LocksPerTakeOver => "locks per session takeover",
                     LimitKind::Jobs => "jobs",
                 };
                 let status = match kind {
                     LimitKind::MetadataBytes | LimitKind::KeysPerRequest => Status::InvalidArgument,
                     _ => Status::Limit,
                 };
-                Error::new(status, format!("{name}: the limit of {max} is reached"))
+                Error::new(status, format!("{name}: limit of {max} reached"))
             }
             Refusal::Invalid(fault) => Error::new(
                 Status::InvalidArgument,
                 match fault {
                     RequestFault::Ttl => "ttl: out of range",
                     RequestFault::LockDelay => "lock_delay: out of range",
-                    RequestFault::Permits => "permits: not in 1..=limit",
+                    RequestFault::Permits => "units: must be between 1 and the semaphore limit",
                     RequestFault::PermitLimit => {
-                        "permits: the semaphore is in use with another limit"
+                        "limit: the semaphore is in use with a different limit"
                     }
                     RequestFault::Keys => "keys: none, or one of them twice",
                     RequestFault::Name => "name: not in 1..=64 bytes",
-                    RequestFault::Why => "why: longer than 256 bytes",
+                    RequestFault::Why => "reason: exceeds the limit of 256 bytes",
                     RequestFault::ForceAfter => "force_after: out of range",
-                    RequestFault::Nonce => "nonce: that of the session to be taken over",
-                    RequestFault::Exclusive => "key: only an exclusive lock is handed over",
+                    RequestFault::Nonce => "secret: must differ from the old session's secret",
+                    RequestFault::Exclusive => "key: only an exclusive lock can be handed over",
                 },
             ),
             Refusal::Cancelled => Error::from(Status::Cancelled),

@@ -270,7 +270,7 @@ impl std::fmt::Debug for Restore {
 }
 
 fn corrupt(what: &'static str) -> Error {
-    Error::new(Status::DataCorrupt, format!("snapshot: {what}"))
+    Error::new(Status::DataCorrupt, format!("corrupt snapshot: {what}"))
 }
 
 impl Restore {
@@ -317,7 +317,7 @@ impl Restore {
         while let Some(head) = bytes.get(at..at + codec::HEADER) {
             let length = u32::from_le_bytes([head[4], head[5], head[6], head[7]]) as usize;
             if length > PART_MAX {
-                return Err(corrupt("a part is too long"));
+                return Err(corrupt("part exceeds the size limit"));
             }
             let Some(envelope) = bytes.get(at..at + codec::HEADER + length) else { break };
             self.take(envelope)?;
@@ -328,7 +328,7 @@ impl Restore {
 
     fn take(&mut self, envelope: &[u8]) -> Result<()> {
         if self.done {
-            return Err(corrupt("something follows its end"));
+            return Err(corrupt("trailing data after the last part"));
         }
         // The checksum in the `End` part does not cover that part itself.
         let before = self.digest.0;
@@ -361,7 +361,8 @@ impl Restore {
                 return Err(Error::new(
                     Status::DataVersion,
                     format!(
-                        "snapshot: it has operations of feature level {}, and this release has level {}: start a later one",
+                        "cannot restore snapshot: it requires feature level {}, but this release \
+                         supports level {}; upgrade to a newer release",
                         level.0,
                         FeatureLevel::OWN.0
                     ),
@@ -371,7 +372,7 @@ impl Restore {
             SnapshotPart::Dying(more) => self.dying.extend(more),
             SnapshotPart::End { digest } => {
                 if digest != before {
-                    return Err(corrupt("its digest differs"));
+                    return Err(corrupt("checksum mismatch"));
                 }
                 let serial = self.header.as_ref().map_or(0, |h| h.serial);
                 ledger.common.sessions.restored(serial, std::mem::take(&mut self.dying));
@@ -387,10 +388,10 @@ impl Restore {
     /// [`Status::DataCorrupt`] if the stream is incomplete.
     pub fn finish(self) -> Result<Ledger> {
         let (Some(mut ledger), Some(header)) = (self.ledger, self.header) else {
-            return Err(corrupt("it has no header"));
+            return Err(corrupt("missing header"));
         };
         if !self.done || !self.rest.is_empty() || self.seen != (header.sessions, header.records) {
-            return Err(corrupt("it is not whole"));
+            return Err(corrupt("incomplete data"));
         }
         let nearest = ledger.stripes.iter_mut().filter_map(|s| s.nearest()).min().unwrap_or(NEVER);
         let sessions = ledger.common.sessions.index().nearest().unwrap_or(NEVER);
@@ -420,12 +421,12 @@ impl Ledger {
         let mut cx = OpContext::new(&self.common, OpTime::At(self.clock.now()), false);
         for image in images {
             let Some(slot) = self.common.sessions.find(image.session) else {
-                return Err(corrupt("a record has no session"));
+                return Err(corrupt("lock record refers to an unknown session"));
             };
             let probe = self.common.hash_key(image.key.borrowed());
             let stripe = &mut self.stripes[stripe_of(probe.hash, count)];
             if !stripe.need(&cx, 1) {
-                return Err(corrupt("more records than its limit"));
+                return Err(corrupt("lock records exceed max_locks"));
             }
             let entry = stripe.entry_for(&cx, &probe);
             let asker = Requester { session: image.session, slot, req: image.req, flags: 0 };

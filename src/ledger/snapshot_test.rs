@@ -198,7 +198,7 @@ fn schedules_and_their_runs_have_a_bound_together() {
     let mut runs = 0;
     while apply(&mut ledger, trigger()) != limit {
         runs += 1;
-        assert!(runs < 100, "no bound");
+        assert!(runs < 100, "the size limit was never reached");
     }
     let more = large_schedules(101).last().unwrap().op;
     assert_eq!(apply(&mut ledger, more.clone()), limit);
@@ -209,5 +209,5 @@ fn schedules_and_their_runs_have_a_bound_together() {
 
     let remove = Op::from(OrchOp::Remove { schedule: "s0".into(), expected: None });
     apply(&mut ledger, remove);
-    assert_ne!(apply(&mut ledger, more), limit, "the runs ended with their schedule");
+    assert_ne!(apply(&mut ledger, more), limit, "removing a schedule frees its runs");
 }

@@ -104,7 +104,7 @@ impl Ledger {
         let now = self.clock.now();
         debug_assert!(
             now - before <= params.max_step_ms,
-            "one entry moves the clock by one step at most"
+            "an entry advances the clock by at most one step"
         );
         debug_assert!(now == before || entry.stamp.term == at.term, "stale stamps add no time");
         let mut world = AllStripes {
@@ -131,7 +131,7 @@ impl Ledger {
             outcomes.push(outcome);
             debug_assert!(world.cx.common.last_token() >= tokens, "I-05: tokens strictly increase");
         }
-        debug_assert!(!world.cx.escalated, "no operation is left undone");
+        debug_assert!(!world.cx.escalated, "no operation escalates when all stripes are held");
         events.append(&mut world.cx.events);
     }
 

@@ -291,7 +291,7 @@ impl Detector {
             target: &table[target].name,
         });
         let receiver = &table[to];
-        if receiver.state != PeerState::Alive && !mutant!("accusation-withheld") {
+        if receiver.state != PeerState::Alive && !mutant!("suspect-not-notified") {
             writer.claim(&receiver.claim());
         }
         // An update reaches all peers in about log2(n) rounds. Double that for packet loss.
@@ -306,7 +306,7 @@ impl Detector {
 
     fn run_timers(&mut self) {
         let late_ms = self.next_deadline_ms().map_or(0, |due| self.now_ms.saturating_sub(due));
-        if late_ms > self.options.direct_ms / 2 && !mutant!("standstill-ignored") {
+        if late_ms > self.options.direct_ms / 2 && !mutant!("local-pause-ignored") {
             // This process was paused and may have missed acks or refutations. Discard pending
             // probes and postpone suspicion timeouts, to avoid declaring healthy peers dead.
             self.pings.clear();

@@ -108,7 +108,7 @@ impl CircuitBreaker {
         if self.time(now()) < until {
             return false;
         }
-        if mutant!("every-call-tries") {
+        if mutant!("open-breaker-admits-all") {
             return true;
         }
         let next = self.pause_end();
@@ -123,7 +123,7 @@ impl CircuitBreaker {
     }
 
     /// Records that data was received from the peer, which closes the breaker.
-    pub fn heard(&self, at: Instant) {
+    pub fn record_received(&self, at: Instant) {
         self.heard.store(self.time(at), Relaxed);
         if self.failures.load(Relaxed) != 0 || self.is_open() {
             self.failures.store(0, Relaxed);

@@ -60,13 +60,14 @@ pub(super) async fn enforce_budget(shared: Weak<NetCore>) {
         {
             let party = &connection.remote().hello.party;
             let why = format!(
-                "{party} holds {held} bytes that it has not taken, more than any other; all clients together may hold net_bytes = {}",
+                "the client memory budget is exceeded (net_bytes = {}), and {party} has the \
+                 largest backlog ({held} bytes)",
                 budget.max
             );
             shared.note_refusal(
                 &ConnectionRefusal::new(RefusalReason::Busy, why.clone()),
                 &connection.remote().address,
-                "closed",
+                "closed a connection",
             );
             connection.close(crate::base::Error::new(crate::base::Status::Unavailable, why));
             sum -= held;

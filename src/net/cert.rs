@@ -32,7 +32,7 @@ impl Certificate {
     /// [`Status::Refused`] if `der` is not a certificate, or does not identify exactly one node or
     /// client of a cluster.
     pub fn of(der: &CertificateDer<'_>) -> Result<Certificate> {
-        let refused = |what: String| Error::new(Status::Refused, format!("certificate: {what}"));
+        let refused = |what: String| Error::new(Status::Refused, format!("invalid certificate: {what}"));
         let parsed = webpki::EndEntityCert::try_from(der).map_err(|e| refused(e.to_string()))?;
         let mut ours = parsed.valid_uri_names().filter(|uri| uri.starts_with(SCHEME));
         let Some(uri) = ours.next() else {
@@ -42,9 +42,9 @@ impl Certificate {
             return Err(refused(format!("more than one subject alternative name {SCHEME}...")));
         }
         let (cluster, party) =
-            name(uri).ok_or_else(|| refused(format!("{} names nobody", shown(uri))))?;
+            name(uri).ok_or_else(|| refused(format!("{} does not identify a node or client", shown(uri))))?;
         let not_after_s =
-            not_after(der).ok_or_else(|| refused("its validity cannot be read".to_owned()))?;
+            not_after(der).ok_or_else(|| refused("malformed validity period".to_owned()))?;
         let mut fingerprint = [0; 32];
         fingerprint.copy_from_slice(ring::digest::digest(&ring::digest::SHA256, der).as_ref());
         Ok(Certificate { cluster, party, not_after_s, fingerprint })

@@ -291,7 +291,7 @@ impl ConnectionCore {
             return Err(Error::new(
                 Status::Unavailable,
                 format!(
-                    "{} bytes wait to be sent to {}, limit {}",
+                    "the send buffer is full: {} bytes are queued for {} (limit {})",
                     state.out.len(),
                     self.remote.hello.party,
                     self.limits.out_bytes
@@ -323,7 +323,7 @@ impl ConnectionCore {
         if state.out.len() > 2 * self.limits.out_bytes {
             state.ended = Some(Error::new(
                 Status::Unavailable,
-                format!("{} takes no data", self.remote.hello.party),
+                format!("{} is not reading from the connection", self.remote.hello.party),
             ));
         } else if let Err(error) = frame::encode_into(kind, id, Method(0), payload, &mut state.out)
         {
@@ -344,7 +344,7 @@ impl ConnectionCore {
         let mut state = self.state();
         let why = state
             .ended
-            .get_or_insert_with(|| Error::new(Status::Unavailable, "the connection's task ended"))
+            .get_or_insert_with(|| Error::new(Status::Unavailable, "the connection task exited"))
             .clone();
         let (asked, serving) =
             (std::mem::take(&mut state.asked), std::mem::take(&mut state.serving));
@@ -489,13 +489,13 @@ impl Connection {
 
     fn begin(&self, state: &mut ConnectionState) -> Result<u64> {
         if self.0.side == ConnectionSide::Acceptor {
-            return Err(Error::new(Status::Misuse, "only the end that dialled asks"));
+            return Err(Error::new(Status::Misuse, "cannot send a request on an accepted connection"));
         }
         if state.asked.len() >= self.0.limits.in_flight {
             return Err(Error::new(
                 Status::Unavailable,
                 format!(
-                    "{} requests to {} are in progress, which is the limit",
+                    "the limit of {} in-flight requests to {} has been reached",
                     self.0.limits.in_flight, self.0.remote.hello.party
                 ),
             ));
@@ -542,7 +542,7 @@ impl Connection {
                 Err(Error::new(
                     Status::Unavailable,
                     format!(
-                        "no answer from {} within {} ms",
+                        "no response from {} within {} ms",
                         self.0.remote.hello.party,
                         ask.timeout.as_millis()
                     ),

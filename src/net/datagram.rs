@@ -68,9 +68,9 @@ impl UdpDatagrams {
     /// [`crate::base::Status::InvalidArgument`] if the host name resolves to no address, or
     /// [`crate::base::Status::Io`] if the lookup or the bind fails.
     pub fn bind(address: &str, runtime: &Handle) -> Result<UdpDatagrams> {
-        let failed = |e: std::io::Error| Error::io(format!("listening at {address}"), &e);
+        let failed = |e: std::io::Error| Error::io(format!("cannot listen on {address}"), &e);
         let at = address.to_socket_addrs().map_err(failed)?.next().ok_or_else(|| {
-            Error::invalid("gossip_listen", format_args!("{address} has no address"))
+            Error::invalid("gossip_listen", format_args!("{address} does not resolve to an address"))
         })?;
         let _inside = runtime.enter();
         let socket = UdpSocket::from_std(socket::datagram_socket(at)?).map_err(failed)?;
@@ -169,7 +169,7 @@ impl DropReason {
             DropReason::Key => "key",
             DropReason::Mac => "mac",
             DropReason::Replay => "replay",
-            DropReason::Former => "former",
+            DropReason::Former => "old_session",
             DropReason::Unlisted => "unlisted",
             DropReason::Malformed => "malformed",
         }
@@ -177,14 +177,14 @@ impl DropReason {
 
     fn text(self) -> &'static str {
         match self {
-            DropReason::Oversize => "longer than any of this library",
-            DropReason::Version => "of a version that this library does not know",
-            DropReason::Key => "sealed with a key that this process does not know yet",
-            DropReason::Mac => "changed, or sealed for another process or cluster",
-            DropReason::Replay => "received before, or much older than others of the sender",
-            DropReason::Former => "of a process that has ended since",
-            DropReason::Unlisted => "of a process that the ledger does not list",
-            DropReason::Malformed => "without the right format",
+            DropReason::Oversize => "it exceeds the maximum datagram size",
+            DropReason::Version => "unknown format version",
+            DropReason::Key => "unknown encryption key",
+            DropReason::Mac => "authentication failed (modified, or meant for another process or cluster)",
+            DropReason::Replay => "duplicate, or older than the replay window",
+            DropReason::Former => "sent by a previous session of the peer",
+            DropReason::Unlisted => "the sender is not registered in the ledger",
+            DropReason::Malformed => "malformed message",
         }
     }
 
@@ -207,9 +207,9 @@ impl DropCounts {
             *logged = Some(now());
             let (count, text) = (*count, reason.text());
             if reason.is_usual() {
-                tracing::debug!(count, "a datagram was dropped: {text}");
+                tracing::debug!(count, "dropped a datagram: {text}");
             } else {
-                tracing::warn!(count, "a datagram was dropped: {text}");
+                tracing::warn!(count, "dropped a datagram: {text}");
             }
         }
     }

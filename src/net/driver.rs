@@ -77,7 +77,7 @@ impl ConnectionDriver {
 
     fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         let failed = |core: &ConnectionCore, e: &std::io::Error| {
-            Error::new(Status::Unavailable, format!("sending to {}: {e}", core.remote.hello.party))
+            Error::new(Status::Unavailable, format!("cannot send to {}: {e}", core.remote.hello.party))
         };
         loop {
             if self.written == self.writing.len() {
@@ -123,7 +123,7 @@ impl ConnectionDriver {
                     .map_err(|e| {
                         Error::new(
                             e.status(),
-                            format!("from {}: {}", core.remote.hello.party, e.message()),
+                            format!("invalid frame from {}: {}", core.remote.hello.party, e.message()),
                         )
                     })?;
             match frame {
@@ -160,13 +160,13 @@ impl ConnectionDriver {
                 }
                 Ok(_) => {
                     self.heard = now();
-                    self.core.breaker.iter().for_each(|breaker| breaker.heard(self.heard));
+                    self.core.breaker.iter().for_each(|breaker| breaker.record_received(self.heard));
                     self.frames()?;
                 }
                 Err(e) => {
                     return Err(Error::new(
                         Status::Unavailable,
-                        format!("receiving from {party}: {e}"),
+                        format!("cannot receive from {party}: {e}"),
                     ));
                 }
             }
@@ -186,7 +186,7 @@ impl ConnectionDriver {
             } else if silent >= limits.dead_after {
                 return Err(Error::new(
                     Status::Unavailable,
-                    format!("{} is silent for {silent:?}", self.core.remote.hello.party),
+                    format!("no data from {} for {silent:?}", self.core.remote.hello.party),
                 ));
             } else if silent >= limits.ping_after && self.core.side == ConnectionSide::Dialler {
                 self.core.send_control(&mut self.core.state(), EnvelopeKind::NetPing, 0, &[]);
@@ -254,7 +254,7 @@ fn dispatch_frame(core: &Arc<ConnectionCore>, frame: Frame) -> Result<()> {
             if id <= state.last_id {
                 return Err(Error::new(
                     Status::DataCorrupt,
-                    format!("request {id} after {}", state.last_id),
+                    format!("request ID {id} is out of order: the previous ID was {}", state.last_id),
                 ));
             }
             state.last_id = id;
@@ -262,7 +262,7 @@ fn dispatch_frame(core: &Arc<ConnectionCore>, frame: Frame) -> Result<()> {
                 let error = Error::new(
                     Status::Unavailable,
                     format!(
-                        "{} requests are in progress, which is the limit",
+                        "the limit of {} requests in flight has been reached",
                         core.limits.in_flight
                     ),
                 );
@@ -317,7 +317,7 @@ fn dispatch_frame(core: &Arc<ConnectionCore>, frame: Frame) -> Result<()> {
         }
         (EnvelopeKind::NetPong, _) => {}
         (kind, side) => {
-            return Err(Error::new(Status::DataCorrupt, format!("{kind:?} sent to the {side:?}")));
+            return Err(Error::new(Status::DataCorrupt, format!("unexpected {kind:?} frame on the {side:?} side")));
         }
     }
     Ok(())
@@ -342,7 +342,7 @@ impl Drop for RequestGuard {
         let mut state = self.core.state();
         // A cancelled request has already been removed.
         if state.serving.remove(&self.id).is_some() && !self.answered {
-            let error = Error::new(Status::Internal, "the handler of the request panicked");
+            let error = Error::new(Status::Internal, "the request handler panicked");
             self.core.send_control(
                 &mut state,
                 EnvelopeKind::NetFailure,

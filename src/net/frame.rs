@@ -55,7 +55,7 @@ pub fn encode_into(
     if payload.len() > PAYLOAD_MAX {
         return Err(Error::new(
             Status::Limit,
-            format!("a payload of {} bytes exceeds {PAYLOAD_MAX}", payload.len()),
+            format!("cannot send a payload of {} bytes: the limit is {PAYLOAD_MAX}", payload.len()),
         ));
     }
     let mut prelude = [0; PRELUDE];
@@ -98,16 +98,16 @@ pub fn decode(
     let Some(head) = input.first_chunk::<HEADER>() else { return Ok(None) };
     let head = EnvelopeHeader::parse(head)?;
     let kind =
-        kind(head.kind).ok_or_else(|| bad(format!("a frame of unknown kind {}", head.kind)))?;
+        kind(head.kind).ok_or_else(|| bad(format!("unknown frame kind {}", head.kind)))?;
     if head.length < PRELUDE || head.length > PRELUDE + PAYLOAD_MAX {
-        return Err(bad(format!("{kind:?} claims {} bytes", head.length)));
+        return Err(bad(format!("{kind:?} has an invalid length of {} bytes", head.length)));
     }
     let Some(prelude) = input.get(HEADER..HEADER + PRELUDE) else { return Ok(None) };
     let (id, rest) = prelude.split_at(8);
     let id = u64::from_le_bytes([id[0], id[1], id[2], id[3], id[4], id[5], id[6], id[7]]);
     let method = Method(u16::from_le_bytes([rest[0], rest[1]]));
     if rest[2..4] != [0, 0] {
-        return Err(bad(format!("{kind:?} has bits set that mean nothing")));
+        return Err(bad(format!("{kind:?} has reserved bits set")));
     }
     let payload = head.length - PRELUDE;
     let allowed = match kind {
@@ -119,7 +119,7 @@ pub fn decode(
         return Err(Error::new(
             Status::Limit,
             format!(
-                "{kind:?} of method {} claims {payload} bytes, at most {allowed} are taken",
+                "{kind:?} for method {} has {payload} bytes, but at most {allowed} are allowed",
                 method.0
             ),
         ));

@@ -75,12 +75,12 @@ type SecuredStream = (Box<dyn Duplex>, Option<Certificate>);
 fn tls_failure(address: &str, e: &std::io::Error) -> HandshakeError {
     match e.kind() {
         std::io::ErrorKind::InvalidData => {
-            ConnectionRefusal::new(RefusalReason::Certificate, format!("TLS with {address}: {e}"))
+            ConnectionRefusal::new(RefusalReason::Certificate, format!("TLS handshake with {address} failed: {e}"))
                 .into()
         }
         _ => HandshakeError::Failed(Error::new(
             Status::Unavailable,
-            format!("TLS with {address}: {e}"),
+            format!("TLS handshake with {address} failed: {e}"),
         )),
     }
 }
@@ -92,7 +92,7 @@ fn identity(
     let Some(leaf) = certificates.and_then(<[_]>::first) else {
         return Err(ConnectionRefusal::new(
             RefusalReason::Certificate,
-            "the other side shows no certificate",
+            "the peer presented no certificate",
         )
         .into());
     };
@@ -116,7 +116,7 @@ async fn read_frame(
         std::io::ErrorKind::InvalidData => tls_failure(address, &e),
         _ => HandshakeError::Failed(Error::new(
             Status::Unavailable,
-            format!("hello of {address}: {e}"),
+            format!("cannot read the handshake from {address}: {e}"),
         )),
     };
     let mut head = [0; HEADER];
@@ -124,13 +124,13 @@ async fn read_frame(
     let malformed = |what: &str| {
         HandshakeError::from(ConnectionRefusal::new(
             RefusalReason::Malformed,
-            format!("hello of {address}: {what}"),
+            format!("invalid handshake from {address}: {what}"),
         ))
     };
     let parsed = EnvelopeHeader::parse(&head).map_err(|e| malformed(e.message()))?;
     // Check the declared length before allocating: the peer may be unauthenticated.
     if parsed.length > HELLO_MAX - HEADER {
-        return Err(malformed(&format!("{} bytes, at most {HELLO_MAX} are taken", parsed.length)));
+        return Err(malformed(&format!("{} bytes exceeds the limit of {HELLO_MAX}", parsed.length)));
     }
     let mut frame = vec![0; HEADER + parsed.length];
     frame[..HEADER].copy_from_slice(&head);
@@ -140,7 +140,7 @@ async fn read_frame(
 
 async fn send_frame(wire: &mut Box<dyn Duplex>, frame: &[u8], address: &str) -> Result<()> {
     let failed =
-        |e: std::io::Error| Error::new(Status::Unavailable, format!("hello to {address}: {e}"));
+        |e: std::io::Error| Error::new(Status::Unavailable, format!("cannot send the handshake to {address}: {e}"));
     wire.write_all(frame).await.map_err(failed)?;
     wire.flush().await.map_err(failed)
 }
@@ -155,14 +155,14 @@ fn check_certificate(
         Some(c) if c.cluster != own.cluster => Err(ConnectionRefusal::new(
             RefusalReason::Certificate,
             format!(
-                "the certificate is good for cluster {}, this is cluster {}",
+                "the certificate is for cluster {}, but this is cluster {}",
                 shown(&c.cluster),
                 shown(&own.cluster)
             ),
         )),
         Some(c) if c.party != hello.party => Err(ConnectionRefusal::new(
             RefusalReason::Certificate,
-            format!("the certificate names {}, the hello {}", c.party, hello.party),
+            format!("the certificate is for {}, but the peer claims to be {}", c.party, hello.party),
         )),
         _ => Ok(()),
     }
@@ -198,7 +198,7 @@ pub(super) async fn dial(
     let mut asked = None;
     if kind == EnvelopeKind::NetChallenge as u8 {
         let Some(secret) = &shared.settings.secret else {
-            return Err(no_secret(address, "asks for a secret: give secret_file").into());
+            return Err(no_secret(address, "requires a shared secret; set secret_file").into());
         };
         let Challenge { number } = codec::decode(EnvelopeKind::NetChallenge, &frame, HELLO_MAX)?;
         let mine = lock(&shared.rng).next_u128();
@@ -213,17 +213,17 @@ pub(super) async fn dial(
     }
     if kind == EnvelopeKind::NetRefusal as u8 {
         let ConnectionRefusal { reason, message } = ConnectionRefusal::decode(&frame);
-        return Err(ConnectionRefusal::new(reason, format!("{address} refuses: {message}")).into());
+        return Err(ConnectionRefusal::new(reason, format!("{address} rejected the connection: {message}")).into());
     }
     match asked {
         Some((secret, mine)) => {
             let proof = read_proof(&mut wire, address).await?;
             if !secret.holds(Prover::Acceptor, mine, &frame, &proof) {
-                return Err(no_secret(address, "answers with another secret").into());
+                return Err(no_secret(address, "uses a different secret; check secret_file").into());
             }
         }
         None if shared.settings.secret.is_some() => {
-            return Err(no_secret(address, "does not ask for the secret in secret_file: whoever listens there does not know it").into());
+            return Err(no_secret(address, "cannot be authenticated: it does not use the secret in secret_file").into());
         }
         None => {}
     }
@@ -238,14 +238,14 @@ pub(super) async fn dial(
         (Party::Client(_), _) => {
             return Err(ConnectionRefusal::new(
                 RefusalReason::WrongNode,
-                format!("{} answers at {address}", hello.party),
+                format!("expected a node at {address}, but found {}", hello.party),
             )
             .into());
         }
         (Party::Node(id), Some(expected)) if id != expected.as_str() => {
             return Err(ConnectionRefusal::new(
                 RefusalReason::WrongNode,
-                format!("node {id} answers at {address}, node {expected} was expected"),
+                format!("expected node {expected} at {address}, but found node {id}"),
             )
             .into());
         }
@@ -254,7 +254,7 @@ pub(super) async fn dial(
     if hello.class != class {
         return Err(ConnectionRefusal::new(
             RefusalReason::Malformed,
-            format!("{} answers for {:?}, not {class:?}", hello.party, hello.class),
+            format!("{} replied with traffic class {:?} instead of {class:?}", hello.party, hello.class),
         )
         .into());
     }
@@ -296,7 +296,7 @@ async fn challenge(
     Ok(if holds {
         Ok(proof.number)
     } else {
-        Err(no_secret(address, "shows another secret than that of secret_file"))
+        Err(no_secret(address, "presented a secret that does not match secret_file"))
     })
 }
 
@@ -382,13 +382,13 @@ fn judge(
     if door == AllowedParties::Nodes && hello.role == PartyRole::Client {
         return Err(ConnectionRefusal::new(
             RefusalReason::NotAllowed,
-            format!("only nodes come in here; clients are served at {}", shown(&own.address)),
+            format!("this address accepts only nodes; clients must connect to {}", shown(&own.address)),
         ));
     }
     if door == AllowedParties::Clients && hello.role != PartyRole::Client {
         return Err(ConnectionRefusal::new(
             RefusalReason::NotAllowed,
-            "only clients come in here; nodes at the address in peers",
+            "this address accepts only clients; nodes must connect to the address in `peers`",
         ));
     }
     // Members are exempt from the resource limits, so that clients cannot lock them out.
@@ -396,19 +396,19 @@ fn judge(
     if !is_known && short {
         return Err(ConnectionRefusal::new(
             RefusalReason::Busy,
-            format!("{} has few file descriptors left: raise its limit (ulimit -n)", own.party),
+            format!("{} is low on file descriptors; raise its limit (ulimit -n)", own.party),
         ));
     }
     if !is_known && shared.is_full() {
         return Err(ConnectionRefusal::new(
             RefusalReason::Busy,
-            format!("{} connections are open, which is the limit", shared.settings.max_connections),
+            format!("the limit of {} connections has been reached", shared.settings.max_connections),
         ));
     }
     if hello.party == own.party && hello.instance != own.instance {
         return Err(ConnectionRefusal::new(
             RefusalReason::Twin,
-            format!("this is {} too, another process of it", own.party),
+            format!("another process is already running as {}", own.party),
         ));
     }
     shared.admission.admit(&hello)?;

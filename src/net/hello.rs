@@ -133,7 +133,7 @@ impl Hello {
         if bytes.len() > HELLO_MAX {
             return Err(Error::new(
                 Status::Limit,
-                format!("a hello of {} bytes exceeds {HELLO_MAX}", bytes.len()),
+                format!("cannot send a handshake of {} bytes: the limit is {HELLO_MAX}", bytes.len()),
             ));
         }
         Ok(bytes)
@@ -157,16 +157,17 @@ impl Hello {
             }
             Party::Client(name) => name,
         };
-        for (what, name) in [("cluster id", &hello.cluster), ("name", name)] {
+        for (what, name) in [("cluster ID", &hello.cluster), ("name", name)] {
             if name.is_empty() || name.len() > NAME_MAX || name.chars().any(char::is_control) {
                 return Err(malformed(format!(
-                    "a {what} of {} bytes or with control characters",
+                    "invalid {what} of {} bytes: it must have 1 to {NAME_MAX} bytes and no \
+                     control characters",
                     name.len()
                 )));
             }
         }
         if matches!(hello.party, Party::Client(_)) != (hello.role == PartyRole::Client) {
-            return Err(malformed(format!("{} says that it is a {:?}", hello.party, hello.role)));
+            return Err(malformed(format!("{} cannot have the role {:?}", hello.party, hello.role)));
         }
         Ok(hello)
     }
@@ -186,7 +187,7 @@ impl Hello {
             return Err(ConnectionRefusal::new(
                 RefusalReason::Version,
                 format!(
-                    "{} speaks protocols {}..={}, {} speaks {}..={}",
+                    "{} supports protocol versions {} to {}, but {} supports {} to {}",
                     other.party,
                     other.protocol_min,
                     other.protocol,
@@ -200,7 +201,7 @@ impl Hello {
             return Err(ConnectionRefusal::new(
                 RefusalReason::Cluster,
                 format!(
-                    "{} is of cluster {}, {} is of cluster {}",
+                    "{} belongs to cluster {}, but {} belongs to cluster {}",
                     other.party,
                     shown(&other.cluster),
                     self.party,
@@ -212,7 +213,7 @@ impl Hello {
             return Err(ConnectionRefusal::new(
                 RefusalReason::Lineage,
                 format!(
-                    "{} is of another cluster of the name {}: {:032x}, not {:032x}",
+                    "{} belongs to another incarnation of cluster {}: {:032x}, expected {:032x}",
                     other.party,
                     shown(&self.cluster),
                     other.lineage,
@@ -370,12 +371,12 @@ pub(super) mod tests {
         assert_eq!(other(&|_| ()), Ok(()));
         let refused = other(&|h| h.cluster = "d\n".into()).unwrap_err();
         assert_eq!(refused.reason, RefusalReason::Cluster);
-        assert_eq!(refused.message, "node b is of cluster d\\n, node a is of cluster c");
+        assert_eq!(refused.message, "node b belongs to cluster d\\n, but node a belongs to cluster c");
         assert_eq!(
             other(&|h| (h.protocol_min, h.protocol) = (2, 9)).unwrap_err().reason,
             RefusalReason::Version
         );
-        assert_eq!(other(&|h| h.lineage = 4), Ok(()), "one side does not know yet");
+        assert_eq!(other(&|h| h.lineage = 4), Ok(()), "an unknown incarnation matches any");
         let founded = Hello { lineage: 3, ..hello("a") };
         assert_eq!(
             founded.check_against(&Hello { lineage: 4, ..hello("b") }).unwrap_err().reason,

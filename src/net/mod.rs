@@ -270,7 +270,7 @@ impl NetCore {
         // member has not validated.
         if member.lineage == 0 || offered != own.lineage {
             let text = format!(
-                "{} does not belong to cluster {:032x}, which this client is tied to",
+                "{} does not belong to cluster incarnation {:032x}, to which this client is pinned",
                 member.party, own.lineage
             );
             return Err(ConnectionRefusal::new(RefusalReason::Lineage, text));
@@ -279,7 +279,7 @@ impl NetCore {
         drop(own);
         self.close_where(
             |hello| hello.lineage != member.lineage,
-            "the cluster's identity has changed",
+            "the cluster incarnation has changed",
         );
         Ok(())
     }
@@ -385,7 +385,7 @@ impl NetCore {
             tokio::select! {
                 biased;
                 () = &mut driver => return,
-                () = sleep(age) => held.close(Error::new(Status::Unavailable, "the connection has reached its age")),
+                () = sleep(age) => held.close(Error::new(Status::Unavailable, "the connection has reached its maximum age")),
             }
             driver.await;
         });
@@ -423,7 +423,7 @@ impl Net {
     /// the hello does not fit in a frame.
     pub fn new(parts: NetSetup) -> Result<Net> {
         let runtime = Handle::try_current()
-            .map_err(|_| Error::new(Status::Misuse, "a network needs a tokio runtime"))?;
+            .map_err(|_| Error::new(Status::Misuse, "cannot start networking outside a tokio runtime"))?;
         parts.hello.encode(crate::base::codec::EnvelopeKind::NetHello)?;
         let shared = Arc::new(NetCore {
             transport: parts.transport,
@@ -489,7 +489,8 @@ impl Net {
             return Err(Error::invalid(
                 "listen",
                 format_args!(
-                    "{address} is not a loopback address: use TLS, or choose insecure by name"
+                    "{address} is not a loopback address; configure TLS, or set `insecure` to \
+                     allow plaintext"
                 ),
             ));
         }
@@ -599,7 +600,7 @@ async fn reload(shared: Weak<NetCore>, tls: Arc<Tls>, every: Duration) {
         if let Err(error) = &outcome
             && known.as_ref() != Some(error)
         {
-            tracing::warn!("the certificate files in use stay: {}", error.message());
+            tracing::warn!("cannot reload the TLS files; keeping the current certificates: {}", error.message());
         }
         *known = outcome.err();
         drop(known);
@@ -608,7 +609,7 @@ async fn reload(shared: Weak<NetCore>, tls: Arc<Tls>, every: Duration) {
             if connection.remote().certificate.as_ref().is_some_and(|c| tls.is_revoked(c)) {
                 connection.close(Error::new(
                     Status::Refused,
-                    "the certificate of the other side has been revoked",
+                    "the peer's certificate has been revoked",
                 ));
             }
         }
@@ -700,12 +701,12 @@ fn start_handshake(
                 }
             }
             Ok(Err(handshake::HandshakeError::Refused(refusal))) => {
-                shared.note_refusal(&refusal, &address, "refused")
+                shared.note_refusal(&refusal, &address, "rejected a connection")
             }
             Ok(Err(handshake::HandshakeError::Failed(error))) => {
                 tracing::debug!(address, "{}", error.message())
             }
-            Err(_) => tracing::debug!(address, "no hello in time"),
+            Err(_) => tracing::debug!(address, "the handshake timed out"),
         }
     });
     waiting.push_back(PendingHandshake { number, since: now(), task: task.abort_handle() });

@@ -216,7 +216,7 @@ impl Peer {
                     return Err(Error::new(
                         Status::Unavailable,
                         format!(
-                            "{} does not answer, so nothing was sent",
+                            "{} is unreachable (circuit breaker open); the request was not sent",
                             connection.remote().hello.party
                         ),
                     ));
@@ -231,7 +231,7 @@ impl Peer {
                     return Err(Error::new(
                         Status::Unavailable,
                         format!(
-                            "no connection to {} within {} ms",
+                            "cannot connect to {} within {} ms",
                             self.addresses().join(", "),
                             limit.as_millis()
                         ),
@@ -259,7 +259,8 @@ async fn attempt(
         for at in &resolved {
             if !shared.transport.is_local(at).await {
                 let text = format!(
-                    "{address} is not a loopback address: use TLS, or choose insecure by name"
+                    "{address} is not a loopback address; configure TLS, or set `insecure` to \
+                     allow plaintext"
                 );
                 return Err(Error::new(Status::InvalidArgument, text).into());
             }
@@ -268,7 +269,7 @@ async fn attempt(
     // Keep this timeout short: the kernel retransmits a lost SYN with exponential backoff.
     let limit = settings.connect_timeout;
     let wire = timeout(limit, shared.transport.dial(&resolved)).await.map_err(|_| {
-        Error::new(Status::Unavailable, format!("no connection to {address} within {limit:?}"))
+        Error::new(Status::Unavailable, format!("cannot connect to {address} within {limit:?}"))
     })??;
     let handshake = handshake::dial(shared, wire, address, target.node.as_ref(), link.class);
     let what = format!("the handshake with {address}");
@@ -286,7 +287,7 @@ async fn slow_step<T>(
     limit: Duration,
     step: impl Future<Output = T>,
 ) -> Result<T> {
-    let late = |time| Error::new(Status::Unavailable, format!("{what} takes more than {time:?}"));
+    let late = |time| Error::new(Status::Unavailable, format!("{what} did not complete within {time:?}"));
     let (mut step, first) = (std::pin::pin!(step), shared.settings.connect_timeout.min(limit));
     if let Ok(result) = timeout(first, &mut step).await {
         return Ok(result);
@@ -305,7 +306,7 @@ async fn retire(connection: Connection) {
         sleep(Duration::from_millis(100)).await;
     }
     connection
-        .close(Error::new(Status::Unavailable, "the connection was replaced by a younger one"));
+        .close(Error::new(Status::Unavailable, "the connection was replaced because of its age"));
 }
 
 async fn maintain(shared: Arc<NetCore>, target: Arc<PeerTarget>, link: Arc<ReconnectingLink>) {

@@ -199,7 +199,7 @@ impl DatagramSealer {
         let (id, boot, counter) =
             (number(&clear[1..5]) as u32, number(&clear[5..13]), number(&clear[13..]));
         let known = self.senders.get(&boot);
-        if known.is_some_and(|sender| !sender.window.is_new(counter)) && !mutant!("replay-heard") {
+        if known.is_some_and(|sender| !sender.window.is_new(counter)) && !mutant!("replay-accepted") {
             return Err(DropReason::Replay);
         }
         let kept = known.and_then(|sender| sender.key.as_ref()).filter(|(kept, _)| *kept == id);
@@ -302,11 +302,11 @@ mod tests {
         assert!(open(&mut b, &early).is_ok());
         a.set_keys(&KEYS, 2);
         assert!(open(&mut b, &a.seal("b", b"4").unwrap()).is_ok());
-        assert!(open(&mut b, &late).is_ok(), "under the former key");
+        assert!(open(&mut b, &late).is_ok(), "sealed with the previous key");
         b.set_keys(&KEYS[1..], 2);
         assert_eq!(open(&mut b, &last), Err(DropReason::Key));
-        assert_eq!(open(&mut b, &late), Err(DropReason::Replay), "also without its key");
+        assert_eq!(open(&mut b, &late), Err(DropReason::Replay), "detected without the key");
         a.set_keys(&KEYS[..1], 2);
-        assert_eq!(a.seal("b", b"5"), None, "without a key nothing is sent");
+        assert_eq!(a.seal("b", b"5"), None, "cannot seal without the active key");
     }
 }

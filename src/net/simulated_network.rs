@@ -286,7 +286,7 @@ impl Transport for SimulatedHost {
                 None => Ok(Box::new(near) as Box<dyn Duplex>),
                 Some(_) => Err(Error::new(
                     Status::Unavailable,
-                    format!("connecting to {address}: nobody listens"),
+                    format!("cannot connect to {address}: connection refused"),
                 )),
             }
         })

@@ -47,7 +47,7 @@ fn raised(fd: OwnedFd) -> Result<OwnedFd> {
     // SAFETY: we own `fd`, so it is open. A non-negative result is a new descriptor.
     let copy = unsafe { libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, 3) };
     if copy < 0 {
-        return Err(os_error("duplicating a socket"));
+        return Err(os_error("cannot duplicate a socket"));
     }
     // SAFETY: `copy` is a new, open descriptor with no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(copy) })
@@ -77,7 +77,7 @@ pub(super) fn stream_socket(address: SocketAddr) -> Result<TcpSocket> {
         libc::socket(family, libc::SOCK_STREAM | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK, 0)
     };
     if fd < 0 {
-        return Err(os_error("making a socket"));
+        return Err(os_error("cannot create a socket"));
     }
     // SAFETY: `fd` is a new, open descriptor with no other owner.
     let fd = raised(unsafe { OwnedFd::from_raw_fd(fd) })?;
@@ -86,7 +86,7 @@ pub(super) fn stream_socket(address: SocketAddr) -> Result<TcpSocket> {
 
 /// Binds a non-blocking UDP socket.
 pub(super) fn datagram_socket(address: SocketAddr) -> Result<UdpSocket> {
-    let failed = |e: std::io::Error| Error::io(format!("listening at {address}"), &e);
+    let failed = |e: std::io::Error| Error::io(format!("cannot listen on {address}"), &e);
     let socket = UdpSocket::bind(address).map_err(failed)?;
     socket.set_nonblocking(true).map_err(failed)?;
     Ok(raised(socket.into())?.into())
@@ -103,7 +103,7 @@ fn set(fd: RawFd, level: i32, option: i32, value: i32, what: &str) -> Result<()>
             size_of::<i32>() as libc::socklen_t,
         )
     };
-    if failed == 0 { Ok(()) } else { Err(os_error(what)) }
+    if failed == 0 { Ok(()) } else { Err(os_error(&format!("cannot set {what}"))) }
 }
 
 /// Applies `options` to a connected socket, and moves it off descriptors 0 to 2 if necessary.
@@ -111,7 +111,7 @@ pub(super) fn prepare(stream: TcpStream, options: &TcpOptions) -> Result<TcpStre
     let stream = if stream.as_raw_fd() > libc::STDERR_FILENO {
         stream
     } else {
-        let failed = |e: std::io::Error| Error::io("raising a socket's descriptor", &e);
+        let failed = |e: std::io::Error| Error::io("cannot move a socket off descriptors 0 to 2", &e);
         let raised = raised(stream.into_std().map_err(failed)?.into())?;
         TcpStream::from_std(raised.into()).map_err(failed)?
     };
@@ -155,7 +155,7 @@ mod tests {
             let dialled =
                 prepare(socket.connect(at).await.unwrap(), &TcpOptions::default()).unwrap();
             let (accepted, _) = listener.accept().await.unwrap();
-            assert_eq!(accepted.as_raw_fd(), 0, "the kernel gives the lowest number");
+            assert_eq!(accepted.as_raw_fd(), 0, "the kernel allocates the lowest descriptor");
             let accepted = prepare(accepted, &TcpOptions::default()).unwrap();
             for fd in [dialled.as_raw_fd(), accepted.as_raw_fd()] {
                 assert!(fd > 2);

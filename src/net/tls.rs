@@ -118,7 +118,7 @@ impl ServerCertVerifier for ChainVerifier {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> std::result::Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::Error::General("only TLS 1.3 is spoken".to_owned()))
+        Err(rustls::Error::General("only TLS 1.3 is supported".to_owned()))
     }
 
     fn verify_tls13_signature(
@@ -141,13 +141,14 @@ impl ServerCertVerifier for ChainVerifier {
 }
 
 fn read(path: &Path, secret: bool) -> Result<(Vec<u8>, FileStamp)> {
-    let failed = |e: std::io::Error| Error::io(path.display(), &e);
+    let failed = |e: std::io::Error| Error::io(format_args!("cannot read {}", path.display()), &e);
     let file = fs::File::open(path).map_err(failed)?;
     let about = file.metadata().map_err(failed)?;
     if secret && about.permissions().mode() & 0o007 != 0 {
         return Err(Error::new(
             Status::Refused,
-            format!("{}: a private key that everybody may use: chmod 600", path.display()),
+            format!("cannot use the private key {}: other users have access to it; run chmod \
+                 600 on it", path.display()),
         ));
     }
     let mut bytes = Vec::new();
@@ -193,15 +194,15 @@ fn load_revoked(files: &TlsFiles) -> Result<(HashSet<[u8; 32]>, Option<FileStamp
     let Some(path) = &files.revoked else { return Ok((HashSet::new(), None)) };
     let (text, stamp) = read(path, false)?;
     let revoked = fingerprints(&text).map_err(|line| {
-        let what = "expected the 64 hexadecimal digits of a SHA-256";
-        Error::new(Status::Refused, format!("{}: line {line}: {what}", path.display()))
+        let what = "expected a SHA-256 fingerprint of 64 hexadecimal digits";
+        Error::new(Status::Refused, format!("cannot load {}: line {line}: {what}", path.display()))
     })?;
     Ok((revoked, Some(stamp)))
 }
 
 fn load(files: &TlsFiles, clock: &Arc<dyn Clock>) -> Result<LoadedCertificates> {
     let wrong = |path: &Path, what: &dyn fmt::Display| {
-        Error::new(Status::Refused, format!("{}: {what}", path.display()))
+        Error::new(Status::Refused, format!("cannot load {}: {what}", path.display()))
     };
     let (authorities, a) = read(&files.authorities, false)?;
     let (chain, c) = read(&files.certificate, false)?;
@@ -216,31 +217,31 @@ fn load(files: &TlsFiles, clock: &Arc<dyn Clock>) -> Result<LoadedCertificates> 
         roots.add(root).map_err(|e| wrong(&files.authorities, &e))?;
     }
     if roots.is_empty() {
-        return Err(wrong(&files.authorities, &"no certificate in it"));
+        return Err(wrong(&files.authorities, &"the file contains no certificate"));
     }
     let roots = Arc::new(roots);
     let chain = CertificateDer::pem_slice_iter(&chain)
         .collect::<std::result::Result<Vec<_>, _>>()
         .map_err(|e| wrong(&files.certificate, &e))?;
     let Some(leaf) = chain.first() else {
-        return Err(wrong(&files.certificate, &"no certificate in it"));
+        return Err(wrong(&files.certificate, &"the file contains no certificate"));
     };
     let own = Certificate::of(leaf).map_err(|e| wrong(&files.certificate, &e.message()))?;
     // Omit the underlying error, so that no key material can end up in a log.
     let key = PrivateKeyDer::from_pem_slice(&key)
-        .map_err(|_| wrong(&files.key, &"no private key in PEM form"))?;
+        .map_err(|_| wrong(&files.key, &"the file contains no PEM private key"))?;
 
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let signer = provider
         .key_provider
         .load_private_key(key.clone_key())
-        .map_err(|_| wrong(&files.key, &"an unusable private key"))?;
+        .map_err(|_| wrong(&files.key, &"the private key is invalid or unsupported"))?;
     CertifiedKey::new(chain.clone(), signer)
         .keys_match()
-        .map_err(|_| wrong(&files.key, &"not the key of the certificate"))?;
+        .map_err(|_| wrong(&files.key, &"the private key does not match the certificate"))?;
 
     let now: Arc<dyn TimeProvider> = Arc::new(TlsClock(clock.clone()));
-    let failed = |e: &dyn fmt::Display| Error::new(Status::Refused, format!("TLS: {e}"));
+    let failed = |e: &dyn fmt::Display| Error::new(Status::Refused, format!("cannot configure TLS: {e}"));
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
         .build()
         .map_err(|e| failed(&e))?;
@@ -307,16 +308,16 @@ impl Tls {
 
     fn check(&self, own: &Certificate) -> Result<()> {
         let wrong = |what: String| {
-            Error::new(Status::Refused, format!("{}: {what}", self.files.certificate.display()))
+            Error::new(Status::Refused, format!("cannot load {}: {what}", self.files.certificate.display()))
         };
         if own.cluster != self.cluster || own.party != self.party {
             return Err(wrong(format!(
-                "the certificate of {own}, not of {} of cluster {}",
+                "the certificate is for {own}, but this is {} of cluster {}",
                 self.party, self.cluster
             )));
         }
         if self.expires_in_s(own) <= 0 {
-            return Err(wrong(format!("expired {} s ago", -self.expires_in_s(own))));
+            return Err(wrong(format!("the certificate expired {} s ago", -self.expires_in_s(own))));
         }
         Ok(())
     }

@@ -74,7 +74,7 @@ async fn resolve(address: &str) -> Result<Vec<SocketAddr>> {
     let found = tokio::net::lookup_host(address).await.map_err(|e| {
         Error::new(
             Status::Unavailable,
-            format!("looking up {} in DNS: {e}", super::hello::shown(address)),
+            format!("cannot resolve {} in DNS: {e}", super::hello::shown(address)),
         )
     })?;
     Ok(found.collect())
@@ -99,7 +99,7 @@ async fn connect_any(addresses: Vec<SocketAddr>) -> std::result::Result<TcpStrea
         if let Some(at) = addresses.next() {
             dials.spawn(async move {
                 let failed =
-                    |e| Error::new(Status::Unavailable, format!("connecting to {at}: {e}"));
+                    |e| Error::new(Status::Unavailable, format!("cannot connect to {at}: {e}"));
                 socket::stream_socket(at)?.connect(at).await.map_err(failed)
             });
         } else if dials.is_empty() {
@@ -132,9 +132,9 @@ impl Transport for Tcp {
         Box::pin(async move {
             let at = resolve(address).await?.first().copied();
             let at = at.ok_or_else(|| {
-                Error::invalid("listen", format_args!("{address} has no address"))
+                Error::invalid("listen", format_args!("{address} does not resolve to an address"))
             })?;
-            let listening = || format!("listening at {at}");
+            let listening = || format!("cannot listen on {at}");
             let socket = socket::stream_socket(at)?;
             socket.set_reuseaddr(true).map_err(|e| Error::io(listening(), &e))?;
             socket.bind(at).map_err(|e| Error::io(listening(), &e))?;
@@ -247,7 +247,7 @@ impl TransportListener for TcpAcceptor {
                 .listener
                 .accept()
                 .await
-                .map_err(|e| Error::io("accepting a connection", &e))?;
+                .map_err(|e| Error::io("cannot accept a connection", &e))?;
             let stream = socket::prepare(stream, &self.options)?;
             self.short = socket::is_short(&stream);
             Ok((Box::new(TcpConnection::new(stream)) as Box<dyn Duplex>, from.to_string()))

@@ -40,7 +40,7 @@ pub(super) fn engine(
 }
 
 fn memory(config: &Config, env: &Env, sink: Arc<dyn EventSink>) -> Result<MemoryEngine> {
-    let stripes = usize::try_from(config.number("memory_shards")?).unwrap_or(1);
+    let stripes = usize::try_from(config.number("memory_stripes")?).unwrap_or(1);
     Ok(MemoryEngine::new(params(config)?, stripes, env.clock.clone(), sink))
 }
 
@@ -67,7 +67,7 @@ fn external(
     let is_member = member::is_member(config)?;
     for name in ["advertise", "join_token", "tls_ca", "tls_cert", "tls_key"] {
         if !is_member && !config.get(name)?.is_empty() {
-            return Err(Error::invalid(name, "means nothing without listen"));
+            return Err(Error::invalid(name, "requires the listen setting"));
         }
     }
     if is_member || !config.get("data_dir")?.is_empty() {
@@ -155,7 +155,7 @@ fn etcd(config: &Config, id: &str) -> Result<Arc<dyn LockService>> {
 fn etcd(_config: &Config, _id: &str) -> Result<Arc<dyn LockService>> {
     Err(Error::new(
         crate::base::Status::Unsupported,
-        "etcd: this build has no etcd adapter (cargo feature `etcd`)",
+        "cannot connect to etcd: this build has no etcd adapter; enable the cargo feature `etcd`",
     ))
 }
 
@@ -171,7 +171,7 @@ pub(super) fn plugged(
         if !config.get(name)?.is_empty() {
             return Err(Error::invalid(
                 name,
-                "a node over a lock service keeps its locks there, not in a directory and not in a cluster",
+                "cannot be combined with a lock service, which stores the locks itself",
             ));
         }
     }
@@ -191,7 +191,7 @@ pub(super) fn plugged(
     let id = engine.node().clone();
     match named {
         Some(named) if named != id => {
-            Err(Error::invalid("node_id", format_args!("the lock service knows this node as {id}")))
+            Err(Error::invalid("node_id", format_args!("differs from the lock service's node ID, {id}")))
         }
         _ => Ok((Engine::boxed(engine), id)),
     }

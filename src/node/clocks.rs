@@ -93,10 +93,6 @@ struct ClockComparator {
     slewing: bool,
 }
 
-fn apart(a: u64, b: u64) -> u64 {
-    a.abs_diff(b)
-}
-
 impl ClockComparator {
     fn look(&mut self, clock: &dyn Clock) -> ClockAnomalies {
         let now = ClockSample {
@@ -113,7 +109,7 @@ impl ClockComparator {
         let suspended = boottime.saturating_sub(raw) > SUSPEND_NS + raw / 8;
         // Signed, because REALTIME can be set back.
         let realtime = now.realtime.wrapping_sub(last.realtime) as i64;
-        let wall_jumped = realtime < 0 || apart(realtime as u64, boottime) > JUMP_NS + boottime / 8;
+        let wall_jumped = realtime < 0 || boottime.abs_diff(realtime as u64) > JUMP_NS + boottime / 8;
         let mut slewed = false;
         if suspended {
             self.rate_from = Some(now);
@@ -122,7 +118,7 @@ impl ClockComparator {
         {
             let (boottime, raw) =
                 (now.boottime.saturating_sub(from.boottime), now.raw.saturating_sub(from.raw));
-            let slewing = apart(boottime, raw) > raw / 50;
+            let slewing = boottime.abs_diff(raw) > raw / 50;
             slewed = slewing && !std::mem::replace(&mut self.slewing, slewing);
             self.slewing = slewing;
             self.rate_from = Some(now);
@@ -177,7 +173,8 @@ impl ClockMonitor {
         };
         if restored {
             tracing::warn!(
-                "the machine was restored or cloned since its data directory was last open: only higher epochs open its gates"
+                "the machine was restored or cloned since its data directory was last open; gates \
+                 stay closed until they receive a higher epoch"
             );
         }
         let machine =

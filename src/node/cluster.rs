@@ -49,7 +49,7 @@ impl Node {
         let context = &self.0.context;
         context.check()?;
         let cluster = context.engine.as_cluster();
-        cluster.ok_or_else(|| Error::new(Status::Misuse, "this node belongs to no cluster"))
+        cluster.ok_or_else(|| Error::new(Status::Misuse, "this node is neither a member nor a client of a cluster"))
     }
 
     /// Returns the members known to this node. The list is empty until the node has made contact
@@ -75,7 +75,7 @@ impl Node {
         match self.way()? {
             ClusterEngine::Member(_) => Err(Error::new(
                 Status::Misuse,
-                "a member does not ask the others: connect a client",
+                "cannot survey the cluster from a member; connect as a client",
             )),
             ClusterEngine::Client(engine) => Ok(engine
                 .survey(calls::encode(&NodeCall::Report)?, limit)?
@@ -116,7 +116,7 @@ impl Node {
         self.way()?;
         match self.0.context.engine.rights(RightsQuery::Text)? {
             RightsQueryResult::Text(text) => Ok(text),
-            other => Err(Error::new(Status::Internal, format!("not a text of rights: {other:?}"))),
+            other => Err(Error::new(Status::Internal, format!("unexpected result of an ACL query: {other:?}"))),
         }
     }
 
@@ -159,13 +159,15 @@ impl Node {
             Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Key(id))) => Ok(id),
             Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Refused(why))) => {
                 Err(match why {
-                    GossipRefusal::NoKey => Error::invalid("key", "there is none of this number"),
+                    GossipRefusal::NoKey => Error::invalid("key", "no gossip key has this ID"),
                     GossipRefusal::KeyInUse => Error::new(
                         Status::Unsafe,
-                        "the key is in use: use another one first, and wait for a minute",
+                        "cannot remove the gossip key: it is in use; switch to another key and \
+                         wait one minute",
                     ),
                     GossipRefusal::Full => {
-                        let text = format!("there are {GOSSIP_KEYS_MAX} keys: remove one first");
+                        let text = format!("cannot add a gossip key: the limit of {GOSSIP_KEYS_MAX} is \
+                                 reached; remove a key first");
                         Error::new(Status::Limit, text)
                     }
                 })
@@ -183,7 +185,7 @@ impl Node {
         self.way()?;
         match self.0.context.engine.rights(RightsQuery::Usage)? {
             RightsQueryResult::Usage(usage) => Ok(usage),
-            other => Err(Error::new(Status::Internal, format!("not a list of use: {other:?}"))),
+            other => Err(Error::new(Status::Internal, format!("unexpected result of a usage query: {other:?}"))),
         }
     }
 

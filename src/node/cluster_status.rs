@@ -177,7 +177,7 @@ pub(super) fn add_to(status: &mut NodeStatus, core: &NodeCore) {
         ClusterEngine::Client(engine) => client(engine),
     };
     if cluster.net.as_ref().is_some_and(|net| net.security == "insecure") {
-        status.weaker_modes.push("insecure=true: members talk in plain text".to_owned());
+        status.weaker_modes.push("insecure=true: cluster traffic is not encrypted".to_owned());
     }
     status.cluster = Some(cluster);
     status.gossip = core.peers.get().map(|peers| peers.status());

@@ -149,12 +149,12 @@ impl NodeContext {
         #[cfg(feature = "cluster")]
         if let Some(cluster) = self.engine.as_cluster() {
             return cluster.explain_unavailable().unwrap_or_else(|| {
-                "the session is not open: the cluster has not answered yet, or the session has \
-                 expired and is being opened anew"
+                "the session is not open: the cluster has not responded yet, or the session has \
+                 expired and is being reopened"
                     .to_owned()
             });
         }
-        "the session is not open: it has expired and is being opened anew".to_owned()
+        "the session is not open: it has expired and is being reopened".to_owned()
     }
 
     /// Returns the log's status, or `None` in a forked child, where its mutexes may never unlock.

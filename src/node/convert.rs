@@ -21,7 +21,7 @@ pub(super) fn tracked(terms: &LockTerms<'_>) -> Result<bool> {
 
 pub(super) fn several(keys: &[&[u8]]) -> Result<Vec<Key>> {
     if keys.is_empty() {
-        return Err(Error::invalid("keys", "none given"));
+        return Err(Error::invalid("keys", "must not be empty"));
     }
     keys.iter().map(|k| Key::of_host(k)).collect()
 }
@@ -50,10 +50,10 @@ pub(super) fn granted(outcome: Outcome) -> Result<Token> {
         Outcome::WaitEnded(WaitEnd::Timeout) => Err(Status::Timeout.into()),
         Outcome::WaitEnded(WaitEnd::Cancelled) => Err(Status::Cancelled.into()),
         Outcome::WaitEnded(WaitEnd::SessionExpired) => {
-            Err(Error::new(Status::Expired, "the session expired while it waited"))
+            Err(Error::new(Status::Expired, "the session expired while waiting for the lock"))
         }
         Outcome::WaitEnded(WaitEnd::SessionClosed) => {
-            Err(Error::new(Status::Closed, "the session was closed while it waited"))
+            Err(Error::new(Status::Closed, "the session was closed while waiting for the lock"))
         }
         other => Err(unexpected(other)),
     }
@@ -66,7 +66,7 @@ pub(super) fn not_holder(current: Token) -> Error {
 pub(super) fn unexpected(outcome: Outcome) -> Error {
     match outcome {
         Outcome::Refused(refusal) => refusal.into(),
-        other => Error::new(Status::Internal, format!("an answer to another question: {other:?}")),
+        other => Error::new(Status::Internal, format!("unexpected ledger response: {other:?}")),
     }
 }
 

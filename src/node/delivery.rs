@@ -40,7 +40,8 @@ pub(super) fn check_may_block() -> Result<()> {
     if in_callback() {
         return Err(Error::new(
             Status::WouldDeadlock,
-            "a blocking call or a close inside a callback would wait for itself",
+            "cannot block or close inside a callback: it would deadlock; make the call from \
+             another thread",
         ));
     }
     Ok(())
@@ -198,7 +199,8 @@ impl HostDelivery {
     pub(super) fn fd(&self) -> Result<RawFd> {
         match &self.shared.fd {
             Some(fd) => Ok(fd.raw()),
-            None => Err(Error::new(Status::Misuse, "the node was opened with delivery = thread")),
+            None => Err(Error::new(Status::Misuse, "cannot poll for events: the node was opened with delivery = thread; set \
+                     delivery = fd")),
         }
     }
 
@@ -272,7 +274,7 @@ impl CallbackDispatcher {
             }
         };
         if run_callback(run).is_err() {
-            tracing::error!("a callback of the host panicked; the library goes on");
+            tracing::error!("a host callback panicked; delivery continues");
         }
     }
 }
@@ -350,7 +352,7 @@ mod tests {
             assert!(of.unsubscribe(id));
             tell.send(runs.load(SeqCst)).unwrap();
         }));
-        assert!(!told.recv().unwrap(), "it runs on");
+        assert!(!told.recv().unwrap(), "the listener is still running");
         one.close();
         two.close();
     }

@@ -46,7 +46,7 @@ impl Node {
                 Ok(turn) => break turn,
                 Err(TryLockError::Poisoned(poisoned)) => break poisoned.into_inner(),
                 Err(TryLockError::WouldBlock) if deadline.left().is_zero() => {
-                    let text = "another drain of this node is under way";
+                    let text = "cannot drain the node: another drain is in progress";
                     return Err(Error::new(Status::Timeout, text));
                 }
                 Err(TryLockError::WouldBlock) => interrupt::sleep(deadline.left().min(TURN))?,
@@ -54,7 +54,7 @@ impl Node {
         };
         let mut left = core.gates.drain_all(context, &deadline);
         if let Err(error) = self.leave_leadership() {
-            left.push(format!("the leadership of the cluster: {}", error.message()));
+            left.push(format!("Raft leadership: {}", error.message()));
         }
         let locks = core.session_list().iter().map(|session| session.grants.len()).sum();
         Ok(DrainReport { left, locks })

@@ -78,16 +78,16 @@ fn one_session_plans_until_it_resigns_or_loses_the_lock() {
     let (mut first, mut second) = (election(&mine), election(&other));
     assert_eq!(first.elect(1).unwrap().began_ns, 1);
     assert!(second.elect(1).is_none());
-    assert_eq!(first.elect(LOOK_NS).unwrap().began_ns, 1, "the planner stays");
+    assert_eq!(first.elect(LOOK_NS).unwrap().began_ns, 1, "the planner is reused");
 
     first.resign();
     assert!(first.planner().is_none());
-    assert!(second.elect(LOOK_NS).is_none(), "it looks again only after LOOK_NS");
+    assert!(second.elect(LOOK_NS).is_none(), "the poll interval has not elapsed");
     assert!(second.elect(1 + LOOK_NS).is_some());
 
     assert!(mine.force_release(LockFreer::KEY, Duration::ZERO).unwrap());
     let again = 1 + 2 * LOOK_NS;
-    assert_eq!(second.elect(again).unwrap().began_ns, again, "a new planner, with a new copy");
+    assert_eq!(second.elect(again).unwrap().began_ns, again, "re-election creates a new planner");
 }
 
 #[test]
@@ -118,5 +118,5 @@ fn a_callback_that_is_dropped_receives_closed() {
     let (tell, told) = std::sync::mpsc::channel();
     drop(OnceCallback(Some(move |answer: Result<Outcome>| tell.send(answer).unwrap())));
     assert_eq!(told.recv().unwrap().unwrap_err().status(), Status::Closed);
-    assert!(told.recv().is_err(), "it is called once");
+    assert!(told.recv().is_err(), "the callback runs only once");
 }

@@ -41,7 +41,7 @@ pub struct OfficeLease {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Promise {
     /// Name of the lease.
-    #[serde(serialize_with = "text")]
+    #[serde(rename = "lease_key", serialize_with = "text")]
     pub office: Key,
     /// The lease's epoch.
     pub epoch: u64,
@@ -134,7 +134,7 @@ impl Granter {
 
     fn replaced(&self, current: Token) -> Error {
         let text =
-            format!("this granter, of term {}, does not hold its lock any more", self.by.term);
+            format!("the granter of term {} is no longer the leader: it has lost its lock", self.by.term);
         Error::new(Status::Fenced, text).with_token(current.0)
     }
 
@@ -154,7 +154,7 @@ impl Granter {
     pub fn promote(&self, office: &[u8], holder: &str, epoch: Option<u64>) -> Result<u64> {
         NodeId::from_argument("holder", holder)?;
         if epoch == Some(0) {
-            return Err(Error::invalid("epoch", "0 is none"));
+            return Err(Error::invalid("epoch", "must be at least 1"));
         }
         let op = PromiseOp::Promote {
             by: self.by.clone(),
@@ -169,14 +169,15 @@ impl Granter {
             }
             PromiseOutcome::TooEarly { remaining_ms, epoch } => {
                 let text =
-                    format!("the holder of epoch {epoch} may act for another {remaining_ms} ms");
+                    format!("cannot promote yet: the lease of epoch {epoch} is valid for another \
+                             {remaining_ms} ms");
                 Err(Error::new(Status::TooEarly, text)
                     .with_token(epoch)
                     .with_retry_after(remaining_ms))
             }
             PromiseOutcome::Stale { epoch } => Err(Error::invalid(
                 "epoch",
-                format_args!("is not above {epoch}, the office's last, and below 2^63"),
+                format_args!("must be greater than the previous epoch, {epoch}, and less than 2^63"),
             )
             .with_token(epoch)),
             other => Err(misfit(other)),
@@ -205,7 +206,7 @@ impl Granter {
         if nonce.is_none() && !context.config.flag("granter_trust_receipt")? {
             return Err(Error::invalid(
                 "nonce",
-                "none is given, and the setting granter_trust_receipt is off",
+                "is required unless granter_trust_receipt is set",
             ));
         }
         let key = Key::new(office)?;
@@ -214,7 +215,8 @@ impl Granter {
             Some(known) => known,
             None => {
                 let promise = self.promise(office)?.ok_or_else(|| {
-                    Error::new(Status::NotHolder, "the office was given to nobody")
+                    let text = format!("cannot extend lease {key}: no holder has been promoted");
+                    Error::new(Status::NotHolder, text)
                 })?;
                 self.known().insert(key.clone(), (promise.epoch, promise.holder.clone()));
                 (promise.epoch, promise.holder)
@@ -229,7 +231,7 @@ impl Granter {
                 promised: Duration::from_millis(remaining_ms),
             }),
             PromiseOutcome::Stale { epoch } => {
-                Err(Error::new(Status::NotHolder, "the office has another holder, or none")
+                Err(Error::new(Status::NotHolder, "cannot extend the lease: its holder has stepped down or was replaced")
                     .with_token(epoch))
             }
             other => Err(misfit(other)),
@@ -251,7 +253,7 @@ impl Granter {
             PromiseOutcome::Settled => Ok(()),
             PromiseOutcome::Stale { epoch: current } => Err(Error::new(
                 Status::NotHolder,
-                format!("the office is in epoch {current}, not {epoch}"),
+                format!("cannot acknowledge epoch {epoch}: the lease's current epoch is {current}"),
             )
             .with_token(current)),
             other => Err(misfit(other)),

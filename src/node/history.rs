@@ -113,42 +113,42 @@ fn describe(event: &Event) -> Option<(&'static str, String)> {
     Some(match event {
         Event::Lost { reason: LossReason::Closed, .. } | Event::AtRisk { .. } => return None,
         Event::Lost { key, reason, .. } => {
-            ("warn", format!("The lock {key} was lost: {}.", reason.as_str()))
+            ("warning", format!("Lock {key} was lost: {}.", reason.as_str()))
         }
         Event::RevokeRequested { key, by, .. } => {
             let by = if by.is_empty() { "An operator" } else { by };
-            ("busy", format!("{by} asks for the lock {key}."))
+            ("busy", format!("{by} requested the release of lock {key}."))
         }
         Event::Gate { name, event } => match event {
             GateEvent::Granted { epoch, .. } => {
-                ("ok", format!("The gate {name} opened, epoch {epoch}."))
+                ("ok", format!("Gate {name} opened, epoch {epoch}."))
             }
             GateEvent::AtRisk { epoch, .. } => {
-                ("warn", format!("The gate {name} is renewed late, epoch {epoch}."))
+                ("warning", format!("Lease renewal for gate {name} is late, epoch {epoch}."))
             }
             GateEvent::Lost { epoch, reason } => {
                 let expected = matches!(reason, DenialReason::Closed | DenialReason::NeverGranted);
-                let level = if expected { "off" } else { "bad" };
-                (level, format!("The gate {name} closed: {reason}, epoch {epoch}."))
+                let level = if expected { "info" } else { "critical" };
+                (level, format!("Gate {name} closed: {reason}, epoch {epoch}."))
             }
             GateEvent::Overrun { epoch, in_flight } => {
                 let text =
                     format!("{in_flight} writes outlived the lease of {name}, epoch {epoch}.");
-                ("bad", text)
+                ("critical", text)
             }
             GateEvent::SteppingDown { epoch } => {
-                ("busy", format!("The gate {name} steps down from epoch {epoch}."))
+                ("busy", format!("Gate {name} is stepping down from epoch {epoch}."))
             }
             GateEvent::Drained { .. } | GateEvent::ClockFallback | GateEvent::Refused(_) => {
                 return None;
             }
         },
         Event::ShardMove { id, event, note } => {
-            let level = if *event == "aborted" { "warn" } else { "busy" };
+            let level = if *event == "aborted" { "warning" } else { "busy" };
             let event = event.replace('_', " ");
-            (level, format!("Move {id} of shards: {event}. {note}").trim_end().to_owned())
+            (level, format!("Migration {id}: {event}. {note}").trim_end().to_owned())
         }
-        Event::Poisoned { message } => ("bad", format!("The node refuses all calls: {message}.")),
+        Event::Poisoned { message } => ("critical", format!("The node is poisoned: {message}.")),
     })
 }
 
@@ -188,7 +188,7 @@ mod tests {
         }
         let latest = history.latest();
         assert_eq!(latest.len(), EVENTS_MAX);
-        assert_eq!(latest.last().unwrap().text, "The gate g opened, epoch 0.");
+        assert_eq!(latest.last().unwrap().text, "Gate g opened, epoch 0.");
         assert_eq!(latest.iter().filter(|event| event.text.ends_with(" 0.")).count(), 1);
     }
 }

@@ -111,7 +111,8 @@ fn check_clocks(core: &NodeCore) {
     if restored && !mutant!("restored-machine-ignored") {
         count.restores.fetch_add(1, Relaxed);
         tracing::warn!(
-            "the machine was restored, cloned or moved: gates close, sessions are given up"
+            "the machine was restored, cloned or live-migrated; closing gates and abandoning \
+             sessions"
         );
         core.gates.distrust(DenialReason::Restored, None);
         for session in core.session_list() {
@@ -127,7 +128,7 @@ fn check_clocks(core: &NodeCore) {
         }
     } else if signs.suspended && !mutant!("suspend-ignored") {
         count.suspends.fetch_add(1, Relaxed);
-        tracing::warn!("the machine was suspended: gates close until their leases are confirmed");
+        tracing::warn!("the machine was suspended; closing gates until their leases are renewed");
         core.gates.distrust(DenialReason::Suspended, None);
     }
     if signs.slewed {
@@ -137,7 +138,7 @@ fn check_clocks(core: &NodeCore) {
     if signs.wall_jumped {
         count.wall_jumps.fetch_add(1, Relaxed);
         tracing::info!(
-            "CLOCK_REALTIME was set; leases do not depend on it, and are confirmed all the same"
+            "CLOCK_REALTIME jumped; leases are unaffected, but are renewed as a precaution"
         );
     }
     if signs.suspended || signs.wall_jumped {

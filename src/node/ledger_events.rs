@@ -72,7 +72,7 @@ impl Node {
     ) -> Result<LedgerEvents> {
         let page = match ledger.query(Query::Component(ComponentQuery::History(after)))? {
             QueryResult::Component(ComponentResult::History(page)) => page,
-            other => return Err(Error::new(Status::Internal, format!("no history: {other:?}"))),
+            other => return Err(Error::new(Status::Internal, format!("unexpected query result: {other:?}"))),
         };
         let ahead_ms = self.wall_ahead_ms(&page);
         let events = page.entries.into_iter().map(|entry| event(entry, ahead_ms)).collect();
@@ -102,7 +102,7 @@ fn event(entry: HistoryEntry, ahead_ms: u64) -> LedgerEvent {
             "lock_lost"
         }
         HistoryKind::RunFailed => "run_failed",
-        HistoryKind::SwitchoverOrdered => "switchover_ordered",
+        HistoryKind::SwitchoverOrdered => "switchover_requested",
         HistoryKind::HandedOver { refused_us: us } => {
             refused_us = us;
             "handed_over"

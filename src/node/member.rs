@@ -26,13 +26,13 @@ pub(super) fn split<'a>(setting: &str, address: &'a str) -> Result<(&'a str, u16
         Error::invalid(setting, format_args!("{:?}: {what}", address.escape_default().to_string()))
     };
     let (host, port) = address.rsplit_once(':').ok_or_else(|| wrong("expected host:port"))?;
-    let port = port.parse::<u16>().map_err(|_| wrong("the port is no number from 0 to 65535"))?;
+    let port = port.parse::<u16>().map_err(|_| wrong("the port must be a number from 0 to 65535"))?;
     let bare = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
     if bare.is_empty() || bare.chars().any(|c| c.is_whitespace() || c.is_control()) {
-        return Err(wrong("the host is missing or holds a blank"));
+        return Err(wrong("the host is empty or contains whitespace"));
     }
     if bare.contains(':') && bare.len() == host.len() {
-        return Err(wrong("an IPv6 address stands in brackets"));
+        return Err(wrong("an IPv6 address must be enclosed in brackets"));
     }
     Ok((bare, port))
 }
@@ -41,12 +41,12 @@ pub(super) fn split<'a>(setting: &str, address: &'a str) -> Result<(&'a str, u16
 pub(super) fn dialled<'a>(setting: &str, address: &'a str) -> Result<&'a str> {
     let (host, port) = split(setting, address)?;
     if port == 0 {
-        return Err(Error::invalid(setting, format_args!("{address}: nobody can reach port 0")));
+        return Err(Error::invalid(setting, format_args!("{address}: cannot connect to port 0")));
     }
     if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
         return Err(Error::invalid(
             setting,
-            format_args!("{address}: is where to listen, not where to be reached"),
+            format_args!("{address}: cannot connect to a wildcard address"),
         ));
     }
     Ok(host)
@@ -74,7 +74,7 @@ fn founders(config: &Config, node: &NodeId) -> Result<Vec<(String, String)>> {
         NodeId::new(name).map_err(|e| Error::invalid("peers", e.message()))?;
         dialled("peers", address)?;
         if found.iter().any(|(n, _)| n == name) {
-            return Err(Error::invalid("peers", format_args!("{name} stands twice")));
+            return Err(Error::invalid("peers", format_args!("{name} is listed twice")));
         }
         if let Some((other, _)) = found.iter().find(|(_, a)| a == address) {
             return Err(Error::invalid(
@@ -85,7 +85,7 @@ fn founders(config: &Config, node: &NodeId) -> Result<Vec<(String, String)>> {
         found.push((name.to_owned(), address.to_owned()));
     }
     if !found.is_empty() && found.iter().all(|(name, _)| name != node.as_str()) {
-        return Err(Error::invalid("peers", format_args!("node_id {node} is not among them")));
+        return Err(Error::invalid("peers", format_args!("must include this node, {node}")));
     }
     Ok(found)
 }
@@ -112,28 +112,29 @@ fn timing(config: &Config) -> Result<ElectionTiming> {
         let (min, beat) = (timing.election_min.as_millis(), timing.heartbeat.as_millis());
         return Err(Error::invalid(
             "election_min_ms",
-            format_args!("{min} is not above heartbeat_ms = {beat}"),
+            format_args!("{min} must be greater than heartbeat_ms = {beat}"),
         ));
     }
     if timing.election_max < timing.heartbeat * 3 {
         let (max, beat) = (timing.election_max.as_millis(), timing.heartbeat.as_millis());
         return Err(Error::invalid(
             "election_max_ms",
-            format_args!("{max} is less than three times heartbeat_ms = {beat}"),
+            format_args!("{max} must be at least three times heartbeat_ms = {beat}"),
         ));
     }
     if timing.election_max <= timing.election_min {
         let (max, min) = (timing.election_max.as_millis(), timing.election_min.as_millis());
         return Err(Error::invalid(
             "election_max_ms",
-            format_args!("{max} is not above election_min_ms = {min}"),
+            format_args!("{max} must be greater than election_min_ms = {min}"),
         ));
     }
     let ttl = ms("session_ttl_ms")?;
     if ttl < timing.election_max * 4 {
         let (ttl, max) = (ttl.as_millis(), timing.election_max.as_millis());
         let why = format_args!(
-            "{ttl} is less than four times election_max_ms = {max}: a change of leader would cost sessions"
+            "{ttl} must be at least four times election_max_ms = {max}, or sessions could expire \
+             during a leader election"
         );
         return Err(Error::invalid("session_ttl_ms", why));
     }
@@ -152,16 +153,16 @@ fn security(config: &Config, party: &Party, clock: &Arc<dyn Clock>) -> Result<Tr
     }
     for (name, file) in ["tls_ca", "tls_cert", "tls_key"].iter().zip(files) {
         if file.is_empty() {
-            return Err(Error::invalid(name, "is missing: TLS needs tls_ca, tls_cert and tls_key"));
+            return Err(Error::invalid(name, "is missing: TLS requires tls_ca, tls_cert and tls_key"));
         }
     }
     if insecure {
-        return Err(Error::invalid("insecure", "cannot be with TLS files: choose one"));
+        return Err(Error::invalid("insecure", "cannot be combined with the TLS settings"));
     }
     if !config.get("secret_file")?.is_empty() {
         return Err(Error::invalid(
             "secret_file",
-            "cannot be with TLS, whose certificates say who everybody is",
+            "cannot be combined with TLS, which authenticates by certificate",
         ));
     }
     let [authorities, certificate, key] = files.map(PathBuf::from);
@@ -186,16 +187,16 @@ fn secret(config: &Config) -> Result<Option<Arc<Secret>>> {
 
 /// Reads the fallback client ACL, which applies while the cluster has none stored.
 fn rights(config: &Config) -> Result<Arc<RightsTable>> {
-    let file = config.get("rights")?;
+    let file = config.get("acl_file")?;
     if file.is_empty() {
         return Ok(Arc::default());
     }
     let text = std::fs::read_to_string(file)
-        .map_err(|e| Error::invalid("rights", format_args!("{file}: {e}")))?;
+        .map_err(|e| Error::invalid("acl_file", format_args!("{file}: {e}")))?;
     let table = RightsTable::parse(&text)
         .map_err(|e| Error::new(e.status(), format!("{} ({file})", e.message())))?;
     if table.is_empty() {
-        return Err(Error::invalid("rights", format_args!("{file} has no line that counts")));
+        return Err(Error::invalid("acl_file", format_args!("{file} contains no ACL entries")));
     }
     Ok(Arc::new(table))
 }
@@ -206,7 +207,7 @@ fn client_door(config: &Config, security: &TransportSecurity) -> Result<(String,
     let (listen, advertise) = (config.get("listen_clients")?, config.get("advertise_clients")?);
     if listen.is_empty() {
         if !advertise.is_empty() {
-            return Err(Error::invalid("advertise_clients", "needs listen_clients"));
+            return Err(Error::invalid("advertise_clients", "requires listen_clients"));
         }
         return Ok(Default::default());
     }
@@ -216,7 +217,7 @@ fn client_door(config: &Config, security: &TransportSecurity) -> Result<(String,
     } else if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
         return Err(Error::invalid(
             "advertise_clients",
-            format_args!("is missing: nobody can reach {listen}"),
+            format_args!("is required, because {listen} is a wildcard address"),
         ));
     }
     if matches!(security, TransportSecurity::Loopback) {
@@ -232,7 +233,8 @@ fn check_plain<'a>(setting: &str, addresses: impl IntoIterator<Item = &'a str>) 
         let (host, _) = split(setting, address)?;
         if !is_loopback(host) {
             let why = format_args!(
-                "{address} is not a loopback address: give tls_ca, tls_cert and tls_key, or choose insecure = true"
+                "{address} is not a loopback address; set tls_ca, tls_cert and tls_key, or set \
+                 insecure = true"
             );
             return Err(Error::invalid(setting, why));
         }
@@ -251,17 +253,17 @@ pub(super) fn options(
         return Err(Error::invalid(
             "listen",
             format_args!(
-                "is missing, though {given} is given: where is this member to be reached?"
+                "is required when {given} is set"
             ),
         ));
     }
     let (listen_host, listen_port) = split("listen", listen)?;
     let node = named
-        .ok_or_else(|| Error::invalid("node_id", "is missing: a member of a cluster has a name"))?;
+        .ok_or_else(|| Error::invalid("node_id", "is required for a cluster member"))?;
     if config.get("data_dir")?.is_empty() {
         return Err(Error::invalid(
             "data_dir",
-            "is missing: a member of a cluster keeps its log on disk",
+            "is required for a cluster member, which stores its log on disk",
         ));
     }
     let (founders, seeds) = (founders(config, node)?, seeds(config)?);
@@ -270,19 +272,19 @@ pub(super) fn options(
         (false, false) => {
             return Err(Error::invalid(
                 "seeds",
-                "cannot be with peers: a node founds a cluster or joins one",
+                "cannot be combined with peers: a node either bootstraps a cluster or joins one",
             ));
         }
         (true, true) => {
             return Err(Error::invalid(
                 "listen",
-                "needs peers (to found a cluster) or seeds (to join one)",
+                "requires peers (to bootstrap a cluster) or seeds (to join one)",
             ));
         }
         _ => {}
     }
     if !config.get("join_token")?.is_empty() && seeds.is_empty() {
-        return Err(Error::invalid("join_token", "is only shown to seeds, and there are none"));
+        return Err(Error::invalid("join_token", "requires seeds"));
     }
     if !advertise.is_empty() {
         dialled("advertise", &advertise)?;
@@ -291,14 +293,14 @@ pub(super) fn options(
         if !advertise.is_empty() && advertise != *own {
             return Err(Error::invalid(
                 "advertise",
-                format_args!("{advertise} is not this node's address in peers, {own}"),
+                format_args!("{advertise} differs from this node's address in peers, {own}"),
             ));
         }
         if listen_port == 0 {
             return Err(Error::invalid(
                 "listen",
                 format_args!(
-                    "{listen}: the others look for this node at {own}, so the port must be known"
+                    "{listen}: the port must not be 0, because other members connect to {own}"
                 ),
             ));
         }
@@ -308,7 +310,7 @@ pub(super) fn options(
     {
         return Err(Error::invalid(
             "advertise",
-            format_args!("is missing: nobody can reach {listen}"),
+            format_args!("is required, because {listen} is a wildcard address"),
         ));
     }
     let timing = timing(config)?;
@@ -358,13 +360,13 @@ pub(super) fn client(
         "listen",
         "listen_clients",
         "peers",
-        "rights",
+        "acl_file",
         "seeds",
     ] {
         if !config.get(other)?.is_empty() {
             return Err(Error::invalid(
                 other,
-                "cannot be with connect: a process is a member of the cluster or its client",
+                "cannot be combined with connect: a process is either a member or a client",
             ));
         }
     }
@@ -376,7 +378,7 @@ pub(super) fn client(
         }
     }
     if addresses.is_empty() {
-        return Err(Error::invalid("connect", "names no address"));
+        return Err(Error::invalid("connect", "contains no address"));
     }
     let party = Party::Client(name.as_str().to_owned());
     let security = security(config, &party, &env.clock)?;

@@ -114,7 +114,6 @@ pub use status::{LockServiceStatus, NodeStatus};
 pub use switchover::{GateOffice, Switchover};
 pub use watch::{Watch, WatchEvent, WatchListener, WatchedHolder};
 
-use crate::engine::LedgerReader;
 use std::any::Any;
 use std::os::fd::RawFd;
 use std::sync::atomic::Ordering::SeqCst;
@@ -138,6 +137,7 @@ use crate::base::process;
 use crate::base::sync::lock;
 use crate::base::worker_pool::WorkerPool;
 use crate::base::{Clock, Config, Error, Key, NodeId, Result, Rng, Status, SystemClock, SystemRng};
+use crate::engine::{Engine, LedgerReader};
 use crate::gate::GateStatus;
 use crate::ledger::KeyPattern;
 use crate::plug::LockService;
@@ -243,11 +243,12 @@ impl OpenNode {
         match (finished, recorded) {
             (true, true) => Ok(()),
             (true, false) => {
-                Err(Error::new(Status::Timeout, "the end of the sessions was not recorded in time"))
+                Err(Error::new(Status::Timeout, "timed out closing the sessions; they are left to expire"))
             }
             (false, _) => Err(Error::new(
                 Status::Timeout,
-                "writes are in flight through a gate that holds an office: its session expires by itself",
+                "cannot release a gate's lease: writes are still in flight; its session is left \
+                 to expire",
             )),
         }
     }
@@ -266,7 +267,7 @@ impl Drop for OpenNode {
             self.context.begin_close();
             self.context.wake.stop();
         } else if let Err(error) = self.close(DROP_TIMEOUT) {
-            tracing::warn!(node = %self.context.id, %error, "closing a dropped node");
+            tracing::warn!(node = %self.context.id, %error, "cannot close a dropped node");
         }
     }
 }
@@ -314,7 +315,7 @@ impl Node {
             };
             let service = match (service, assemble::named_service(config, env)?) {
                 (Some(_), Some(_)) => {
-                    return Err(Error::invalid("etcd", "the node is given a lock service already"));
+                    return Err(Error::invalid("etcd", "cannot be combined with a host-provided lock service"));
                 }
                 (given, named) => given.or(named),
             };
@@ -331,7 +332,7 @@ impl Node {
     pub(crate) fn open_over(
         config: &Config,
         env: Env,
-        make: impl FnOnce(Arc<dyn crate::engine::EventSink>) -> Result<(crate::engine::Engine, NodeId)>,
+        make: impl FnOnce(Arc<dyn crate::engine::EventSink>) -> Result<(Engine, NodeId)>,
     ) -> Result<Node> {
         Node::open_by(config, env, |_, sink| make(sink))
     }
@@ -339,7 +340,7 @@ impl Node {
     fn open_by(
         config: &Config,
         mut env: Env,
-        make: impl FnOnce(&mut Env, Arc<NodeEventSink>) -> Result<(crate::engine::Engine, NodeId)>,
+        make: impl FnOnce(&mut Env, Arc<NodeEventSink>) -> Result<(Engine, NodeId)>,
     ) -> Result<Node> {
         process::watch_forks();
         #[cfg(feature = "cluster")]
@@ -678,7 +679,7 @@ fn pattern(prefix: &[u8]) -> Result<KeyPattern> {
     if prefix.len() > KEY_MAX {
         return Err(Error::invalid(
             "prefix",
-            format_args!("{} bytes are above {KEY_MAX}", prefix.len()),
+            format_args!("{} bytes exceed the limit of {KEY_MAX}", prefix.len()),
         ));
     }
     Ok(KeyPattern::Prefix(prefix.to_vec()))

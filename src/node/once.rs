@@ -87,7 +87,7 @@ impl Node {
             let ahead = tick_ms.saturating_sub(now_ms) / 1000;
             return Err(Error::invalid(
                 "tick",
-                format_args!("{ahead} s ahead of this node's clock, at most a day"),
+                format_args!("is {ahead} s ahead of this node's clock; the limit is one day"),
             ));
         }
         let session = self.0.session.ready()?;
@@ -111,11 +111,11 @@ impl Node {
                     tracing::warn!(
                         job = %String::from_utf8_lossy(job.as_bytes()),
                         last_ms,
-                        "the last claimed tick is more than a day ahead, because a clock was wrong: \
-                         the job rests until then, unless it gets another name"
+                        "the last claimed tick is more than a day ahead because a clock was \
+                         wrong; the job cannot run until then unless it is renamed"
                     );
                 }
-                let text = format!("the last claimed tick is {last_ms}, not before {tick_ms}");
+                let text = format!("cannot claim tick {tick_ms}: the last claimed tick is {last_ms}");
                 Err(Error::new(Status::Busy, text).with_token(token.0))
             }
         }

@@ -169,18 +169,18 @@ pub(super) fn not_reentrant() -> Error {
 
 #[cold]
 fn wrong_delay(delay: Duration) -> Error {
-    Error::invalid("lock_delay", format_args!("{delay:?} is above {LOCK_DELAY_MAX:?}"))
+    Error::invalid("lock_delay", format_args!("{delay:?} exceeds the limit of {LOCK_DELAY_MAX:?}"))
 }
 
 #[cold]
 fn too_much_metadata(len: usize) -> Error {
-    Error::invalid("metadata", format_args!("{len} bytes are above {METADATA_MAX}"))
+    Error::invalid("metadata", format_args!("{len} bytes exceed the limit of {METADATA_MAX}"))
 }
 
 #[cold]
 fn wrong_permits(count: u32, limit: u32) -> Error {
-    let why = format_args!("{count} of {limit}: at least 1 and at most the limit").to_string();
-    Error::invalid("permits", why)
+    let why = format_args!("{count} must be between 1 and the limit, {limit}").to_string();
+    Error::invalid("units", why)
 }
 
 /// Holder of a lock.

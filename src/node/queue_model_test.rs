@@ -104,7 +104,7 @@ fn each_item_runs_once<const MISTAKE: u8>() {
         pushers.into_iter().for_each(|t| t.join().unwrap());
         assert!(
             world.runs.iter().all(|runs| runs.load(SeqCst) == 1),
-            "each accepted or given back, and run once"
+            "each item runs once, whether it was queued or rejected"
         );
     });
 }
@@ -121,7 +121,7 @@ fn what_waits_is_readable<const MISTAKE: u8>() {
         assert_eq!(
             world.readable.load(SeqCst) == 1,
             waits,
-            "readable while something waits, and only then"
+            "readable if and only if items are queued"
         );
     });
 }
@@ -139,7 +139,7 @@ fn sound_with_a_descriptor() {
 #[test]
 fn each_mistake_is_found() {
     let found = |run: fn()| catch_unwind(AssertUnwindSafe(run)).is_err();
-    assert!(found(each_item_runs_once::<NO_LAST_LOOK>), "no last look");
+    assert!(found(each_item_runs_once::<NO_LAST_LOOK>), "no final drain");
     assert!(found(each_item_runs_once::<DROPPED>), "dropped");
     assert!(found(what_waits_is_readable::<RAISED_LATE>), "raised late");
 }

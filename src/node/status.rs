@@ -73,12 +73,12 @@ pub(super) fn of(core: &NodeCore) -> NodeStatus {
     let storage = context.storage();
     let unmarked = storage.as_ref().is_some_and(|storage| !storage.is_marked);
     let unmarked = unmarked
-        .then(|| "data_dir: unmarked, a wiped directory would be taken for a new one".to_owned());
+        .then(|| "data_dir: unmarked, so a wiped directory would be mistaken for a new one".to_owned());
     let unwiped = !gates.is_empty() && !is_wiped_by_kernel();
-    let unwiped = unwiped.then(|| "fork: gates stay open for a while in children that the host makes by a clone(2) of its own".to_owned());
+    let unwiped = unwiped.then(|| "fork: gates stay open briefly in a child that the host creates with a raw clone(2)".to_owned());
     let receipt = context.config.flag("granter_trust_receipt").unwrap_or(false);
     let receipt = receipt.then(|| {
-        "granter_trust_receipt=true: leases without a nonce can outlive what was promised"
+        "granter_trust_receipt=true: a lease without a nonce can outlive its recorded expiry"
             .to_owned()
     });
     let of_gates =
@@ -108,7 +108,7 @@ pub(super) fn of(core: &NodeCore) -> NodeStatus {
             EngineKind::Memory => "memory",
             EngineKind::Standalone => "durable",
             EngineKind::Member => "raft",
-            EngineKind::LockService => "plugged",
+            EngineKind::LockService => "lock_service",
             EngineKind::Client => "client",
         },
         state,
@@ -168,9 +168,9 @@ fn service_modes(context: &NodeContext, caps: Capabilities) -> impl Iterator<Ite
     let unfenced_gates =
         !caps.fencing && context.config.flag("service_unfenced_gates").unwrap_or(false);
     let modes = [
-        (!caps.fencing, "lock_service: no fencing, tokens are this process's own count"),
-        (!caps.renew, "lock_service: no renewals, a grant ends after its ttl"),
-        (!caps.linearizable_reads, "lock_service: holder may be old"),
+        (!caps.fencing, "lock_service: no fencing, tokens come from a process-local counter"),
+        (!caps.renew, "lock_service: no renewals, a grant expires after its TTL"),
+        (!caps.linearizable_reads, "lock_service: holder queries may be stale"),
         (unfenced_gates, "service_unfenced_gates=true"),
     ];
     modes.into_iter().filter_map(|(on, name)| on.then_some(name))

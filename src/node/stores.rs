@@ -75,7 +75,7 @@ pub(super) fn take_over_policy(
     let Some(values) = engine.state_store() else {
         return Err(Error::invalid(
             "take_over",
-            "needs a data_dir, where the proof of the session is kept",
+            "requires data_dir, which stores the session secret",
         ));
     };
     let location = location(config.get("data_dir")?, clock);
@@ -130,7 +130,7 @@ impl EpochStore for DurableEpochs {
             Ok(bytes) => Ok(Some(u64::from_le_bytes(bytes))),
             Err(_) => Err(Error::new(
                 Status::DataCorrupt,
-                format!("the epoch kept for gate {gate} is no number"),
+                format!("cannot load the epoch of gate {gate}: the stored value is not 8 bytes"),
             )),
         }
     }

@@ -52,7 +52,7 @@ impl SubsystemRegistry {
         let deadline = Deadline::after(timeout);
         for subsystem in open.iter().filter_map(Weak::upgrade) {
             if let Err(error) = subsystem.close(deadline.left()) {
-                tracing::warn!(%node, %error, "closing the orchestrator of a node that is closed");
+                tracing::warn!(%node, %error, "cannot close a subsystem during node shutdown");
             }
         }
     }

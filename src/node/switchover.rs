@@ -41,7 +41,7 @@ pub struct GateOffice {
     /// Name of the gate.
     pub gate: String,
     /// Name of the lease's lock.
-    #[serde(serialize_with = "text")]
+    #[serde(rename = "lease_key", serialize_with = "text")]
     pub office: Key,
     /// `held` or `free`.
     pub state: &'static str,
@@ -126,7 +126,7 @@ impl Node {
         let name = office.to_string();
         let contenders = session.contenders(office.as_bytes())?;
         let Some(holder) = contenders.holders.first() else {
-            return Err(Error::invalid("gate", format_args!("nobody holds {name}")));
+            return Err(Error::invalid("gate", format_args!("lease {name} has no holder")));
         };
         if to == Some(holder.node.as_str()) {
             let (holder, epoch) = (holder.node.clone(), holder.token.0);
@@ -137,13 +137,13 @@ impl Node {
         candidates.retain(|node| *node != holder.node);
         match to {
             _ if candidates.is_empty() => {
-                let text = format!("nobody waits for {name}: {} keeps it", holder.node);
+                let text = format!("cannot switch over {name}: it has no candidate; {} keeps the lease", holder.node);
                 return Err(Error::new(Status::Unsafe, text));
             }
             Some(to) if !candidates.contains(&to) => {
                 NodeId::from_argument("to", to)?;
                 let others = candidates.join(", ");
-                let text = format_args!("{to} does not wait for {name}; candidates: {others}");
+                let text = format_args!("{to} is not a candidate for {name}; candidates: {others}");
                 return Err(Error::invalid("to", text));
             }
             _ => {}
@@ -152,7 +152,7 @@ impl Node {
         let refused = match end {
             SwitchoverEnd::HandedOver { refused_us, .. } => Duration::from_micros(refused_us),
             SwitchoverEnd::Failed(why) => {
-                let text = format!("{} did not hand {name} over: {why}", holder.node);
+                let text = format!("{} could not transfer {name}: {why}", holder.node);
                 return Err(Error::new(Status::Cancelled, text));
             }
         };
@@ -174,12 +174,11 @@ impl Node {
         let nonce = context.nonce();
         // Open the watch before issuing the command, so that no update is missed.
         let changes = context.engine.watch(KeyPattern::Key(Key::new(GATES_WATCHED)?))?;
-        let (order, to) = (office.clone(), to.to_owned());
-        let order = GateOp::Switch { office: order, to, within_ms, nonce };
-        let number = match ask_of_gates(&session, order)? {
+        let op = GateOp::Switch { office: office.clone(), to: to.to_owned(), within_ms, nonce };
+        let number = match ask_of_gates(&session, op)? {
             GateOutcome::Ordered { order } => order,
             GateOutcome::Refused(GateObjection::Ordered) => {
-                let text = format!("another order for {office} is under way");
+                let text = format!("another switchover of {office} is in progress");
                 return Err(Error::new(Status::Busy, text));
             }
             _ => return Err(self.not_a_gate(office.as_bytes())),
@@ -193,7 +192,8 @@ impl Node {
                 Some(SwitchoverOrder { end: Some(end), .. }) => return Ok(end),
                 Some(SwitchoverOrder { is_accepted: false, remaining_ms: 0, .. }) => {
                     let text = format!(
-                        "{holder} has not answered in {} s, and keeps {office}: the order is void",
+                        "cannot switch over {office}: {holder} did not respond within {} s and \
+                         keeps the lease; the command has expired",
                         timeout.as_secs_f64()
                     );
                     return Err(Error::new(Status::Timeout, text));
@@ -201,7 +201,8 @@ impl Node {
                 Some(_) if !latest.left().is_zero() => {}
                 _ => {
                     let text =
-                        format!("{holder} has not said how the switchover of {office} ended");
+                        format!("outcome unknown: {holder} has not reported the result of the \
+                                 switchover of {office}");
                     return Err(Error::new(Status::Timeout, text));
                 }
             }
@@ -216,8 +217,8 @@ impl Node {
             .map_err(|e| Error::new(e.status(), e.message().replace("key", "gate")))?;
         if let Some(group) = group_of(&key) {
             let text = format!(
-                "{key} is the office of a group: order {{\"lead\": NODE, \"group\": \"{group}\"}} \
-                 chooses its leader"
+                "cannot switch over {key}: it is a shard group's lease; execute the shard command \
+                 {{\"primary\": NODE, \"group\": \"{group}\"}} instead"
             );
             return Err(Error::new(Status::Misuse, text));
         }
@@ -228,7 +229,7 @@ impl Node {
         match found.as_slice() {
             [(office, _)] => Ok(office.clone()),
             [(first, _), (second, _), ..] => {
-                let text = format_args!("{key} has the offices {first} and {second}: name one");
+                let text = format_args!("{key} has the leases {first} and {second}; specify a lease key");
                 Err(Error::invalid("gate", text))
             }
             [] => Err(self.not_a_gate(name)),
@@ -242,7 +243,7 @@ impl Node {
             QueryResult::Component(ComponentResult::Gates(GateQueryResult::Offices(found))) => {
                 Ok(found)
             }
-            other => Err(Error::new(Status::Internal, format!("no offices: {other:?}"))),
+            other => Err(Error::new(Status::Internal, format!("unexpected query result: {other:?}"))),
         }
     }
 
@@ -252,7 +253,7 @@ impl Node {
         let names = found.into_iter().flat_map(|(office, gate)| [gate, office.to_string()]);
         let names: Vec<String> = names.collect();
         let hint = did_you_mean(&name, names.iter().map(String::as_str));
-        Error::invalid("gate", format_args!("no gate and no office is called {name}{hint}"))
+        Error::invalid("gate", format_args!("no gate or lease is named {name}{hint}"))
     }
 }
 

@@ -44,7 +44,7 @@ impl LockFeed {
                 match self.open(engine) {
                     Ok(watch) => self.watch.insert(watch),
                     Err(error) => {
-                        tracing::debug!(%error, "watching the ledger");
+                        tracing::debug!(%error, "cannot open a ledger watch");
                         return None;
                     }
                 }
@@ -56,7 +56,7 @@ impl LockFeed {
                 Ok(Some(change)) => changes.push(change),
                 Ok(None) => return Some(changes),
                 Err(error) => {
-                    tracing::debug!(%error, "a watch of the ledger has ended");
+                    tracing::debug!(%error, "a ledger watch failed");
                     (self.watch, self.retry_us) = (None, now_us + RETRY_US);
                     return None;
                 }
@@ -84,7 +84,7 @@ pub(super) fn query_table(
 ) -> Result<RouteQueryResult> {
     match ledger.query(Query::Component(ComponentQuery::Routes(query)))? {
         QueryResult::Component(ComponentResult::Routes(result)) => Ok(result),
-        other => Err(Error::new(Status::Internal, format!("not the table: {other:?}"))),
+        other => Err(Error::new(Status::Internal, format!("unexpected query result: {other:?}"))),
     }
 }
 
@@ -113,7 +113,7 @@ pub(super) fn read_table<C: Default>(
     let (mut copy, mut after, mut first) = (C::default(), None, None);
     loop {
         let RouteQueryResult::Rows(page) = query_table(ledger, RouteQuery::Page(after))? else {
-            return Err(Error::new(Status::Internal, "no page of the table"));
+            return Err(Error::new(Status::Internal, "unexpected result of a routing table query"));
         };
         page.rows.into_iter().for_each(|row| put(&mut copy, row));
         first.get_or_insert(page.rev);
@@ -124,7 +124,7 @@ pub(super) fn read_table<C: Default>(
     }
     let since = first.unwrap_or(0);
     let RouteQueryResult::Rows(mut page) = query_table(ledger, RouteQuery::Changes(since))? else {
-        return Err(Error::new(Status::Unavailable, "the table changes faster than it is read"));
+        return Err(Error::new(Status::Unavailable, "cannot read the routing table: it changes faster than it is read"));
     };
     std::mem::take(&mut page.rows).into_iter().for_each(|row| put(&mut copy, row));
     Ok(TableUpdate::Copy(copy, page))

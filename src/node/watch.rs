@@ -210,7 +210,7 @@ impl<E: 'static> Watch<E> {
             return Err(Status::Forked.into());
         }
         if self.push.is_some() {
-            return Err(Error::new(Status::Misuse, "the watch tells its listener"));
+            return Err(Error::new(Status::Misuse, "cannot read from a watch that has a listener"));
         }
         Ok(())
     }

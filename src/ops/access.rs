@@ -27,7 +27,7 @@ pub(super) fn check(
         (true, _) if request.host.is_none_or(is_no_site) => None,
         (true, _) => Some(OpsResponse::text(
             421,
-            "Host is the name of a site: ask for localhost or an IP address",
+            "invalid Host header; use localhost or an IP address",
         )),
     }
 }
@@ -45,14 +45,14 @@ fn is_no_site(host: &str) -> bool {
 pub(super) fn check_token(settings: &Config, request: &OpsRequest<'_>) -> Option<OpsResponse> {
     let path = settings.get("ops_token_file").unwrap_or_default();
     if path.is_empty() {
-        let text = "nobody may do this, since the setting ops_token_file is missing";
+        let text = "forbidden: ops_token_file is not set";
         return Some(OpsResponse::text(403, text));
     }
     let token = match secret_file::read(Path::new(path)) {
         Ok(token) => token,
         Err(error) => {
-            tracing::warn!(%error, "ops_token_file cannot be used: requests are refused");
-            return Some(OpsResponse::text(403, "the token cannot be read: the log has the cause"));
+            tracing::warn!(%error, "cannot read ops_token_file; rejecting the request");
+            return Some(OpsResponse::text(403, "cannot read ops_token_file; see the log"));
         }
     };
     let shown = request.authorization.and_then(|text| text.split_once(' '));
@@ -62,7 +62,7 @@ pub(super) fn check_token(settings: &Config, request: &OpsRequest<'_>) -> Option
         digest(&SHA256, shown.trim().as_bytes()).as_ref() == digest(&SHA256, &token).as_ref()
     });
     (!is_right).then(|| {
-        let text = "expected the header `Authorization: Bearer` with the token of ops_token_file";
+        let text = "expected `Authorization: Bearer` with the token from ops_token_file";
         OpsResponse::text(401, text).with("WWW-Authenticate", "Bearer")
     })
 }

@@ -34,9 +34,9 @@ impl AttentionLevel {
     pub fn as_str(self) -> &'static str {
         match self {
             AttentionLevel::Ok => "ok",
-            AttentionLevel::Off => "off",
-            AttentionLevel::Warn => "warn",
-            AttentionLevel::Bad => "bad",
+            AttentionLevel::Off => "info",
+            AttentionLevel::Warn => "warning",
+            AttentionLevel::Bad => "critical",
         }
     }
 }
@@ -89,28 +89,28 @@ const fn rule(
 
 /// All alert rules, most severe first.
 pub const RULES: [AttentionRule; 22] = [
-    rule("no_majority", AttentionLevel::Bad, no_majority),
+    rule("no_quorum", AttentionLevel::Bad, no_quorum),
     rule("node_poisoned", AttentionLevel::Bad, node_poisoned),
-    rule("member_silent", AttentionLevel::Bad, member_silent),
-    rule("writes_refused", AttentionLevel::Bad, writes_refused),
+    rule("member_unreachable", AttentionLevel::Bad, member_unreachable),
+    rule("writes_rejected", AttentionLevel::Bad, writes_rejected),
     rule("writes_unguarded", AttentionLevel::Bad, writes_unguarded),
     rule("entries_skipped", AttentionLevel::Bad, entries_skipped),
     rule("disk_full", AttentionLevel::Bad, disk_full),
-    rule("none_may_fail", AttentionLevel::Warn, none_may_fail),
-    rule("gate_late", AttentionLevel::Warn, gate_late),
-    rule("clock_distrusted", AttentionLevel::Warn, clock_distrusted),
+    rule("no_fault_tolerance", AttentionLevel::Warn, no_fault_tolerance),
+    rule("renewal_late", AttentionLevel::Warn, renewal_late),
+    rule("clock_unreliable", AttentionLevel::Warn, clock_unreliable),
     rule("disk_slow", AttentionLevel::Warn, disk_slow),
     rule("certificate_expires", AttentionLevel::Warn, certificate_expires),
     rule("certificate_reload", AttentionLevel::Warn, certificate_reload),
     rule("schedule_failed", AttentionLevel::Warn, schedule_failed),
     rule("schedule_stuck", AttentionLevel::Warn, schedule_stuck),
     rule("schedule_missed", AttentionLevel::Warn, schedule_missed),
-    rule("move_stuck", AttentionLevel::Warn, move_stuck),
+    rule("migration_stalled", AttentionLevel::Warn, migration_stalled),
     rule("host_stalled", AttentionLevel::Warn, host_stalled),
-    rule("check_hangs", AttentionLevel::Warn, check_hangs),
-    rule("probes_unanswered", AttentionLevel::Off, probes_unanswered),
-    rule("versions_differ", AttentionLevel::Off, versions_differ),
-    rule("weaker_mode", AttentionLevel::Off, weaker_mode),
+    rule("catalog_check_hung", AttentionLevel::Warn, catalog_check_hung),
+    rule("ops_listen_failed", AttentionLevel::Off, ops_listen_failed),
+    rule("version_skew", AttentionLevel::Off, version_skew),
+    rule("unsafe_option", AttentionLevel::Off, unsafe_option),
 ];
 
 /// Evaluates all rules and returns the active alerts, in the order of [`RULES`].
@@ -149,7 +149,7 @@ fn doctor_of(status: &StatusView, node: &str) -> String {
     doctor(status.members.iter().find(|member| member.name == node))
 }
 
-fn no_majority(status: &StatusView) -> Vec<Finding> {
+fn no_quorum(status: &StatusView) -> Vec<Finding> {
     if status.leader.is_some() || !matches!(status.form.as_str(), "raft" | "client") {
         return Vec::new();
     }
@@ -158,14 +158,14 @@ fn no_majority(status: &StatusView) -> Vec<Finding> {
     let addresses: Vec<&str> = addresses.filter(|address| address.contains(':')).collect();
     let (title, text) = if status.whole_cluster && up < needed {
         let text = format!(
-            "{needed} are needed. Start the others with the data directories that they had. Do not \
-             wipe a directory: a member without its memory is refused."
+            "A quorum requires {needed}. Start the other members with their existing data \
+             directories. Do not wipe a directory: a member that has lost its state is rejected."
         );
-        (format!("{}: there is no majority", answers(up, all)), text)
+        (format!("No quorum: {}", answers(up, all)), text)
     } else {
-        let text = "Locks and offices cannot be taken or renewed meanwhile. An election takes a \
-                    second or two; if this lasts, look at the members.";
-        ("No member leads".to_owned(), text.to_owned())
+        let text = "Locks and leases cannot be acquired or renewed. An election takes a second or \
+             two; if the alert persists, check the members.";
+        ("No leader".to_owned(), text.to_owned())
     };
     let fix = if addresses.is_empty() {
         "tenure status".to_owned()
@@ -179,31 +179,31 @@ fn node_poisoned(status: &StatusView) -> Vec<Finding> {
     let poisoned = status.members.iter().filter(|member| !member.poisoned.is_empty());
     let finding = |member: &MemberRow| Finding {
         subject: member.name.clone(),
-        title: format!("{} refuses every call", member.name),
-        text: format!("Cause: {}. Remove it and restart the process.", member.poisoned),
+        title: format!("{} is poisoned and rejects all calls", member.name),
+        text: format!("Cause: {}. Fix the cause and restart the process.", member.poisoned),
         fix: "tenure doctor --data-dir DIR".to_owned(),
     };
     poisoned.map(finding).collect()
 }
 
-fn member_silent(status: &StatusView) -> Vec<Finding> {
+fn member_unreachable(status: &StatusView) -> Vec<Finding> {
     let silent: Vec<&MemberRow> = status.members.iter().filter(|m| m.is_silent()).collect();
     if silent.is_empty() {
         return Vec::new();
     }
     let names = list(silent.iter().map(|member| member.name.as_str()));
-    let verb = if silent.len() == 1 { "does" } else { "do" };
+    let verb = if silent.len() == 1 { "is" } else { "are" };
     vec![Finding {
-        title: format!("{names} {verb} not answer"),
-        text: "Gates there close by themselves when their leases end. Start the process with the \
-               data directory that it had, or look at the network."
+        title: format!("{names} {verb} unreachable"),
+        text: "Gates on an unreachable member close when their leases expire. Restart the process \
+               with its existing data directory, or check the network."
             .to_owned(),
         fix: doctor(silent.first().copied()),
         subject: names,
     }]
 }
 
-fn writes_refused(status: &StatusView) -> Vec<Finding> {
+fn writes_rejected(status: &StatusView) -> Vec<Finding> {
     // Standbys also reject writes. While another server has the gate open, that is a client error
     // and not an outage.
     let is_served =
@@ -211,12 +211,12 @@ fn writes_refused(status: &StatusView) -> Vec<Finding> {
     let refusing = status.gates.iter().filter(|g| g.refused_lately > 0 && !is_served(&g.name));
     let finding = |gate: &GateRow| Finding {
         subject: format!("{} {}", gate.name, gate.node),
-        title: format!("{} refuses writes", gate.name),
+        title: format!("{} is rejecting writes", gate.name),
         text: format!(
-            "The gate is closed on {} ({}), which has refused {} in the last minutes. No server is \
-             known to have it open.",
+            "The gate is closed on {} ({}) and has recently rejected {}. It is not known to be \
+             open on any server.",
             gate.node,
-            gate.reason.as_deref().unwrap_or("no reason is known"),
+            gate.reason.as_deref().unwrap_or("reason unknown"),
             count(gate.refused_lately, "write"),
         ),
         fix: "tenure locks --waiters".to_owned(),
@@ -228,10 +228,9 @@ fn writes_unguarded(status: &StatusView) -> Vec<Finding> {
     let passing = status.gates.iter().filter(|gate| gate.passed_lately > 0);
     let finding = |gate: &GateRow| Finding {
         subject: format!("{} {}", gate.name, gate.node),
-        title: format!("{} lets writes pass without a lease", gate.name),
+        title: format!("{} is admitting writes without a lease", gate.name),
         text: format!(
-            "Its mode on {} is {}: in the last minutes {} passed that nobody may have been allowed \
-             to make.",
+            "The gate on {} is in {} mode and has recently admitted {} without a valid lease.",
             gate.node,
             gate.mode,
             count(gate.passed_lately, "write"),
@@ -245,10 +244,10 @@ fn entries_skipped(status: &StatusView) -> Vec<Finding> {
     let skipping = status.members.iter().filter(|member| member.skipped_entries > 0);
     let finding = |member: &MemberRow| Finding {
         subject: member.name.clone(),
-        title: format!("{} has left out a part of its log", member.name),
+        title: format!("{} skipped log entries", member.name),
         text: format!(
-            "Records that could not be read: {}. All members leave out the same, so that they still \
-             agree. Keep the data directory and report this.",
+            "Undecodable entries: {}. All members skip the same entries, so they remain \
+             consistent. Keep the data directory and report this as a bug.",
             member.skipped_entries,
         ),
         fix: "tenure version".to_owned(),
@@ -262,38 +261,39 @@ fn disk_full(status: &StatusView) -> Vec<Finding> {
         subject: member.name.clone(),
         title: format!("The disk of {} is full", member.name),
         text:
-            "It takes no new sessions and locks, and keeps up those that there are. Free space in \
-               its data directory."
+            "The member rejects new sessions and locks, but still renews existing ones. Free up \
+             space in its data directory."
                 .to_owned(),
         fix: "df -h DIR".to_owned(),
     };
     full.map(finding).collect()
 }
 
-fn none_may_fail(status: &StatusView) -> Vec<Finding> {
+fn no_fault_tolerance(status: &StatusView) -> Vec<Finding> {
     let (up, needed, all) = votes(status);
     if !status.whole_cluster || status.leader.is_none() || all < 2 || up > needed {
         return Vec::new();
     }
     vec![Finding {
         subject: String::new(),
-        title: "No further member may fail".to_owned(),
+        title: "The cluster cannot tolerate a member failure".to_owned(),
         text: format!(
-            "{up} of {all} voters answer, and {needed} are needed. Another loss stops everything."
+            "{up} of {all} voters are healthy, and a quorum requires {needed}. One more failure \
+             makes the cluster unavailable."
         ),
         fix: if up == all { "tenure members --join-token NAME" } else { "tenure members" }
             .to_owned(),
     }]
 }
 
-fn gate_late(status: &StatusView) -> Vec<Finding> {
+fn renewal_late(status: &StatusView) -> Vec<Finding> {
     let late = status.gates.iter().filter(|gate| gate.low && gate.is_open());
     let finding = |gate: &GateRow| Finding {
         subject: format!("{} {}", gate.name, gate.node),
-        title: format!("{} renews late", gate.name),
+        title: format!("Lease renewals for {} are late", gate.name),
         text: format!(
-            "Renewals reach {} with {} left of {}. A slow disk, a busy machine or the network holds \
-             them up.",
+            "Renewals reach {} with only {} of the {} TTL remaining. Check for a slow disk, CPU \
+             overload or network delay.",
             gate.node,
             span(gate.least_ms.unwrap_or(gate.remaining_ms)),
             span(gate.ttl_ms),
@@ -303,16 +303,16 @@ fn gate_late(status: &StatusView) -> Vec<Finding> {
     late.map(finding).collect()
 }
 
-fn clock_distrusted(status: &StatusView) -> Vec<Finding> {
+fn clock_unreliable(status: &StatusView) -> Vec<Finding> {
     let doubted = status
         .gates
         .iter()
         .filter(|gate| matches!(gate.reason.as_deref(), Some("clock" | "suspended" | "restored")));
     let finding = |gate: &GateRow| Finding {
         subject: format!("{} {}", gate.name, gate.node),
-        title: format!("The time of {} is not trusted", gate.node),
+        title: format!("The clock of {} is unreliable", gate.node),
         text: format!(
-            "The gate {} stays closed until its lease is confirmed: the machine was suspended or \
+            "Gate {} stays closed until its lease is confirmed: the machine was suspended or \
              restored, or its clocks disagree ({}).",
             gate.name,
             gate.reason.as_deref().unwrap_or_default(),
@@ -329,8 +329,8 @@ fn disk_slow(status: &StatusView) -> Vec<Finding> {
             subject: member.name.clone(),
             title: format!("The disk of {} is slow", member.name),
             text: format!(
-                "A sync takes up to {} (p99 of the last minutes). Every lock and every renewal \
-                 waits for it.",
+                "Recent p99 fsync latency is {}. It delays every lock acquisition and lease \
+                 renewal.",
                 span(p99_us / 1_000),
             ),
             fix: "tenure doctor --data-dir DIR".to_owned(),
@@ -349,7 +349,8 @@ fn certificate_expires(status: &StatusView) -> Vec<Finding> {
         Some(Finding {
             subject: member.name.clone(),
             title: format!("The certificate of {} {when}", member.name),
-            text: "Replace the files. They are taken over within 10 seconds, without a restart."
+            text: "Replace the certificate files. They are reloaded within 10 seconds, without a \
+                   restart."
                 .to_owned(),
             fix: "openssl x509 -enddate -noout -in FILE".to_owned(),
         })
@@ -362,22 +363,23 @@ fn certificate_reload(status: &StatusView) -> Vec<Finding> {
         let error = member.reload_error.as_ref()?;
         Some(Finding {
             subject: member.name.clone(),
-            title: format!("{} does not take over its new certificate", member.name),
-            text: format!("The old one stays in use: {error}"),
+            title: format!("{} cannot reload its certificate", member.name),
+            text: format!("The previous certificate remains in use: {error}"),
             fix: "openssl verify -CAfile CA FILE".to_owned(),
         })
     };
     status.members.iter().filter_map(finding).collect()
 }
 
-fn probes_unanswered(status: &StatusView) -> Vec<Finding> {
+fn ops_listen_failed(status: &StatusView) -> Vec<Finding> {
     let finding = |member: &MemberRow| {
         let error = member.ops_listen_error.as_ref()?;
         Some(Finding {
             subject: member.name.clone(),
-            title: format!("{} answers no probes", member.name),
+            title: format!("{} cannot bind its ops_listen address", member.name),
             text: format!(
-                "Another process may answer in its place. It tries again every second. {error}"
+                "Health probes may be reaching another process. The node retries every second. \
+                 {error}"
             ),
             fix: "ops_listen = 127.0.0.1:7081".to_owned(),
         })
@@ -404,7 +406,7 @@ fn schedule_failed(status: &StatusView) -> Vec<Finding> {
 }
 
 fn schedule_stuck(status: &StatusView) -> Vec<Finding> {
-    ended(status, &["stuck"], |id| format!("A run of {id} did not stop when it was told to"))
+    ended(status, &["stuck"], |id| format!("A run of {id} ignored a stop request"))
 }
 
 fn schedule_missed(status: &StatusView) -> Vec<Finding> {
@@ -413,19 +415,19 @@ fn schedule_missed(status: &StatusView) -> Vec<Finding> {
     found.extend(unable.map(|schedule| Finding {
         subject: schedule.id.clone(),
         title: format!("{} has no worker", schedule.id),
-        text: format!("Its ticks wait: {}.", schedule.unable),
+        text: format!("Its runs cannot start: {}.", schedule.unable),
         fix: format!("tenure schedules show {}", argument(&schedule.id)),
     }));
     found
 }
 
-fn move_stuck(status: &StatusView) -> Vec<Finding> {
+fn migration_stalled(status: &StatusView) -> Vec<Finding> {
     let stuck = status.migrations.iter().filter(|migration| migration.stuck);
     let finding = |migration: &super::view::MigrationRow| Finding {
         subject: migration.id.to_string(),
-        title: format!("Move {} does not go on", migration.id),
+        title: format!("Migration {} is stalled", migration.id),
         text: format!(
-            "Nothing has progressed for a minute, from {} to {}. {}",
+            "The migration from {} to {} has made no progress for a minute. {}",
             migration.from, migration.to, migration.text
         ),
         fix: "tenure shards why".to_owned(),
@@ -437,9 +439,9 @@ fn host_stalled(status: &StatusView) -> Vec<Finding> {
     let stalled = status.hosts.iter().filter(|host| !host.stalled.is_empty());
     let finding = |host: &CatalogHostRow| Finding {
         subject: host.node.clone(),
-        title: format!("{} cannot apply a change of the catalog", host.node),
+        title: format!("{} cannot apply a catalog change", host.node),
         text: format!(
-            "Later changes of the same objects wait for it. It tries again and again: {}",
+            "Later changes to the same objects are blocked. The host keeps retrying: {}",
             host.stalled
         ),
         fix: "tenure exec 'SHOW HOSTS'".to_owned(),
@@ -447,14 +449,14 @@ fn host_stalled(status: &StatusView) -> Vec<Finding> {
     stalled.map(finding).collect()
 }
 
-fn check_hangs(status: &StatusView) -> Vec<Finding> {
+fn catalog_check_hung(status: &StatusView) -> Vec<Finding> {
     let hanging = status.members.iter().filter(|member| !member.hanging_checks.is_empty());
     let finding = |member: &MemberRow| Finding {
         subject: member.name.clone(),
-        title: format!("The host on {} does not finish a check of the catalog", member.name),
+        title: format!("A catalog check is hung on {}", member.name),
         text: format!(
-            "The change is refused meanwhile, and each such check keeps a thread until the process \
-             ends. Changes of: {}.",
+            "The change is rejected in the meantime, and each hung check occupies a thread until \
+             the process exits. Affected objects: {}.",
             list(member.hanging_checks.iter().map(String::as_str)),
         ),
         fix: "gdb -batch -ex 'thread apply all bt' -p PID".to_owned(),
@@ -462,7 +464,7 @@ fn check_hangs(status: &StatusView) -> Vec<Finding> {
     hanging.map(finding).collect()
 }
 
-fn versions_differ(status: &StatusView) -> Vec<Finding> {
+fn version_skew(status: &StatusView) -> Vec<Finding> {
     let mut by_version = BTreeMap::<(Option<u16>, &str), Vec<&str>>::new();
     for member in &status.members {
         if let Some(version) = &member.version {
@@ -478,25 +480,25 @@ fn versions_differ(status: &StatusView) -> Vec<Finding> {
         .collect();
     let levels: BTreeSet<Option<u16>> = by_version.keys().map(|(level, _)| *level).collect();
     let next = if levels.len() < 2 {
-        "Finish the upgrade, or go back: both read the same data."
+        "Finish the upgrade or roll it back: both versions use the same data format."
     } else {
-        "Finish the upgrade: until then, operations that only the newer one has are refused. You can \
-         go back until one of them is used."
+        "Finish the upgrade: until then, operations that require the newer version are rejected. \
+         You can roll back until one of them is used."
     };
     vec![Finding {
         subject: String::new(),
-        title: "The members have different versions".to_owned(),
+        title: "Members are running different versions".to_owned(),
         text: format!("{}. {next}", versions.join("; ")),
         fix: "tenure exec 'SHOW MEMBERS'".to_owned(),
     }]
 }
 
-fn weaker_mode(status: &StatusView) -> Vec<Finding> {
+fn unsafe_option(status: &StatusView) -> Vec<Finding> {
     let of = |member: &MemberRow| {
         let name = member.name.clone();
         let finding = move |mode: &String| Finding {
             subject: format!("{name} {mode}"),
-            title: format!("{name} runs in a weaker mode"),
+            title: format!("{name} has an unsafe option enabled"),
             text: format!("{mode}."),
             fix: stronger(mode),
         };

@@ -9,7 +9,7 @@ fn member(name: &str) -> MemberRow {
         name: name.to_owned(),
         address: format!("{name}.example:7001"),
         role: "voter".to_owned(),
-        state: "answers".to_owned(),
+        state: "healthy".to_owned(),
         version: Some("0.1.0".to_owned()),
         certificate_expires_s: Some(61 * 86_400),
         fsync_p99_us: Some(1_000),
@@ -73,22 +73,22 @@ fn ids(status: &StatusView) -> Vec<&'static str> {
 type Case = (fn(&mut StatusView), &'static [&'static str]);
 
 const CASES: &[Case] = &[
-    (|s| s.leader = None, &["no_majority"]),
+    (|s| s.leader = None, &["no_quorum"]),
     (|s| s.members[1].poisoned = "the disk failed".to_owned(), &["node_poisoned"]),
-    (|s| s.members[2].state = "silent".to_owned(), &["member_silent", "none_may_fail"]),
+    (|s| s.members[2].state = "unreachable".to_owned(), &["member_unreachable", "no_fault_tolerance"]),
     (
         |s| {
             s.gates.remove(0);
             s.gates[0].refused_lately = 4;
         },
-        &["writes_refused"],
+        &["writes_rejected"],
     ),
     (|s| s.gates[0].passed_lately = 1, &["writes_unguarded"]),
     (|s| s.members[0].skipped_entries = 1, &["entries_skipped"]),
     (|s| s.members[1].disk_full = true, &["disk_full"]),
-    (|s| drop(s.members.pop()), &["none_may_fail"]),
-    (|s| s.gates[0].low = true, &["gate_late"]),
-    (|s| s.gates[1].reason = Some("suspended".to_owned()), &["clock_distrusted"]),
+    (|s| drop(s.members.pop()), &["no_fault_tolerance"]),
+    (|s| s.gates[0].low = true, &["renewal_late"]),
+    (|s| s.gates[1].reason = Some("suspended".to_owned()), &["clock_unreliable"]),
     (|s| s.members[1].fsync_p99_us = Some(100_000), &["disk_slow"]),
     (|s| s.members[1].certificate_expires_s = Some(86_400), &["certificate_expires"]),
     (|s| s.members[1].certificate_expires_s = Some(-1), &["certificate_expires"]),
@@ -97,12 +97,12 @@ const CASES: &[Case] = &[
     (|s| s.schedules[0].ended = "stuck".to_owned(), &["schedule_stuck"]),
     (|s| s.schedules[0].ended = "missed".to_owned(), &["schedule_missed"]),
     (|s| s.schedules[0].unable = "no handler".to_owned(), &["schedule_missed"]),
-    (|s| s.migrations[0].stuck = true, &["move_stuck"]),
+    (|s| s.migrations[0].stuck = true, &["migration_stalled"]),
     (|s| s.hosts[0].stalled = "no such type".to_owned(), &["host_stalled"]),
-    (|s| s.members[1].hanging_checks.push("index \"i\"".to_owned()), &["check_hangs"]),
-    (|s| s.members[1].ops_listen_error = Some("taken".to_owned()), &["probes_unanswered"]),
-    (|s| s.members[2].version = Some("0.2.0".to_owned()), &["versions_differ"]),
-    (|s| s.members[0].weaker_modes.push("insecure=true: plain".to_owned()), &["weaker_mode"]),
+    (|s| s.members[1].hanging_checks.push("index \"i\"".to_owned()), &["catalog_check_hung"]),
+    (|s| s.members[1].ops_listen_error = Some("taken".to_owned()), &["ops_listen_failed"]),
+    (|s| s.members[2].version = Some("0.2.0".to_owned()), &["version_skew"]),
+    (|s| s.members[0].weaker_modes.push("insecure=true: plain".to_owned()), &["unsafe_option"]),
 ];
 
 #[test]
@@ -119,7 +119,7 @@ fn each_row_appears_with_its_cause_alone() {
     }
     let tried: BTreeSet<&str> = CASES.iter().flat_map(|(_, ids)| ids.iter().copied()).collect();
     let rows: BTreeSet<&str> = RULES.iter().map(|rule| rule.id).collect();
-    assert_eq!(tried, rows, "each row is tried, and each id is there once");
+    assert_eq!(tried, rows, "every rule has a test case");
     assert_eq!(rows.len(), RULES.len());
 }
 
@@ -128,9 +128,9 @@ fn an_upgrade_says_whether_there_is_a_way_back() {
     let mut status = well();
     status.members[2].version = Some("0.1.1".to_owned());
     let text = |status: &StatusView| items(status)[0].text.clone();
-    assert!(text(&status).starts_with("0.1.0 on a and b; 0.1.1 on c. Finish the upgrade, or go"));
+    assert!(text(&status).starts_with("0.1.0 on a and b; 0.1.1 on c. Finish the upgrade or roll"));
     status.members[2].level = Some(2);
-    assert!(text(&status).contains("only the newer one has are refused"));
+    assert!(text(&status).contains("require the newer version are rejected"));
 }
 
 #[test]
@@ -144,11 +144,11 @@ fn a_stand_by_that_refuses_writes_needs_nobody() {
 fn a_lost_majority_is_told_in_numbers() {
     let mut status = well();
     status.leader = None;
-    status.members[1].state = "silent".to_owned();
-    status.members[2].state = "silent".to_owned();
+    status.members[1].state = "unreachable".to_owned();
+    status.members[2].state = "unreachable".to_owned();
     let items = items(&status);
-    assert_eq!(items[0].title, "1 of 3 members answers: there is no majority");
-    assert_eq!(items[1].title, "b and c do not answer");
+    assert_eq!(items[0].title, "No quorum: 1 of 3 members healthy");
+    assert_eq!(items[1].title, "b and c are unreachable");
     assert_eq!(items[1].fix, "tenure doctor --connect b.example:7001");
 }
 

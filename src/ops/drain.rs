@@ -18,7 +18,7 @@ pub(super) fn answer(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
     }
     if request.method == "DELETE" {
         return match node.undrain() {
-            Ok(()) => OpsResponse::text(200, "the drain is undone"),
+            Ok(()) => OpsResponse::text(200, "drain cancelled"),
             Err(error) => failed(&error),
         };
     }
@@ -31,10 +31,10 @@ pub(super) fn answer(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
         Ok(report) => {
             let mut lines = report.left;
             let status = if lines.is_empty() { 200 } else { 503 };
-            lines.insert(0, if status == 200 { "drained" } else { "left:" }.to_owned());
+            lines.insert(0, if status == 200 { "drained" } else { "remaining:" }.to_owned());
             if report.locks > 0 {
                 lines.push(format!(
-                    "locks that the program itself has to release: {}",
+                    "locks that the application must release: {}",
                     report.locks
                 ));
             }

@@ -47,7 +47,7 @@ pub(super) fn of_members<'a>(
 ) -> Vec<MemberEvent> {
     let mut events: Vec<MemberEvent> = reports
         .flat_map(|(name, report)| {
-            let has_ledger = report.status.form != "plugged";
+            let has_ledger = report.status.form != "lock_service";
             let shown = report.events.iter().filter(move |e| e.scope != "ledger" || !has_ledger);
             shown.map(move |event| MemberEvent {
                 at_ms: event.at_ms,
@@ -73,35 +73,35 @@ pub(super) fn line(event: &LedgerEvent) -> EventLine {
     let LedgerEvent { name, holder, token, reason, successor, .. } = event;
     let (level, text) = match event.kind {
         "run_failed" if holder.is_empty() => {
-            ("warn", format!("A run of the schedule {name} did not succeed: {reason}"))
+            ("warning", format!("A run of schedule {name} failed: {reason}"))
         }
         "run_failed" => {
-            ("warn", format!("A run of the schedule {name} on {holder} did not succeed: {reason}"))
+            ("warning", format!("A run of schedule {name} failed on {holder}: {reason}"))
         }
-        "switchover_ordered" => {
+        "switchover_requested" => {
             let to = if successor.is_empty() { "the next candidate" } else { successor };
             let by = if reason.is_empty() { "An operator" } else { reason };
-            ("busy", format!("{by} orders {holder} to hand the office {name} over to {to}."))
+            ("busy", format!("{by} requested a switchover of {name} from {holder} to {to}."))
         }
         "handed_over" => {
             let refused = span(event.refused_us.div_ceil(1_000));
             let text = format!(
-                "{holder} handed the office {name} over to {successor}; writes were refused for \
-                 {refused}."
+                "Switchover of {name} from {holder} to {successor} completed; writes were \
+                 rejected for {refused}."
             );
             ("ok", text)
         }
         "switchover_failed" => {
-            ("warn", format!("{holder} did not hand the office {name} over: {reason}."))
+            ("warning", format!("Switchover of {name} from {holder} failed: {reason}."))
         }
         _ => {
             let is_order = matches!(reason.as_str(), "forced" | "revoked" | "superseded");
             let why = match reason.as_str() {
                 "expired" => "it was not renewed in time",
-                "session_expired" => "its process was not heard of in time",
-                "forced" => "an operator took it away",
-                "revoked" => "it was asked for, and not given back in time",
-                "superseded" => "another process has taken the session over",
+                "session_expired" => "its session expired",
+                "forced" => "an operator force-released it",
+                "revoked" => "it was revoked and not released in time",
+                "superseded" => "another process took over the session",
                 other => other,
             };
             let more = match event.more {
@@ -109,7 +109,7 @@ pub(super) fn line(event: &LedgerEvent) -> EventLine {
                 more => format!(", and {}", count(more, "more lock")),
             };
             let text = format!("{holder} lost the lock {name}, token {token}{more}: {why}.");
-            (if is_order { "busy" } else { "warn" }, text)
+            (if is_order { "busy" } else { "warning" }, text)
         }
     };
     (event.at_ms, level.to_owned(), text)
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     fn report(events: Value) -> ReportedNode {
-        ReportedNode::read(json!({"events": events, "status": {"form": "raft"}}))
+        ReportedNode::read(json!({"events": events, "status": {"engine": "raft"}}))
     }
 
     #[test]

@@ -8,18 +8,18 @@ use crate::node::{Node, NotReady};
 /// names or addresses.
 fn line(reason: NotReady) -> &'static str {
     match reason {
-        NotReady::Ended => "ended: the node is poisoned or closed; its status has the cause",
-        NotReady::Draining => "draining: other nodes take over what this one does",
-        NotReady::Decommissioned => "decommissioned: the node is taken out of service for good",
-        NotReady::Learner => "learner: this member has no vote yet, because it is catching up",
-        NotReady::NoMajority => "no_majority: no leader is known that a majority answers",
+        NotReady::Ended => "stopped: the node is poisoned or closed; see its status for the cause",
+        NotReady::Draining => "draining: the node is transferring its work to other nodes",
+        NotReady::Decommissioned => "decommissioned: the node has been permanently removed from service",
+        NotReady::Learner => "learner: this member is catching up and cannot vote yet",
+        NotReady::NoMajority => "no_quorum: no known leader can reach a quorum",
     }
 }
 
 /// Readiness probe. With `quorum=any`, a missing quorum is ignored. This is needed when each
 /// member is started only after the previous one is ready, because the first has no quorum alone.
 pub(super) fn ready(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
-    let any_majority = request.parameter("majority").as_deref() == Some("any");
+    let any_majority = request.parameter("quorum").as_deref() == Some("any");
     let mut reasons = node.not_ready();
     reasons.retain(|reason| !(any_majority && *reason == NotReady::NoMajority));
     if reasons.is_empty() {
@@ -33,7 +33,7 @@ pub(super) fn ready(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
 /// writes only because of an unsafe option is reported as closed.
 pub(super) fn gate(node: &Node, name: &str) -> OpsResponse {
     let Some(gate) = node.gate_status(name) else {
-        return OpsResponse::text(404, "this process has no gate of this name");
+        return OpsResponse::text(404, "no such gate in this process");
     };
     let is_open = gate.phase == GatePhase::Open && gate.remaining_ms > 0;
     let (status, word) = if is_open { (200, "open") } else { (503, "closed") };

@@ -89,7 +89,7 @@ impl OpsListener {
         let (bound, failure) = match bind(&found) {
             Ok(listener) => (Some(listener), None),
             Err(error) => {
-                tracing::warn!(%error, "ops_listen: {address} cannot be used yet: no probe is answered");
+                tracing::warn!(%error, "cannot bind ops_listen address {address}; retrying");
                 (None, Some(format!("{address}: {error}")))
             }
         };
@@ -130,7 +130,7 @@ async fn bind_later(addresses: &[SocketAddr], failure: &Mutex<Option<String>>) -
         tokio::time::sleep(AGAIN).await;
         if let Ok(listener) = bind(addresses) {
             *lock(failure) = None;
-            tracing::info!("ops_listen: probes are answered from now on");
+            tracing::info!("ops_listen address bound; serving requests");
             return listener;
         }
     }
@@ -147,7 +147,7 @@ impl Drop for OpsListener {
         // A request handler may drop the last node handle, and a thread cannot join itself.
         let other = self.thread.take().filter(|t| t.thread().id() != std::thread::current().id());
         if other.is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the thread of ops_listen panicked");
+            tracing::error!("the ops_listen thread panicked");
         }
     }
 }
@@ -161,7 +161,7 @@ fn run(stopped: oneshot::Receiver<()>, serve: impl Future<Output = ()>) {
         .build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
-        Err(error) => return tracing::error!(%error, "the runtime of ops_listen did not start"),
+        Err(error) => return tracing::error!(%error, "cannot start the ops_listen runtime"),
     };
     runtime.block_on(async {
         tokio::select! {
@@ -176,7 +176,7 @@ fn run(stopped: oneshot::Receiver<()>, serve: impl Future<Output = ()>) {
 async fn accept(listener: TcpListener, served: &Arc<ServedNode>) {
     let listener = match tokio::net::TcpListener::from_std(listener) {
         Ok(listener) => listener,
-        Err(error) => return tracing::error!(%error, "ops_listen cannot be served"),
+        Err(error) => return tracing::error!(%error, "cannot serve ops_listen"),
     };
     let _kept = CloseOnFork::new(&listener);
     let places = Arc::new(Semaphore::new(CONNECTIONS));
@@ -207,7 +207,7 @@ async fn accept(listener: TcpListener, served: &Arc<ServedNode>) {
                 tokio::task::yield_now().await;
             }
             Err(error) => {
-                tracing::debug!(%error, "a connection to ops_listen was not accepted");
+                tracing::debug!(%error, "cannot accept a connection on ops_listen");
                 tokio::time::sleep(PAUSE).await;
             }
         }
@@ -258,7 +258,7 @@ async fn respond(served: Arc<ServedNode>, head: Parts) -> Response<String> {
     } else {
         // These routes may block, and health probes must stay responsive in the meantime.
         let answered = tokio::task::spawn_blocking(move || served.answer(&head)).await;
-        answered.unwrap_or_else(|_| OpsResponse::text(500, "the request has caused a panic"))
+        answered.unwrap_or_else(|_| OpsResponse::text(500, "the request handler panicked"))
     };
     let mut sent = Response::new(response.body);
     *sent.status_mut() = hyper::StatusCode::from_u16(response.status).unwrap_or_default();
@@ -321,7 +321,7 @@ mod tests {
         assert!(ask(&address, "/health/ready").starts_with("HTTP/1.1 200 "));
         node.close(*crate::waiting::LIMIT).unwrap();
         assert!(TcpStream::connect(&address).is_err());
-        let refused = open(&config, || Err(Error::invalid("node", "is refused"))).unwrap_err();
+        let refused = open(&config, || Err(Error::invalid("node", "is invalid"))).unwrap_err();
         assert!(refused.message().starts_with("node: "));
         assert!(TcpStream::connect(&address).is_err());
         config.set("ops_listen", "nonsense").unwrap();

@@ -151,12 +151,12 @@ fn table(report: &ReportedNode, cluster: &StatusView, figures: NodeFigures) -> M
     let member = raft.filter(|cluster| cluster.role != "client");
     table.gauge(
         "raft_has_leader",
-        "1 while this process knows a leader that a majority answers.",
+        "1 if this process knows a leader that can reach a quorum.",
         raft.map(|cluster| flag(cluster.leader.is_some())),
     );
     table.counters(
         "raft_leader_changes",
-        "Leaders that this member has seen.",
+        "Number of leader changes seen by this member.",
         member.iter().map(|cluster| (Vec::new(), cluster.leader_changes)).collect(),
     );
     let behind = cluster
@@ -165,51 +165,51 @@ fn table(report: &ReportedNode, cluster: &StatusView, figures: NodeFigures) -> M
         .filter_map(|member| Some((vec![("member", member.name.clone())], member.behind? as f64)));
     table.gauges(
         "raft_member_behind_entries",
-        "Log entries that a member lacks.",
+        "Replication lag of a member, in log entries.",
         behind.collect(),
     );
-    table.histogram("fsync_seconds", "Durations of the syncs of the log.", figures.syncs);
+    table.histogram("fsync_seconds", "Latency of write-ahead log fsync calls.", figures.syncs);
     let counts = &cluster.counts;
     let number = |count: Option<u64>| count.map(|count| count as f64);
-    table.gauge("locks_held", "Grants of locks in the ledger.", number(counts.locks));
-    table.gauge("locks_waiting", "Requests that wait for a lock.", number(counts.waiting));
+    table.gauge("locks_held", "Number of lock grants currently held.", number(counts.locks));
+    table.gauge("locks_waiting", "Number of requests waiting for a lock.", number(counts.waiting));
     table.histogram(
         "locks_acquire_seconds",
-        "Times from requests that may wait to their grants, of this process.",
+        "Latency of this process's blocking lock acquisitions.",
         Some(figures.acquires),
     );
     let lost = figures.lost.into_iter().map(|(why, n)| (vec![("reason", why.to_owned())], n));
-    table.counters("locks_lost", "Locks that this process has lost.", lost.collect());
+    table.counters("locks_lost", "Number of locks lost by this process.", lost.collect());
     table.gauge(
         "last_token",
-        "Last fencing token given. Keep it: a new ledger has to begin above it.",
+        "Last fencing token issued. Retain it for disaster recovery: see first_token.",
         number(counts.last_token),
     );
     let runs = cluster.runs.iter().map(|(state, n)| (vec![("state", state.clone())], *n));
-    table.counters("schedule_runs", "Runs of schedules by their ends.", runs.collect());
+    table.counters("schedule_runs", "Number of scheduled runs, by final state.", runs.collect());
     table.histogram(
         "schedule_start_lag_seconds",
-        "Times from ticks to the starts of their runs on this process.",
+        "Delay between the scheduled time and the start of a run in this process.",
         figures.start_lags,
     );
     let net = raft.and_then(|cluster| cluster.net.as_ref());
     table.gauge(
         "certificate_expiry_seconds",
-        "Time until the certificate of this process expires.",
+        "Time until this process's certificate expires.",
         net.and_then(|net| net.certificate_expires_s).map(|left| left as f64),
     );
     let mut modes: Vec<&str> = status.weaker_modes.iter().map(|mode| mode_name(mode)).collect();
     modes.sort_unstable();
     modes.dedup();
     let modes = modes.into_iter().map(|name| (vec![("name", name.to_owned())], 1.0));
-    table.gauges("weaker_mode", "1 for each weaker mode that is on.", modes.collect());
+    table.gauges("unsafe_option", "1 for each unsafe option that is enabled.", modes.collect());
     let attention = RULES.iter().map(|rule| {
         let items = cluster.attention.iter().filter(|item| item.id == rule.id).count();
         (vec![("id", rule.id.to_owned())], items as f64)
     });
     table.gauges(
-        "attention",
-        "Things that need attention, see docs/operations.md.",
+        "alerts",
+        "Number of active alerts, by ID. See docs/operations.md.",
         attention.collect(),
     );
     table
@@ -223,18 +223,18 @@ fn of_gates(table: &mut MetricTable, report: &ReportedNode) {
     };
     table.gauges(
         "gate_open",
-        "1 while the gate lets writes in under a lease.",
+        "1 if the gate is admitting writes under a lease.",
         each(|gate| Some(flag(gate.phase == "open"))),
     );
-    table.gauges("gate_epoch", "Epoch of the last lease.", each(|gate| Some(gate.epoch as f64)));
+    table.gauges("gate_epoch", "Epoch of the most recent lease.", each(|gate| Some(gate.epoch as f64)));
     table.gauges(
         "gate_lease_remaining_seconds",
-        "Time until the lease ends unless it is renewed.",
+        "Time until the lease expires unless renewed.",
         each(|gate| Some(gate.remaining_ms as f64 / 1e3)),
     );
     table.gauges(
-        "gate_closest_renewal_seconds",
-        "Least time that was left of a lease when its renewal came.",
+        "gate_min_remaining_seconds",
+        "Minimum remaining lease time at any renewal.",
         each(|gate| gate.least_remaining_us.map(|us| us as f64 / 1e6)),
     );
     let refused = gates.iter().flat_map(|gate| {
@@ -242,15 +242,15 @@ fn of_gates(table: &mut MetricTable, report: &ReportedNode) {
             (vec![("gate", gate.name.clone()), ("reason", reason.clone())], *count)
         })
     });
-    table.counters("gate_refused", "Writes that were refused.", refused.collect());
+    table.counters("gate_rejected", "Number of rejected writes.", refused.collect());
     table.counters(
         "gate_uncertain",
-        "Writes that ended without a lease that certainly held.",
+        "Number of writes that finished without a provably valid lease.",
         gates.iter().map(|gate| (name(gate), gate.uncertain)).collect(),
     );
     table.gauges(
         "gate_writes_in_flight",
-        "Writes that have been let in and have not ended.",
+        "Number of admitted writes that have not finished.",
         each(|gate| Some(gate.in_flight as f64)),
     );
 }

@@ -6,7 +6,7 @@ fn example() -> MetricTable {
     let mut table = MetricTable::default();
     let labels = vec![("gate", "a\"b\\c\nd".to_owned())];
     table.gauges("gate_open", "Open.", vec![(labels.clone(), 1.0)]);
-    table.counters("gate_refused", "Refused.", vec![(labels, 7)]);
+    table.counters("gate_rejected", "Rejected.", vec![(labels, 7)]);
     table.gauge("last_token", "Token.", Some(3.0));
     table.gauge("locks_held", "Not known.", None);
     let buckets = vec![(0.001, 2), (f64::INFINITY, 1)];
@@ -17,16 +17,16 @@ fn example() -> MetricTable {
 #[test]
 fn open_metrics_describe_the_family_of_a_counter() {
     let text = encode(example());
-    assert!(text.contains("# TYPE tenure_gate_refused counter\n"), "{text}");
-    assert!(text.contains(r#"tenure_gate_refused_total{gate="a\"b\\c\nd"} 7"#), "{text}");
+    assert!(text.contains("# TYPE tenure_gate_rejected counter\n"), "{text}");
+    assert!(text.contains(r#"tenure_gate_rejected_total{gate="a\"b\\c\nd"} 7"#), "{text}");
     assert!(text.ends_with("# EOF\n"), "{text}");
 }
 
 #[test]
 fn the_plain_format_describes_the_samples_of_a_counter() {
     let text = plain(&encode(example()));
-    assert!(text.contains("# HELP tenure_gate_refused_total Refused.\n"), "{text}");
-    assert!(text.contains("# TYPE tenure_gate_refused_total counter\n"), "{text}");
+    assert!(text.contains("# HELP tenure_gate_rejected_total Rejected.\n"), "{text}");
+    assert!(text.contains("# TYPE tenure_gate_rejected_total counter\n"), "{text}");
     assert!(text.contains("# HELP tenure_gate_open Open.\n"), "{text}");
     assert!(text.contains("tenure_fsync_seconds_bucket{le=\"+Inf\"} 3\n"), "{text}");
     assert!(text.contains("tenure_fsync_seconds_count 3\n"), "{text}");
@@ -37,8 +37,8 @@ fn the_plain_format_describes_the_samples_of_a_counter() {
 fn names_of_weaker_modes_are_few() {
     let names = [
         ("orders: gate.mode=log-only", "gate.mode=log-only"),
-        ("insecure=true: members talk in plain text", "insecure=true"),
-        ("data_dir: unmarked, a wiped directory would be taken for a new one", "data_dir"),
+        ("insecure=true: cluster traffic is not encrypted", "insecure=true"),
+        ("data_dir: unmarked, so a wiped directory looks new", "data_dir"),
         ("service_unfenced_gates=true", "service_unfenced_gates=true"),
     ];
     for (mode, name) in names {

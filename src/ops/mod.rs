@@ -167,7 +167,7 @@ fn answer_for(node: Option<&Node>, request: &OpsRequest<'_>) -> OpsResponse {
         if path == "/health/drain" { &["POST", "DELETE"] } else { &["GET", "HEAD"] };
     if !methods.contains(&request.method) {
         let allowed = methods.join(", ");
-        return OpsResponse::text(405, &format!("{path} takes {allowed}")).with("Allow", allowed);
+        return OpsResponse::text(405, &format!("{path} supports only {allowed}")).with("Allow", allowed);
     }
     if let Some(name) = request.unexpected_parameter() {
         return OpsResponse::text(400, &format!("{name}: unknown or repeated query parameter"));
@@ -180,7 +180,7 @@ fn answer_for(node: Option<&Node>, request: &OpsRequest<'_>) -> OpsResponse {
             .with("Content-Security-Policy", page::CONTENT_SECURITY_POLICY);
     }
     let Some(node) = node else {
-        return OpsResponse::text(503, "starting: the node is being opened");
+        return OpsResponse::text(503, "starting: the node is not open yet");
     };
     match path {
         "/health/ready" | "/healthz" | "/health" => health::ready(node, request),
@@ -190,7 +190,7 @@ fn answer_for(node: Option<&Node>, request: &OpsRequest<'_>) -> OpsResponse {
         "/status/locks" => locks(node, request),
         _ => match path.strip_prefix("/health/gate/") {
             Some(name) => health::gate(node, &decoded(name)),
-            None => OpsResponse::text(404, "there is nothing at this path"),
+            None => OpsResponse::text(404, "not found"),
         },
     }
 }

@@ -99,7 +99,7 @@ impl ReportedNode {
     /// Parses a report. A malformed report is treated as empty.
     pub fn read(report: Value) -> ReportedNode {
         serde_json::from_value(report).unwrap_or_else(|error| {
-            tracing::debug!(%error, "a member's report cannot be read");
+            tracing::debug!(%error, "cannot parse a member's report");
             ReportedNode::default()
         })
     }

@@ -184,7 +184,6 @@ fn of_members(
         oldest_release: oldest_release.map(|(_, release)| release),
         form: own.status.form.clone(),
         now_ms: own.now_ms,
-        answered: true,
         leader,
         members,
         gates,
@@ -257,7 +256,7 @@ fn members(
     }
     for row in &mut rows {
         let Some((report, rtt_us)) = reports.get(&row.name) else {
-            row.state = if answers.is_some() { "silent" } else { "unknown" }.to_owned();
+            row.state = if answers.is_some() { "unreachable" } else { "unknown" }.to_owned();
             if answers.is_some() {
                 row.behind = None;
             }
@@ -265,7 +264,7 @@ fn members(
         };
         let status = &report.status;
         let net = status.cluster.as_ref().and_then(|cluster| cluster.net.as_ref());
-        row.state = "answers".to_owned();
+        row.state = "healthy".to_owned();
         row.rtt_us = *rtt_us;
         row.fsync_p99_us = report.fsync_p99_us;
         row.disk_full = report.disk_full;
@@ -313,7 +312,7 @@ fn last_gates(member: &MemberRow, past: &PastLooks) -> Vec<GateRow> {
         let remaining_ms = gate.remaining_ms.saturating_sub(silent_ms);
         GateRow {
             phase: "unknown".to_owned(),
-            reason: Some(if remaining_ms == 0 { "its lease is over" } else { "silent" }.to_owned()),
+            reason: Some(if remaining_ms == 0 { "lease expired" } else { "unreachable" }.to_owned()),
             remaining_ms,
             in_flight: None,
             refused_1h: None,
@@ -402,7 +401,7 @@ fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
     let ScheduleOverview { state, records, next, unable } = overview;
     let definition = state.definition;
     let fires = match (definition.cron.as_str(), definition.every_ms) {
-        ("", 0) => "only on request".to_owned(),
+        ("", 0) => "on demand".to_owned(),
         ("", every_ms) => format!("every {}", span(every_ms)),
         (cron, _) => format!("{cron}, {}", definition.zone),
     };
@@ -417,8 +416,8 @@ fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
     let last = records.last();
     let trouble =
         last.filter(|record| record.state != RunState::Succeeded && !record.reason.is_empty());
-    let disabled = (!definition.enabled).then(|| "its definition: it is not enabled".to_owned());
-    let note = |note: String| if note.is_empty() { "an operator".to_owned() } else { note };
+    let disabled = (!definition.enabled).then(|| "disabled in its definition".to_owned());
+    let note = |note: String| if note.is_empty() { "by an operator".to_owned() } else { note };
     ScheduleRow {
         fires,
         scope: scope.to_owned(),
@@ -427,7 +426,7 @@ fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
         far_ms,
         history: records.iter().map(|record| end_of(record.state).to_owned()).collect(),
         last: started.map_or_else(
-            || "no time yet".to_owned(),
+            || "–".to_owned(),
             |record| span(u64::try_from(record.ended_ms - record.started_ms).unwrap_or(0)),
         ),
         run: run.map(|run| RunRow {
@@ -476,14 +475,14 @@ fn migration_row(row: &MoveOverview) -> MigrationRow {
     let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     MigrationRow {
         id: row.id,
-        shard: if row.shards.is_empty() { "member".to_owned() } else { row.shards.clone() },
+        shard: if row.shards.is_empty() { "replica".to_owned() } else { row.shards.clone() },
         from: row.from.clone(),
         to: row.to.clone(),
         step: match row.step {
-            "learn" => 1,
+            "catch_up" => 1,
             "copy" => 2,
             "fence" => 4,
-            "clean" | "replace" | "undo" => 6,
+            "cleanup" | "replace" | "rollback" => 6,
             _ => 0,
         },
         progress: if total == 0 { 0.0 } else { (done as f64 / total as f64).min(1.0) },
@@ -550,46 +549,38 @@ fn health(status: &StatusView) -> HealthRow {
     let urgent = status.attention.iter().filter(|item| item.level >= AttentionLevel::Warn);
     let row =
         |level, headline: &str, text| HealthRow { level, headline: headline.to_owned(), text };
-    if has("no_majority") {
+    if has("no_quorum") {
         let asked = status.whole_cluster && up < needed;
         let text = if asked {
-            format!("{}, {needed} are needed. What was acknowledged is safe.", answers(up, all))
+            format!("{}; a quorum requires {needed}. Acknowledged data is safe.", answers(up, all))
         } else {
-            "No member leads. What was acknowledged is safe.".to_owned()
+            "The cluster has no leader. Acknowledged data is safe.".to_owned()
         };
         let headline = match (asked, open) {
             (false, _) => "No leader.",
-            (true, 0) => "No majority. Gated writes have stopped.",
-            (true, _) => "No majority. Gates close when their leases end.",
+            (true, 0) => "No quorum. Gated writes have stopped.",
+            (true, _) => "No quorum. Gates close when their leases expire.",
         };
         return row(AttentionLevel::Bad, headline, text);
     }
     let members = members_in_words(status);
     match urgent.count() {
         0 if open == 0 && status.counts.locks.unwrap_or(0) == 0 => {
-            row(AttentionLevel::Ok, "Ready. Nothing is held yet.", members)
+            row(AttentionLevel::Ok, "Ready. No locks or leases are held.", members)
         }
         0 => {
             let gates = match open {
                 0 => String::new(),
-                1 => "One gate is open. ".to_owned(),
+                1 => "1 gate is open. ".to_owned(),
                 open => format!("{open} gates are open. "),
             };
-            row(AttentionLevel::Ok, "All is well.", format!("{gates}{members}"))
+            row(AttentionLevel::Ok, "Healthy.", format!("{gates}{members}"))
         }
         needs => {
-            let refused = has("writes_refused") || has("node_poisoned");
+            let refused = has("writes_rejected") || has("node_poisoned");
             let level = if refused { AttentionLevel::Bad } else { AttentionLevel::Warn };
-            let writes = if refused { "Writes are refused." } else { "Writes go on." };
-            let things = match needs {
-                1 => "One thing needs you.".to_owned(),
-                2..=9 => {
-                    let words = ["Two", "Three", "Four", "Five", "Six", "Seven", "Eight", "Nine"];
-                    format!("{} things need you.", words[needs - 2])
-                }
-                needs => format!("{needs} things need you."),
-            };
-            row(level, &format!("{writes} {things}"), members)
+            let writes = if refused { "Rejecting writes." } else { "Serving writes." };
+            row(level, &format!("{writes} {}.", count(needs as u64, "alert")), members)
         }
     }
 }
@@ -597,17 +588,17 @@ fn health(status: &StatusView) -> HealthRow {
 fn members_in_words(status: &StatusView) -> String {
     let (up, needed, all) = votes(status);
     match (status.form.as_str(), &status.leader) {
-        ("memory", _) => "One member, in memory. It forgets when its process ends.".to_owned(),
-        ("durable", _) => "One member, on disk.".to_owned(),
-        ("plugged", _) => "The locks are kept by the host's lock service.".to_owned(),
+        ("memory", _) => "Standalone, in memory. State is lost when the process exits.".to_owned(),
+        ("durable", _) => "Standalone, on disk.".to_owned(),
+        ("lock_service", _) => "Locks are stored in an external lock service.".to_owned(),
         (_, Some(leader)) if all == 1 => format!("{leader} is the only member."),
-        (_, Some(leader)) if !status.whole_cluster => format!("{leader} leads."),
+        (_, Some(leader)) if !status.whole_cluster => format!("{leader} is the leader."),
         (_, Some(leader)) if up <= needed => {
-            format!("{leader} leads. {}, and all of them are needed.", answers(up, all))
+            format!("{leader} is the leader. {}; a quorum requires all of them.", answers(up, all))
         }
         (_, Some(leader)) => {
-            let spare = count((up - needed) as u64, "more member");
-            format!("{leader} leads. {}; {spare} may fail.", answers(up, all))
+            let spare = count((up - needed) as u64, "more failure");
+            format!("{leader} is the leader. {}; the cluster can tolerate {spare}.", answers(up, all))
         }
         (_, None) => String::new(),
     }

@@ -8,16 +8,18 @@ use super::*;
 fn report(name: &str, role: &str, phase: &str) -> Value {
     let member = |name: &str, end: u64| {
         json!({"name": name, "address": format!("{name}:1"),
-        "voter": true, "leader": name == "a", "log_end": if role == "leader" { Some(end) } else { None }})
+        "voter": true, "leader": name == "a",
+        "log_end": if role == "leader" { Some(end) } else { None }})
     };
     json!({
         "now_ms": 1_000_000,
         "fsync_p99_us": 500,
         "events": [{"at_ms": 5, "level": "ok", "text": "The gate g opened, epoch 3."}],
         "status": {
-            "version": "0.1.0", "level": 1, "ledger_level": [1, "0.1.0"], "node_id": name, "form": "raft", "poisoned": "",
+            "version": "0.1.0", "level": 1, "ledger_level": [1, "0.1.0"],
+            "node_id": name, "engine": "raft", "poisoned": "",
             "gates": [{"name": "g", "mode": "block-write", "phase": phase, "epoch": 3,
-                "remaining_ms": 2_000, "ttl_ms": 3_000, "lately_remaining_us": 500_000}],
+                "remaining_ms": 2_000, "ttl_ms": 3_000, "recent_min_remaining_us": 500_000}],
             "cluster": {"cluster_id": "orders", "role": role, "leader": "a", "term": 4,
                 "members": [member("a", 90), member("b", 90), member("c", 70)], "net": null},
         },
@@ -62,12 +64,12 @@ fn members_report_for_themselves() {
         ("c", "voter", Some(240), Some(20), 0),
     ];
     assert_eq!(members, expected);
-    let [gate] = &status.gates[..] else { panic!("stand-bys are left out: {:?}", status.gates) };
+    let [gate] = &status.gates[..] else { panic!("standby gates must be omitted: {:?}", status.gates) };
     assert_eq!((gate.node.as_str(), gate.least_ms, gate.low), ("a", Some(500), true));
     assert_eq!(status.events[0].2, "a: The gate g opened, epoch 3.");
     assert_eq!(status.oldest_release.as_deref(), Some("0.1.0"));
     assert_eq!(status.members[2].level, Some(1));
-    assert_eq!(status.health.headline, "Writes go on. One thing needs you.");
+    assert_eq!(status.health.headline, "Serving writes. 1 alert.");
 }
 
 #[test]
@@ -76,12 +78,12 @@ fn a_silent_leader_leaves_a_gate_that_may_be_over() {
     look(&[answer("a", Some(report("a", "leader", "open"))), answer("c", None)], &mut past);
     let status = look(&[answer("a", None), answer("c", None)], &mut past);
     let states: Vec<&str> = status.members.iter().map(|m| m.state.as_str()).collect();
-    assert_eq!(states, ["silent", "answers", "silent"]);
+    assert_eq!(states, ["unreachable", "healthy", "unreachable"]);
     assert_eq!(status.members[0].silent_ms, Some(0));
-    assert_eq!(status.members[2].silent_ms, None, "it has never answered");
+    assert_eq!(status.members[2].silent_ms, None, "c has never responded");
     assert_eq!((status.gates[0].node.as_str(), status.gates[0].phase.as_str()), ("a", "unknown"));
-    assert_eq!(status.attention[0].id, "no_majority");
-    let text = "1 of 3 members answers, 2 are needed. What was acknowledged is safe.";
+    assert_eq!(status.attention[0].id, "no_quorum");
+    let text = "1 of 3 members healthy; a quorum requires 2. Acknowledged data is safe.";
     assert_eq!(status.health.text, text);
 }
 

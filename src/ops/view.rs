@@ -26,8 +26,6 @@ pub struct StatusView {
     pub form: String,
     /// Wall-clock time of the responding process, in Unix milliseconds.
     pub now_ms: u64,
-    /// Always true in a response from a node.
-    pub answered: bool,
     /// The oldest release that can read the ledger, and thus the oldest downgrade target. It
     /// advances when an operation from a newer release is used.
     pub oldest_release: Option<String>,
@@ -136,12 +134,12 @@ pub struct MemberRow {
 impl MemberRow {
     /// Returns whether the member responded.
     pub fn answers(&self) -> bool {
-        self.state == "answers"
+        self.state == "healthy"
     }
 
     /// Returns whether the member was queried and did not respond.
     pub fn is_silent(&self) -> bool {
-        self.state == "silent"
+        self.state == "unreachable"
     }
 }
 

@@ -35,7 +35,7 @@ pub(super) fn count(number: u64, noun: &str) -> String {
 
 /// Formats the number of reachable members out of the total.
 pub(super) fn answers(up: usize, all: usize) -> String {
-    format!("{up} of {all} members answer{}", if up == 1 { "s" } else { "" })
+    format!("{up} of {all} members healthy")
 }
 
 /// Quotes a shell argument if needed, so that a name cannot inject into a suggested command.

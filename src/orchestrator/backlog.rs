@@ -126,7 +126,7 @@ impl ProposalBacklog {
     /// Returns the number of blocked proposals per resource.
     pub fn counts(&self) -> BTreeMap<String, usize> {
         let word = |lack: &MissingResource| match lack {
-            MissingResource::Room => "room".to_owned(),
+            MissingResource::Room => "worker".to_owned(),
             MissingResource::Start => "start".to_owned(),
             MissingResource::Budget(name) => format!("budget {name}"),
         };

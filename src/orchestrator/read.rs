@@ -44,7 +44,9 @@ fn example(word: &str, takes: ChoiceArgument) -> String {
 /// fields, so that they take their defaults.
 fn choose(field: &str, choices: &[(&str, ChoiceArgument)], value: &mut Value) -> Result<()> {
     let word = match &*value {
-        Value::Null => return Err(Error::invalid(field, "is null: leave it out for its default")),
+        Value::Null => {
+            return Err(Error::invalid(field, "must not be null; omit it to use the default"));
+        }
         Value::String(word) => word.clone(),
         Value::Object(fields) if fields.len() == 1 => {
             fields.keys().next().cloned().unwrap_or_default()
@@ -57,7 +59,7 @@ fn choose(field: &str, choices: &[(&str, ChoiceArgument)], value: &mut Value) ->
         let hint = did_you_mean(&word, choices.iter().map(|(name, _)| *name));
         return Err(Error::invalid(
             field,
-            format_args!("{word:?} is none of {}{hint}", allowed.join(", ")),
+            format_args!("{word:?} is not one of {}{hint}", allowed.join(", ")),
         ));
     };
     match (takes, &*value) {
@@ -75,7 +77,7 @@ fn choose(field: &str, choices: &[(&str, ChoiceArgument)], value: &mut Value) ->
             field,
             format_args!("{word:?} takes a number: {}", example(&word, Number)),
         )),
-        (Nothing, _) => Err(Error::invalid(field, format_args!("{word:?} stands alone"))),
+        (Nothing, _) => Err(Error::invalid(field, format_args!("{word:?} takes no argument"))),
     }
 }
 
@@ -107,14 +109,17 @@ mod tests {
             (r#"{"misfire": "run_all"}"#, r#"misfire: "run_all" takes a number: {"run_all": 3}"#),
             (
                 r#"{"misfire": "runonce"}"#,
-                r#"misfire: "runonce" is none of "skip", "run_once", {"run_all": 3}; did you mean "run_once"?"#,
+                concat!(
+                    r#"misfire: "runonce" is not one of "skip", "run_once", {"run_all": 3}; "#,
+                    r#"did you mean "run_once"?"#,
+                ),
             ),
             (r#"{"overlap": {"bufer": 2}}"#, r#"{"allow": 3}; did you mean "buffer"?"#),
-            (r#"{"overlap": {"skip": 2}}"#, r#"overlap: "skip" stands alone"#),
+            (r#"{"overlap": {"skip": 2}}"#, r#"overlap: "skip" takes no argument"#),
             (r#"{"overlap": "whatever"}"#, r#""cancel_other", {"allow": 3}"#),
             (r#"{"scope": "singelton"}"#, r#"did you mean "singleton"?"#),
-            (r#"{"on_close": 3}"#, r#"on_close: "3" is none of"#),
-            (r#"{"placement": null}"#, "placement: is null"),
+            (r#"{"on_close": 3}"#, r#"on_close: "3" is not one of"#),
+            (r#"{"placement": null}"#, "placement: must not be null"),
             (r#"{"gap": "shft"}"#, r#"did you mean "shift"?"#),
             (r#"{"fold": "Both"}"#, r#"did you mean "both"?"#),
             (r#"{"window": []}"#, r#"window: no such field; did you mean "windows"?"#),

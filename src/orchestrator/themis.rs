@@ -98,8 +98,8 @@ pub fn short_lock(entry: &ScheduleEntry) -> Option<String> {
     let (ttl_ms, least_ms) = (ttl_of(&entry.definition), longest_ms.saturating_add(SPARE_MS));
     (ttl_ms < least_ms).then(|| {
         format!(
-            "schedule {}: lock_ttl_ms is {ttl_ms}, and one of its latest runs took {longest_ms} ms: a peer may begin while it still runs; \
-             set it to {least_ms} or more",
+            "schedule {}: lock_ttl_ms is {ttl_ms}, but a recent run took {longest_ms} ms, so a \
+             peer may start an overlapping run; set it to at least {least_ms}",
             entry.definition.id
         )
     })
@@ -118,7 +118,7 @@ fn window_of(schedule: &Schedule) -> Option<(u16, u16)> {
 fn hour(name: &str, hour: u16) -> Result<u16> {
     match hour {
         0..24 => Ok(hour),
-        _ => Err(Error::invalid(name, format_args!("{hour} is not an hour, 0 to 23"))),
+        _ => Err(Error::invalid(name, format_args!("{hour} is not an hour from 0 to 23"))),
     }
 }
 
@@ -131,13 +131,13 @@ fn cron(frequency: &str, hour: u16, own: &str) -> Result<String> {
         "monthly" => format!("0 {hour} 1 * *"),
         "quarterly" => format!("0 {hour} 1 1,4,7,10 *"),
         "custom" if own.is_empty() => {
-            return Err(Error::invalid("cron_expression", "frequency custom needs one"));
+            return Err(Error::invalid("cron_expression", "is required if frequency is custom"));
         }
         "custom" => own.to_owned(),
         other => {
             return Err(Error::invalid(
                 "frequency",
-                format_args!("{other:?} is none of daily, weekly, monthly, quarterly, custom"),
+                format_args!("{other:?} is not one of daily, weekly, monthly, quarterly, custom"),
             ));
         }
     })
@@ -147,7 +147,7 @@ impl ThemisSchedule {
     /// Validates the schedule and converts it.
     fn import(self) -> Result<Schedule> {
         if self.name.as_deref() == Some("") {
-            return Err(Error::invalid("name", "is empty"));
+            return Err(Error::invalid("name", "must not be empty"));
         }
         if self.lock_ttl_ms > LOCK_TTL_MAX_MS {
             return Err(Error::invalid("lock_ttl_ms", format_args!("exceeds {LOCK_TTL_MAX_MS}")));
@@ -331,9 +331,12 @@ mod tests {
 
     fn entry() -> Value {
         json!({
-            "id": "nightly", "name": "Nightly", "description": "d", "tenant_id": "t1", "frequency": "weekly", "tasks": ["flush", "compact"],
-            "task_dependencies": [{"task_type": "compact", "depends_on": ["flush"]}], "enabled": true, "enforce_window": true,
-            "window_start_hour": 22, "window_end_hour": 4, "halt_on_task_failure": true, "lock_ttl_ms": 0,
+            "id": "nightly", "name": "Nightly", "description": "d", "tenant_id": "t1",
+            "frequency": "weekly", "tasks": ["flush", "compact"],
+            "task_dependencies": [{"task_type": "compact", "depends_on": ["flush"]}],
+            "enabled": true, "enforce_window": true,
+            "window_start_hour": 22, "window_end_hour": 4,
+            "halt_on_task_failure": true, "lock_ttl_ms": 0,
             "max_schedule_changes_per_interval": 5, "created_by": "ann", "updated_by": "bob",
         })
     }
@@ -346,7 +349,7 @@ mod tests {
             assert_eq!(&back[name], value, "{name}");
         }
         assert_eq!(back["cron_expression"], "0 22 * * 0");
-        assert_eq!(back.as_object().unwrap().len(), 23, "every field of ThemisDB's is there");
+        assert_eq!(back.as_object().unwrap().len(), 23, "all ThemisDB fields are present");
         assert_eq!(from_json(&back).unwrap(), schedule);
     }
 
@@ -364,7 +367,9 @@ mod tests {
             .unwrap();
             assert_eq!(s.cron, cron);
         }
-        let own = json!({"id": "s", "tasks": ["t"], "frequency": "custom", "cron_expression": "*/5 * * * *"});
+        let own = json!({
+            "id": "s", "tasks": ["t"], "frequency": "custom", "cron_expression": "*/5 * * * *",
+        });
         assert_eq!(from_json(&own).unwrap().cron, "*/5 * * * *");
     }
 
@@ -395,7 +400,8 @@ mod tests {
             ),
             (
                 json!({"task_dependencies": [
-                    {"task_type": "flush", "depends_on": ["compact"]}, {"task_type": "compact", "depends_on": ["flush"]}]}),
+                    {"task_type": "flush", "depends_on": ["compact"]},
+                    {"task_type": "compact", "depends_on": ["flush"]}]}),
                 "cycle",
             ),
             (json!({"window_start_hour": 24}), "window_start_hour"),

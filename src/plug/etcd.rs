@@ -65,7 +65,7 @@ fn failed(what: &str, error: &etcd_client::Error) -> Error {
         }
         _ => Status::Unavailable,
     };
-    Error::new(status, format!("etcd: {what}: {error}"))
+    Error::new(status, format!("etcd: {what} request failed: {error}"))
 }
 
 /// Returns whether `error` means that the lease does not exist (gRPC code 5 is NOT_FOUND).
@@ -79,7 +79,7 @@ fn read(config: &Config, name: &str) -> Result<Option<Vec<u8>>> {
         "" => Ok(None),
         path => std::fs::read(path)
             .map(Some)
-            .map_err(|e| Error::io(format_args!("{name}: reading {path}"), &e)),
+            .map_err(|e| Error::io(format_args!("cannot read {name} file {path}"), &e)),
     }
 }
 
@@ -111,7 +111,7 @@ impl Drop for EtcdLease {
         if let Ok(runtime) = Handle::try_current() {
             runtime.spawn(async move {
                 if let Err(error) = client.lease_revoke(id).await {
-                    tracing::debug!(%error, "etcd: a lease that runs out by itself");
+                    tracing::debug!(%error, "cannot revoke an etcd lease; it will expire with its TTL");
                 }
             });
         }
@@ -187,7 +187,7 @@ impl EtcdOperations {
         if !answer.succeeded() {
             return Err(Error::new(
                 Status::ServiceFailed,
-                format!("etcd: {name} was there before its lease"),
+                format!("etcd: cannot create key {name}: it already exists"),
             ));
         }
         let first = answer.op_responses().into_iter().find_map(|op| match op {
@@ -248,7 +248,8 @@ impl EtcdOperations {
                     () = &mut over => return Ok(AcquireOutcome::Held { token: token(&before) }),
                     () = tokio::time::sleep(each) => {
                         if !self.keep_alive(lease.id).await? {
-                            return Err(Error::new(Status::Unavailable, "etcd: the lease ran out while waiting"));
+                            let message = "etcd: the lease expired during the wait";
+                            return Err(Error::new(Status::Unavailable, message));
                         }
                     }
                     // On any event for the predecessor's key, read the queue again.
@@ -263,7 +264,7 @@ impl EtcdOperations {
         let mine = self.client.get(name.clone(), None).await.map_err(|e| failed("get", &e))?;
         match mine.kvs().first() {
             Some(kv) if kv.create_revision() == revision => Ok(self.keep(lease, name, revision)),
-            _ => Err(Error::new(Status::Unavailable, "etcd: the lease ran out while waiting")),
+            _ => Err(Error::new(Status::Unavailable, "etcd: the lease expired during the wait")),
         }
     }
 
@@ -278,7 +279,7 @@ impl EtcdOperations {
         match answers.message().await {
             Ok(Some(answer)) => Ok(answer.ttl() > 0),
             Ok(None) => {
-                Err(Error::new(Status::Unavailable, "etcd: the keep-alive was not answered"))
+                Err(Error::new(Status::Unavailable, "etcd: no response to the keep-alive"))
             }
             Err(error) if no_lease(&error) => Ok(false),
             Err(error) => Err(failed("keep-alive", &error)),
@@ -366,7 +367,7 @@ impl Etcd {
         let runtime = Builder::new_current_thread()
             .enable_all()
             .build()
-            .map_err(|e| Error::io("a runtime for etcd", &e))?;
+            .map_err(|e| Error::io("cannot start the etcd client runtime", &e))?;
         let handle = runtime.handle().clone();
         let (stop, stopped) = oneshot::channel::<()>();
         process::spawn("tenure-etcd", move || _ = runtime.block_on(stopped))?;
@@ -422,7 +423,7 @@ fn run<T: Send + 'static>(
 ) -> Result<T> {
     let (tx, rx) = sync_channel(1);
     runtime.spawn(async move {
-        let late = || Error::new(Status::Unavailable, "etcd: no answer in time");
+        let late = || Error::new(Status::Unavailable, "etcd: the request timed out");
         let ended = tokio::time::timeout(limit, work).await.unwrap_or_else(|_| Err(late()));
         let _ = tx.send(ended);
     });

@@ -71,11 +71,11 @@ impl Capabilities {
         if self.ttl_min > self.ttl_max {
             return Err(Error::invalid(
                 "ttl_min",
-                format_args!("{:?} is above ttl_max, {:?}", self.ttl_min, self.ttl_max),
+                format_args!("{:?} exceeds ttl_max ({:?})", self.ttl_min, self.ttl_max),
             ));
         }
         if self.fair && !self.wait {
-            return Err(Error::invalid("fair", "is claimed without wait"));
+            return Err(Error::invalid("fair", "requires the `wait` capability"));
         }
         Ok(())
     }
@@ -179,7 +179,7 @@ pub trait LockService: Send + Sync + 'static {
 
 /// Creates a [`Status::Unsupported`] error for an operation that the service does not implement.
 pub fn unsupported(verb: &str) -> Error {
-    Error::new(Status::Unsupported, format!("{verb}: the lock service does not offer it"))
+    Error::new(Status::Unsupported, format!("{verb}: not supported by the lock service"))
 }
 
 #[cfg(test)]

@@ -217,7 +217,9 @@ impl Balancer {
         let (repairs, leaves): (Vec<_>, Vec<_>) =
             changes.into_iter().partition(|change| lost.contains(change.goes.as_str()));
         repairs.into_iter().chain(leaves).for_each(|change| round.replace(change));
-        let lacks = |group: &GroupRow| format!("no node can join group {}", group.name);
+        let lacks = |group: &GroupRow| {
+            format!("no eligible node for a new replica of group {}", group.name)
+        };
         round.plan.notes.extend(lacking.into_iter().map(lacks));
         for group in short {
             let beside: Vec<&str> = group.members.iter().map(|m| m.node.as_str()).collect();

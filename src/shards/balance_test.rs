@@ -270,12 +270,12 @@ fn planner_is_deterministic_and_returns_nothing() {
     ]) {
         let run = steady(before, skew, seed);
         let even = run.even.unwrap_or(u32::MAX);
-        assert!(even <= 25, "{what}: even after {even} rounds");
-        assert_eq!(run.returns, 0, "{what}: shards came back");
+        assert!(even <= 25, "{what}: balanced after {even} rounds");
+        assert_eq!(run.returns, 0, "{what}: shards returned to a previous owner");
         late += run.late;
     }
     // Noise occasionally exceeds two standard deviations.
-    assert!(late <= 1, "{late} orders in the last 20 rounds of 4 runs");
+    assert!(late <= 1, "{late} commands in the last 20 rounds of 4 runs");
     assert_eq!(steady(5, 1.0, 1), steady(5, 1.0, 1));
 }
 
@@ -376,7 +376,7 @@ fn repair_goes_before_balance() {
     let repair =
         RouteOrder::Member { group: "g1".into(), node: "n4".into(), replaces: "n2".into() };
     assert_eq!(plan.orders.first(), Some(&repair));
-    assert!(plan.mends && moves(&plan) == 0, "the group with the load is busy");
+    assert!(plan.mends && moves(&plan) == 0, "the loaded group is being repaired");
 }
 
 #[test]
@@ -456,13 +456,13 @@ fn nodes_that_are_gone_have_no_members_left() {
             let stay: Vec<&str> = stay.map(|member| member.node.as_str()).collect();
             let left = group.members.len() - stay.len();
             let next = placement.choose(group, &stay);
-            assert!(left == 0 || next.is_none(), "seed {seed}: {group:?} can have {next:?}");
+            assert!(left == 0 || next.is_none(), "seed {seed}: {group:?} could add {next:?}");
         }
         let left = |node: &&NodeRow| table.groups_of(&node.name).next().is_none();
         let waits = table.nodes.values().filter(left).find(|n| n.state == NodeState::Leaving);
-        assert_eq!(waits, None, "seed {seed}: it has left every group");
+        assert_eq!(waits, None, "seed {seed}: decommissioning did not complete");
     }
-    assert!(replaced > 150, "few orders: {replaced}");
+    assert!(replaced > 150, "too few commands: {replaced}");
 }
 
 #[test]

@@ -352,21 +352,26 @@ impl ShardDriver {
     /// retry.
     pub fn may_copy(&mut self, id: u64, epoch: Token) -> Result<()> {
         let table = &self.table;
-        let fenced = |why: &str| Err(Error::new(Status::Fenced, format!("move {id}: {why}")));
+        let fenced = |why: &str| {
+            Err(Error::new(Status::Fenced, format!("cannot accept data for migration {id}: {why}")))
+        };
         let Some(row) = table.moves.get(&id) else {
             if table.last_move() >= id {
-                return fenced("it has ended");
+                return fenced("it has finished");
             }
-            return Err(Error::new(Status::Timeout, format!("move {id} is not known here yet")));
+            return Err(Error::new(
+                Status::Timeout,
+                format!("this node has not seen migration {id} yet; retry"),
+            ));
         };
         if !matches!(row.step, MoveStep::Copy | MoveStep::Fence) {
-            return fenced("its shards have been handed over");
+            return fenced("it has already cut over");
         }
         let leader = self.leaders.get(table.group_name(row.group()));
         let latest = self.sources.entry(id).or_default();
         *latest = epoch.max(*latest).max(leader.map_or(Token(0), |leader| leader.epoch));
         if epoch < *latest && !mutant!("former-source-copies") {
-            return fenced("another leader of the source copies");
+            return fenced("the source group has a newer primary");
         }
         Ok(())
     }
@@ -421,7 +426,7 @@ impl ShardDriver {
     pub fn poll(&mut self, now_us: u64) -> (Vec<DriverCommand>, u64) {
         let overdue = self.calls.iter().filter(|(_, call)| call.until_us <= now_us);
         for call in overdue.map(|(id, _)| *id).collect::<Vec<_>>() {
-            let error = Error::new(Status::Timeout, "the host has not returned in time");
+            let error = Error::new(Status::Timeout, "the host callback timed out");
             self.answer(call, CallAnswer::Failed(error), now_us);
         }
         if self.table.settings.frozen {
@@ -586,7 +591,7 @@ mod tests {
                 |c: &DriverCommand| matches!(c, DriverCommand::Host(_, HostCall::DropGroup { .. }));
             assert_eq!(driver.poll(2).0.iter().any(deletes), !was_recovered);
             driver.replace(table(rev + 1, false, "n2"), 0, 0);
-            assert!(!driver.poll(3).0.iter().any(deletes), "not later either, and not twice");
+            assert!(!driver.poll(3).0.iter().any(deletes), "no later or repeated deletion");
         }
     }
 }

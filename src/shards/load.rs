@@ -101,7 +101,10 @@ impl LoadReport {
     pub fn encode(&self) -> Result<Vec<u8>> {
         let bytes = codec::encode(EnvelopeKind::Meta, self)?;
         if bytes.len() > REPORT_BYTES {
-            let text = format!("a report of {} bytes exceeds {REPORT_BYTES}", bytes.len());
+            let text = format!(
+                "a load report of {} bytes exceeds the limit of {REPORT_BYTES}",
+                bytes.len()
+            );
             return Err(Error::new(Status::Internal, text));
         }
         Ok(bytes)

@@ -176,7 +176,7 @@ impl CopyWatch {
 
     /// Describes the lag and throughput for operators.
     fn state(&self) -> String {
-        format!("{} bytes behind, at up to {} bytes/s", self.progress.lag, self.speed)
+        format!("lag {} bytes, peak throughput {} bytes/s", self.progress.lag, self.speed)
     }
 }
 
@@ -271,7 +271,7 @@ impl MoveDuty {
                 RouteOutcome::Done { rev } => self.pace.rev = rev,
                 RouteOutcome::Moving { .. } => {}
                 RouteOutcome::Refused(RouteObjection::NotLeader { .. }) if self.is_cutting() => {
-                    self.note = "the target's leader has changed".to_owned();
+                    self.note = "the target's primary changed".to_owned();
                     self.go_to(FenceStage::Unfence);
                 }
                 RouteOutcome::Refused(_) => self.pace.retry_us = now_us + RETRY_US,
@@ -299,10 +299,13 @@ impl MoveDuty {
                 let spent_ms = now_us.saturating_sub(began_us) / 1_000;
                 self.note = match (kind, &self.copy) {
                     (MoveCall::Grace, _) if is_late => {
-                        format!("a write has taken longer than {spent_ms} ms")
+                        format!("a write in flight took longer than {spent_ms} ms")
                     }
                     (MoveCall::Finish, Some(watch)) if is_late => {
-                        format!("the last writes took longer than {spent_ms} ms: {}", watch.state())
+                        format!(
+                            "copying the final writes took longer than {spent_ms} ms: {}",
+                            watch.state()
+                        )
                     }
                     _ => error.message().to_owned(),
                 };
@@ -362,7 +365,7 @@ impl MoveDuty {
             // migration.
             self.pace.retry_us = view.now_us + RECORD_US;
             if !std::mem::replace(&mut self.is_faulty, true) {
-                tracing::error!(fault, "a move cannot go on");
+                tracing::error!(fault, "cannot continue a migration");
             }
             return;
         }
@@ -436,8 +439,11 @@ impl MoveDuty {
         let silent_us = self.silent_us.map_or(0, |since_us| view.now_us.saturating_sub(since_us));
         let reason = if row.attempt >= ATTEMPTS {
             let most_ms = budget_ms(row, options);
-            self.note =
-                format!("{ATTEMPTS} attempts, the last with up to {most_ms} ms: {}", row.note);
+            self.note = format!(
+                "{ATTEMPTS} cutover attempts failed, the last with a {most_ms} ms \
+                     pause budget: {}",
+                row.note
+            );
             AbortReason::TooHot
         } else if idle_ms >= options.abort_after_ms {
             let watch = self.copy.as_ref().filter(|w| w.progress.done > w.closest.0.done);
@@ -448,10 +454,10 @@ impl MoveDuty {
         } else if silent_us >= options.unreachable_ms * 1_000 {
             let (name, passed_s) = (view.table.group_name(to), silent_us / 1_000_000);
             if self.is_refused {
-                self.note = format!("refused for {passed_s} s: {}", self.note);
+                self.note = format!("the host rejected the copy for {passed_s} s: {}", self.note);
                 AbortReason::Refused
             } else {
-                self.note = format!("group {name} did not answer for {passed_s} s");
+                self.note = format!("group {name} was unreachable for {passed_s} s");
                 AbortReason::Unreachable
             }
         } else {
@@ -568,8 +574,8 @@ impl MoveDuty {
 
     fn unfence(&mut self, row: &MoveRow, view: &mut DriverView<'_>) {
         let note = match std::mem::take(&mut self.note) {
-            _ if row.leader != self.epoch => "the source's leader has changed".to_owned(),
-            note if note.is_empty() => "the last writes were not copied in time".to_owned(),
+            _ if row.leader != self.epoch => "the source's primary changed".to_owned(),
+            note if note.is_empty() => "the final writes were not copied in time".to_owned(),
             note => clip(note),
         };
         self.change(DriveOp::Unfence { id: self.id, attempt: row.attempt, note }, view);

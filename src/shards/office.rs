@@ -407,7 +407,7 @@ impl GroupDuty {
         if !self.is_known || self.is_in_doubt {
             // Keep the data: the group may belong to another ledger, or a recovery may have lost
             // changes.
-            tracing::warn!(group, "the host keeps data of a group that the table does not give it");
+            tracing::warn!(group, "keeping the data of a group that is not assigned to this node");
             self.over = true;
             return;
         }
@@ -586,7 +586,7 @@ impl GroupDuty {
             view.wake_at(until_us);
             return false;
         }
-        let note = format!("node {node} has been away for {} s", most_ms / 1_000);
+        let note = format!("node {node} has been down for {} s", most_ms / 1_000);
         self.change(epoch, DriveOp::GiveUp { id, reason: AbortReason::Unreachable, note }, view);
         true
     }

@@ -45,7 +45,7 @@ impl ReadLevel {
             "eventual" => Ok(ReadLevel::Eventual),
             _ => bound().map(ReadLevel::Bounded).ok_or_else(|| {
                 let forms = "strong, bounded_staleness:<seconds up to 86400> or eventual";
-                Error::invalid("read_consistency", format_args!("{text:?} is none of {forms}"))
+                Error::invalid("read_consistency", format_args!("{text:?} is not one of {forms}"))
             }),
         }
     }
@@ -163,12 +163,16 @@ mod tests {
         points.heard(1, 9 * second, 50, 5);
         points.heard(1, 8 * second, 40, 5);
         assert_eq!(decide(&points, bounded, 10 * second, 45, 5), ReadDecision::Serve);
-        assert_eq!(decide(&points, bounded, 10 * second, 45, 4), ReadDecision::Ask, "an old table");
+        assert_eq!(
+            decide(&points, bounded, 10 * second, 45, 4),
+            ReadDecision::Ask,
+            "stale routing table"
+        );
         assert_eq!(decide(&points, bounded, 11 * second, 45, 5), ReadDecision::Wait(50));
         assert_eq!(decide(&points, ReadLevel::Strong, 11 * second, 99, 5), ReadDecision::Ask);
         let times = (10 * second, 10 * second);
         let after_a_move = points.decide((1, 9 * second + 1), bounded, times, 99, 5);
-        assert_eq!(after_a_move, ReadDecision::Ask, "the shard's data may have come later");
+        assert_eq!(after_a_move, ReadDecision::Ask, "the response may predate the migrated data");
         points.heard(1, 10 * second, 60, 5);
         assert_eq!(decide(&points, ReadLevel::Strong, 12 * second, 60, 5), ReadDecision::Serve);
         assert_eq!(decide(&points, ReadLevel::Eventual, 99 * second, 0, 0), ReadDecision::Serve);

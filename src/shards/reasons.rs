@@ -16,8 +16,8 @@ pub fn reasons(
     id: u64,
 ) -> Vec<(String, String)> {
     if table.settings.frozen {
-        let why = "frozen since the cluster was recovered: no group has a leader. Compare the table \
-                   with what the servers have, then order confirm";
+        let why = "frozen after a cluster recovery, so no group has a primary; compare the \
+             routing table with the data on the servers, then run the confirm command";
         return vec![("shards".to_owned(), why.to_owned())];
     }
     let mut found = Vec::new();
@@ -35,8 +35,11 @@ pub fn reasons(
             let why = if leads {
                 let others = group.members.iter().filter(|m| m.node != node.name);
                 match others.filter(|member| table.may_lead(member)).count() {
-                    0 => format!("leads group {}, which has no other member in sync", group.name),
-                    _ => format!("hands group {} over", group.name),
+                    0 => format!(
+                        "primary of group {}, which has no other in-sync replica",
+                        group.name
+                    ),
+                    _ => format!("switching over group {}", group.name),
                 }
             } else if node.state == NodeState::Leaving {
                 leaving(table, group, &node.name)
@@ -47,7 +50,7 @@ pub fn reasons(
         }
     }
     for row in table.moves.values().filter(|row| all || row.id == id) {
-        found.push((format!("move {}", row.id), of_move(table, leaders, row)));
+        found.push((format!("migration {}", row.id), of_move(table, leaders, row)));
     }
     found
 }
@@ -63,38 +66,42 @@ fn of_group(
             group.members.iter().filter(|m| m.in_sync).map(|m| m.node.as_str()).collect();
         let alive = group.members.iter().any(|m| m.in_sync && m.session.0 != 0);
         found.push(if in_sync.is_empty() {
-            "no leader: no member is known to have every write; order accept_loss".to_owned()
+            "no primary: no replica is known to have every write; run the accept_loss command"
+                .to_owned()
         } else if alive {
-            format!("no leader: one of {} is being elected", in_sync.join(", "))
+            format!("no primary: election in progress among {}", in_sync.join(", "))
         } else {
             format!(
-                "no leader: start one of {}, which have every write, or order accept_loss",
+                "no primary: start one of the in-sync replicas ({}), or run the accept_loss \
+                 command",
                 in_sync.join(", ")
             )
         });
     }
     for member in group.members.iter().filter(|member| !member.in_sync) {
-        let why = if member.session.0 == 0 { "it is not there" } else { "it catches up" };
+        let why = if member.session.0 == 0 { "it is down" } else { "it is catching up" };
         found.push(format!("{} is not in sync: {why}", member.node));
     }
     if group.members.len() < group.size as usize && table.member_move(group.number).is_none() {
         let (have, want) = (group.members.len(), group.size);
-        found.push(format!("{have} of {want} members: no order adds one"));
+        found.push(format!("{have} of {want} replicas, and no migration is adding one"));
     }
     found
 }
 
 fn leaving(table: &RouteTable, group: &GroupRow, node: &str) -> String {
     match table.member_move(group.number) {
-        Some(row) => format!("its place in group {} moves by move {}", group.name, row.id),
+        Some(row) => {
+            format!("its replica of group {} is being replaced by migration {}", group.name, row.id)
+        }
         None => {
             let beside: Vec<&str> =
                 group.members.iter().map(|m| m.node.as_str()).filter(|n| *n != node).collect();
             match Placement::new(table, [node]).choose(group, &beside) {
                 Some(next) => {
-                    format!("its place in group {} is to go to {}", group.name, next.name)
+                    format!("its replica of group {} will migrate to {}", group.name, next.name)
                 }
-                None => format!("no node can take its place in group {}", group.name),
+                None => format!("no node can take its replica of group {}", group.name),
             }
         }
     }
@@ -106,29 +113,29 @@ fn of_move(table: &RouteTable, leaders: &BTreeMap<String, GroupLeader>, row: &Mo
     }
     let group = table.group_name(row.group());
     if !leaders.contains_key(group) {
-        return format!("waits for a leader of group {group}");
+        return format!("waiting for a primary of group {group}");
     }
     let note = if row.note.is_empty() { String::new() } else { format!(": {}", row.note) };
     match (&row.kind, row.step) {
         (MoveKind::Shards { to, .. }, MoveStep::Copy) => {
             let to = table.group_name(*to);
             if !leaders.contains_key(to) {
-                return format!("waits for a leader of group {to}");
+                return format!("waiting for a primary of group {to}");
             }
             let (done, total) = (row.bytes, row.total);
             format!(
-                "copies to group {to}, {done} of {total} bytes, attempt {}{note}",
+                "copying to group {to}, {done} of {total} bytes, attempt {}{note}",
                 row.attempt + 1
             )
         }
-        (_, MoveStep::Fence) => format!("copies the last writes{note}"),
-        (_, MoveStep::Clean) => format!("group {group} deletes its copy{note}"),
+        (_, MoveStep::Fence) => format!("copying the final writes{note}"),
+        (_, MoveStep::Clean) => format!("group {group} is deleting its copy{note}"),
         (MoveKind::Member { node, .. }, MoveStep::Learn) => {
-            format!("{node} catches up in group {group}{note}")
+            format!("{node} is catching up in group {group}{note}")
         }
         (MoveKind::Member { replaces, .. }, MoveStep::Replace) => {
-            format!("{replaces} leaves group {group}{note}")
+            format!("removing {replaces} from group {group}{note}")
         }
-        _ => format!("is being undone{note}"),
+        _ => format!("rolling back{note}"),
     }
 }

@@ -92,15 +92,19 @@ impl LoadSpreader {
         let cpu = report.cpu.map_or(0.0, |cpu| f32::from(cpu) / 1_000.0);
         if cpu > options.balance_cpu {
             return Some(format!(
-                "{name} gets no load: cpu {cpu:.2} is above {:.2}",
+                "{name} is overloaded: CPU {cpu:.2} is above {:.2}",
                 options.balance_cpu
             ));
         }
         let (p95, before) = report.p95_us.zip(self.latencies.get(name))?;
         let has_risen = before.is_exceeded_by(p95 as f32);
         let before = before.mean;
-        let text =
-            || format!("{name} gets no load: p95 {p95} us, {before:.0} before, cpu {cpu:.2}");
+        let text = || {
+            format!(
+                "{name} is overloaded: p95 latency rose from {before:.0} to {p95} us, \
+                 CPU {cpu:.2}"
+            )
+        };
         has_risen.then(text)
     }
 

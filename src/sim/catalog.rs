@@ -315,7 +315,7 @@ impl CatalogStory {
                 self.later(200_000, move |s| {
                     let op = CatalogOp::Commit { id, steps, seed: LINEAGE };
                     let (before, again) = (s.version(), s.catalog(SessionId(0), op));
-                    assert_eq!(again, CatalogOutcome::Committed { version }, "K2: asked again");
+                    assert_eq!(again, CatalogOutcome::Committed { version }, "K2: the retry returned a different result");
                     s.look(before);
                 });
             }
@@ -329,7 +329,7 @@ impl CatalogStory {
                     self.later(50_000, move |s| s.commit(steps, id));
                 }
             }
-            _ => self.count("refused"),
+            _ => self.count("rejected"),
         }
     }
 
@@ -338,11 +338,11 @@ impl CatalogStory {
         let CatalogQueryResult::Batches(later) =
             CatalogStory::query(&self.ledger, CatalogQuery::Batches(before))
         else {
-            panic!("the last batch is forgotten")
+            panic!("the ledger has discarded the latest batch")
         };
         let mut table = self.tables[&before].clone();
         for record in &later.records {
-            assert!(self.batches.insert(record.id), "K2: batch {} has happened twice", record.id);
+            assert!(self.batches.insert(record.id), "K2: batch {} was applied twice", record.id);
             let former = table.clone();
             table.apply(record);
             for object in table.after(0) {
@@ -360,7 +360,7 @@ impl CatalogStory {
             let CatalogQueryResult::Objects(page) =
                 CatalogStory::query(ledger, CatalogQuery::Objects(0))
             else {
-                panic!("no objects")
+                panic!("the query returned no object page")
             };
             assert_eq!(page.objects, objects(&table), "K1, K2: at version {}", page.version);
         }
@@ -369,12 +369,15 @@ impl CatalogStory {
 
     /// K6: an object can be created only if every active host supports its kind.
     fn check_kinds(&self, record: &CatalogRecord) {
-        let is_index = |effect: &CatalogEffect| matches!(effect, CatalogEffect::Create(object) if *object.name.kind == *"index");
+        let is_index = |effect: &CatalogEffect| match effect {
+            CatalogEffect::Create(object) => *object.name.kind == *"index",
+            _ => false,
+        };
         let has_index = record.effects.iter().any(is_index);
         for (at, host) in self.hosts.iter().enumerate().filter(|_| has_index) {
             let process = host.process.as_ref().filter(|process| process.registered.is_some());
             let takes_part = process.is_some_and(|process| self.believes(at, process.session));
-            assert!(host.is_upgraded || !takes_part, "K6: host {at} knows no indexes");
+            assert!(host.is_upgraded || !takes_part, "K6: host {at} does not support indexes");
         }
     }
 
@@ -430,7 +433,7 @@ impl CatalogStory {
         }
         let waits = CatalogQuery::WaitsFor { version: 0, family: 0 };
         let waits = CatalogStory::query(&self.ledger, waits);
-        assert_eq!(waits, CatalogQueryResult::Names(Vec::new()), "K7: changes do not settle");
+        assert_eq!(waits, CatalogQueryResult::Names(Vec::new()), "K7: changes did not converge");
     }
 }
 
@@ -446,7 +449,7 @@ fn two_neighbouring_versions_at_most() {
         println!("seed {seed}: {:?}", story.counts);
         story.counts.into_iter().for_each(|(what, count)| *all.entry(what).or_default() += count);
     }
-    for what in ["transaction", "lease expired", "session lost", "reset", "wait", "refused"] {
-        assert!(all.contains_key(what), "I-35: there was no {what}: {all:?}");
+    for what in ["transaction", "lease expired", "session lost", "reset", "wait", "rejected"] {
+        assert!(all.contains_key(what), "I-35: `{what}` never occurred: {all:?}");
     }
 }

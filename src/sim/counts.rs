@@ -155,7 +155,7 @@ impl std::fmt::Display for Counts {
         let Counted { faults, done, margin_us } = &*self.0.lock().unwrap();
         write!(
             f,
-            "done {done:?}; faults {faults:?}; least margin {} ms",
+            "results {done:?}; faults {faults:?}; minimum margin {} ms",
             margin_us.map_or(0.0, |us| us as f64 / 1_000.0)
         )
     }

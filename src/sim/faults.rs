@@ -99,8 +99,8 @@ impl Site {
                 drop(tokio::spawn(up.machine.run(load)));
             }
             Err(error) => {
-                world.trace.note(format_args!("{} does not start: {error}", host.name));
-                world.counts.done("start refused");
+                world.trace.note(format_args!("{} failed to start: {error}", host.name));
+                world.counts.done("start failed");
                 // A removed member fails with the same errors, so exclude it.
                 if self.replaced.is_none_or(|(replaced, _)| replaced != i)
                     && matches!(
@@ -112,7 +112,7 @@ impl Site {
                     // unless corruption was injected.
                     assert!(
                         world.counts.of(Fault::Flip) + world.counts.of(Fault::FlipOfLog) > 0,
-                        "I-16: {} refuses a disk without a fault in it: {error}",
+                        "I-16: {} reports corruption, but none was injected: {error}",
                         host.name
                     );
                     host.lost = Some(error);
@@ -196,7 +196,7 @@ impl Site {
             let processes = self.world.processes();
             assert!(
                 healed.elapsed() < REPLACED,
-                "I-33: {REPLACED:?} after the faults {} is {step:?}: {:#?}",
+                "I-33: {REPLACED:?} after healing, {} is still {step:?}: {:#?}",
                 self.names[i],
                 processes.iter().map(|up| up.access.status()).collect::<Vec<_>>()
             );
@@ -222,7 +222,7 @@ impl Site {
         let (me, you) = (self.names[i].clone(), self.names[other].clone());
         self.twin_is_nobody();
         let kind = self.rng.below(37);
-        self.world.trace.note(format_args!("trouble {kind} {me} {you}"));
+        self.world.trace.note(format_args!("fault {kind} {me} {you}"));
         match kind {
             0 | 1 => self.kill_process(i),
             2 | 3 => self.cut_power(i).await,
@@ -486,13 +486,13 @@ impl Site {
             .is_ok()
         {
             let why = up.ended.lock().unwrap().clone();
-            self.world.trace.note(format_args!("the twin {} ends: {why:?}", up.name));
+            self.world.trace.note(format_args!("clone {} stopped: {why:?}", up.name));
             self.world.counts.add(Fault::Twin);
             self.twin = Some(twin);
         } else {
             // The member that would have rejected the clone was paused.
             twin.kill(&self.net);
-            self.world.counts.done("twin not heard");
+            self.world.counts.done("clone not detected");
         }
         self.twin_is_nobody();
     }
@@ -502,7 +502,7 @@ impl Site {
         let Some(up) = self.twin.as_ref().and_then(|twin| twin.up.as_ref()) else { return };
         assert!(
             !up.lives() && up.node.session().id().0 == 0,
-            "I-19: the cluster has opened a session for the twin {}",
+            "I-19: the cluster has opened a session for clone {}",
             up.name
         );
     }
@@ -554,7 +554,7 @@ impl Site {
             self.world.counts.add(if log { Fault::FlipOfLog } else { Fault::Flip });
             self.world
                 .trace
-                .note(format_args!("bit {bit} of {name} of {} is flipped", self.hosts[i].name));
+                .note(format_args!("flipped bit {bit} of {name} on {}", self.hosts[i].name));
         }
     }
 

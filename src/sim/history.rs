@@ -73,7 +73,7 @@ impl Line {
     /// Converts the line to a checker operation. Returns `None` for a `held` line, which only
     /// extends the grant's known lifetime.
     fn step(&self, lives: &BTreeMap<u64, u64>) -> Result<Option<Op>, String> {
-        let token = self.token.ok_or("no token");
+        let token = self.token.ok_or("missing field `token`");
         Ok(Some(match (self.op.as_str(), self.result.as_str()) {
             ("acquire", "granted") => {
                 let token = token?;
@@ -92,7 +92,7 @@ impl Line {
             ("renew", "stale") => Op::Renew { token: token?, held: false },
             ("holder", "read") => Op::Read { token: self.token },
             ("held", "held") => return Ok(None),
-            (op, result) => return Err(format!("no operation {op} is answered {result}")),
+            (op, result) => return Err(format!("operation {op} cannot have result {result}")),
         }))
     }
 }
@@ -154,12 +154,12 @@ pub fn judge(lines: &[Line], budget: u64) -> Result<usize, String> {
             Verdict::Linearizable => {}
             Verdict::Refused(at) => {
                 return Err(format!(
-                    "I-17: key {key} is not linearizable; no order gets past {at:#?}"
+                    "I-17: key {key} is not linearizable; the search is stuck at {at:#?}"
                 ));
             }
             Verdict::Undecided => {
                 return Err(format!(
-                    "I-17: key {key}: undecided after {budget} choices for {} operations",
+                    "I-17: key {key}: undecided after {budget} search steps for {} operations",
                     calls.len()
                 ));
             }
@@ -190,7 +190,7 @@ mod tests {
         assert!(read(r#"{"what": 1}"#).is_err());
         let line = Line { op: "acquire".into(), result: "released".into(), ..Line::default() };
         assert!(
-            judge(&[line], 1).unwrap_err().starts_with("no operation acquire is answered released")
+            judge(&[line], 1).unwrap_err().starts_with("operation acquire cannot have result released")
         );
         assert!(
             judge(&[Line { op: "acquire".into(), result: "granted".into(), ..Line::default() }], 1)

@@ -31,7 +31,7 @@ pub const TIMEOUT: Duration = Duration::from_millis(800);
 /// TTL of a node's session.
 pub const SESSION_TTL: Duration = Duration::from_millis(3_000);
 /// Name of the lease that all gates compete for.
-pub const OFFICE: &str = "office";
+pub const OFFICE: &str = "lease";
 pub const OFFICE_TTL: Duration = Duration::from_millis(2_000);
 /// Period during which a newly started orchestrator limits the number of runs that it starts.
 const RAMP_UP: Duration = Duration::from_millis(500);

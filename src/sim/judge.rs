@@ -95,7 +95,8 @@ impl Judge {
                 ledger.lock(&key(OFFICE)).and_then(|l| l.holders.first().map(|h| h.token.0));
             assert!(
                 granted.is_none_or(|token| token <= epoch),
-                "I-02: {by} had a write acknowledged under epoch {epoch} when {} had applied the grant of {granted:?}",
+                "I-02: {by} acknowledged a write under epoch {epoch} after {} applied \
+                 grant {granted:?}",
                 up.name
             );
         });
@@ -112,20 +113,20 @@ impl Judge {
                 (ledger.clock_ms(), ledger.applied().index, ledger.counts().last_token);
             assert!(
                 clock_ms >= shown.clock_ms && index >= shown.index,
-                "I-12: {}'s ledger went back",
+                "I-12: the ledger of {} regressed",
                 up.name
             );
             assert!(
                 clock_ms <= bound_ms,
-                "I-12: {}'s ledger says {clock_ms} ms when {passed_ms} have passed",
+                "I-12: the ledger clock of {} reads {clock_ms} ms after only {passed_ms} ms",
                 up.name
             );
-            assert!(last >= shown.last_token, "I-05: {}'s last token went back", up.name);
+            assert!(last >= shown.last_token, "I-05: the last token of {} regressed", up.name);
             (shown.clock_ms, shown.index, shown.last_token) = (clock_ms, index, last);
             if whole {
                 let hash = ledger.state_hash().unwrap();
                 let known = *self.states.entry(index).or_insert(hash);
-                assert_eq!(known, hash, "I-13: {} has another state at index {index}", up.name);
+                assert_eq!(known, hash, "I-13: {} diverged at index {index}", up.name);
             }
             for name in KEYS {
                 let Some(lock) = ledger.lock(&key(name)) else { continue };
@@ -164,14 +165,14 @@ impl Judge {
             {
                 continue;
             }
-            world.counts.done("view compared");
+            world.counts.done("held grant checked");
             ledgers(world, |up, ledger| {
                 let held = ledger
                     .lock(&key(belief.key))
                     .is_some_and(|l| l.holders.iter().any(|h| h.token.0 == token));
                 assert!(
                     held || ledger.counts().last_token < token,
-                    "I-03: {} believes that it holds {} under {token}, and {} has applied its end",
+                    "I-03: {} still holds {} with token {token}, but {} has removed the grant",
                     belief.up.name,
                     belief.key,
                     up.name

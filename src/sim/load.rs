@@ -85,10 +85,10 @@ pub async fn holder(world: Arc<World>, up: Arc<Up>, number: u32, mut rng: Seeded
                 if caller.lives() && caller.has_run() {
                     assert!(
                         2 * left >= ttl,
-                        "I-37: {} gets {name} under {token} with {left:?} left of {ttl:?}",
+                        "I-37: {} received {name} ({token}) with only {left:?} of {ttl:?}",
                         caller.name
                     );
-                    counts.done("grant of use");
+                    counts.done("grant TTL checked");
                 }
             }
             drop(tell.send(result));
@@ -153,7 +153,7 @@ async fn hold(
                 ..Line::default()
             });
         } else if looks > 4 {
-            world.counts.done("view ended");
+            world.counts.done("grant expired locally");
             break;
         }
     }
@@ -212,10 +212,10 @@ pub async fn writer(world: Arc<World>, up: Arc<Up>, mut rng: SeededRng) {
             }
         } else {
             drop(permit);
-            world.counts.done("write given up");
+            world.counts.done("write aborted");
         }
         if rng.below(150) == 0 && up.gate.reset().is_ok() {
-            world.counts.done("office given back");
+            world.counts.done("lease released");
             sleep(ms(rng.below(300))).await;
             drop(up.gate.hold(OFFICE.as_bytes(), OFFICE_TTL));
         }
@@ -262,7 +262,7 @@ impl Client {
     async fn ask(&mut self, times: u32, seq: u64, op: Op) -> Option<Outcome> {
         for _ in 0..times {
             if let Some(Ok(outcome)) = self.once(seq, &op).await {
-                self.world.counts.done("answered");
+                self.world.counts.done("response received");
                 return Some(outcome);
             }
             sleep(ms(10)).await;
@@ -296,7 +296,7 @@ impl Client {
         let seq = self.number();
         match self.ask(1_000, seq, op).await {
             Some(outcome) => outcome,
-            None => panic!("nobody answers"),
+            None => panic!("no member responded"),
         }
     }
 
@@ -315,7 +315,7 @@ impl Client {
             Op::Acquire { key: Key::new(name.as_bytes()).unwrap(), spec, wait_ms: None, req: seq };
         match self.ask(1_000, seq, op).await {
             Some(Outcome::Granted { token, .. }) => token.0,
-            other => panic!("{name} is not granted: {other:?}"),
+            other => panic!("cannot acquire {name}: {other:?}"),
         }
     }
 
@@ -420,10 +420,10 @@ impl Client {
             let same = matches!(again, Outcome::Granted { token: t, .. } if t == token);
             assert!(
                 same,
-                "I-10: request {seq} of {} was granted {token}, and then answered {again:?}",
+                "I-10: request {seq} of {} returned {token}, but its retry returned {again:?}",
                 self.name()
             );
-            world.counts.done("asked again");
+            world.counts.done("request retried");
         }
         sleep(ms(self.rng.below(60))).await;
         let about = Line {

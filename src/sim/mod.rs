@@ -115,7 +115,7 @@ async fn story(seed: u64, members: usize, calm: bool) -> Told {
     // An invariant violation panics the checker task, which aborts the run immediately.
     tokio::select! {
         biased;
-        _ = &mut looking => panic!("the judge has found something"),
+        _ = &mut looking => panic!("an invariant was violated"),
         () = play(&world, &mut site) => {}
     }
     looking.abort();
@@ -126,9 +126,9 @@ async fn story(seed: u64, members: usize, calm: bool) -> Told {
     {
         let text: Vec<_> = lines.iter().map(|line| serde_json::to_string(line).unwrap()).collect();
         std::fs::write(&path, text.join("\n")).unwrap();
-        println!("the history is in {}: {why}", path.display());
+        println!("saved the history to {}: {why}", path.display());
     }
-    counts.done_many("operations in an order", judged.unwrap_or_else(|why| panic!("{why}")) as u64);
+    counts.done_many("operations linearized", judged.unwrap_or_else(|why| panic!("{why}")) as u64);
     assert!(net.broken().is_empty(), "{:?}", net.broken());
     let told = Told { hash: trace.hash(), counts, virtual_time: Duration::from_nanos(trace.now()) };
     site.close();
@@ -185,10 +185,10 @@ async fn serves_again(world: &Arc<World>, site: &mut Site, healed: Instant) {
     let stands = || world.processes().iter().map(|up| up.access.status()).collect::<Vec<_>>();
     assert!(
         opened.is_ok(),
-        "I-33: {SERVES:?} after the faults no session can be opened: {:#?}",
+        "I-33: cannot open a session within {SERVES:?} of healing: {:#?}",
         stands()
     );
-    world.trace.note(format_args!("serves again after {:?}", healed.elapsed()));
+    world.trace.note(format_args!("recovered after {:?}", healed.elapsed()));
     // A gate must open, and its writes must be acknowledged.
     let before = world.counts.of_done("write");
     while world.counts.of_done("write") == before {
@@ -202,7 +202,7 @@ async fn serves_again(world: &Arc<World>, site: &mut Site, healed: Instant) {
                 .map(|up| (up.name.clone(), office(up), up.gate.status()))
                 .collect::<Vec<_>>()
         };
-        assert!(healed.elapsed() < FREE, "I-33: no gate opens after the faults: {:#?}", gates());
+        assert!(healed.elapsed() < FREE, "I-33: no gate opened after healing: {:#?}", gates());
         sleep(Duration::from_millis(20)).await;
     }
 }
@@ -219,12 +219,12 @@ async fn ticks_go_on(world: &Arc<World>, healed: Instant) {
                 .unwrap()
         };
         if now.iter().any(judged) {
-            return world.trace.note(format_args!("ticks go on after {:?}", healed.elapsed()));
+            return world.trace.note(format_args!("ticks resumed after {:?}", healed.elapsed()));
         }
         let stands = |up: &Arc<host::Up>| up.access.read_local(|l| l.ask(&all)).unwrap();
         assert!(
             healed.elapsed() < FREE,
-            "G5: ticks are not judged {FREE:?} after the faults: {:#?}",
+            "G5: ticks were not evaluated within {FREE:?} of healing: {:#?}",
             now.first().map(stands).unwrap()
         );
         sleep(Duration::from_millis(20)).await;
@@ -241,11 +241,11 @@ async fn everything_is_free(world: &Arc<World>, client: &mut Client) {
         };
         assert!(
             free,
-            "I-04: {name} is not to be had after the end of all work: {:#?}",
+            "I-04: cannot acquire {name} after the workload stopped: {:#?}",
             world.processes().first().map(lock)
         );
     }
-    world.counts.done("free in the end");
+    world.counts.done("all locks free");
 }
 
 /// I-13, I-16: all members converge to the same state, and the long-lived grants have survived.
@@ -258,7 +258,7 @@ async fn converged(world: &Arc<World>, kept: &[(&str, u64)]) {
     while ends().windows(2).any(|pair| pair[0] != pair[1]) {
         assert!(
             start.elapsed() < FREE,
-            "I-13: members do not come to the same index: {:?}",
+            "I-13: members did not converge on one applied index: {:?}",
             ends()
         );
         sleep(Duration::from_micros(500)).await;
@@ -267,7 +267,7 @@ async fn converged(world: &Arc<World>, kept: &[(&str, u64)]) {
     world.judge.lock().unwrap().look(world, true);
     world.look_at_logs();
     for up in world.processes() {
-        assert!(up.lives(), "{} has ended: {:?}", up.name, up.ended.lock().unwrap());
+        assert!(up.lives(), "{} has stopped: {:?}", up.name, up.ended.lock().unwrap());
         up.access
             .read_local(|ledger| {
                 for (name, token) in kept {
@@ -277,7 +277,7 @@ async fn converged(world: &Arc<World>, kept: &[(&str, u64)]) {
                 }
                 assert!(
                     ledger.counts().last_token >= told,
-                    "I-16: {} has forgotten token {told}",
+                    "I-16: {} has lost token {told}",
                     up.name
                 );
                 ledger.orch(|state| world.ticks.lock().unwrap().account(world, state));

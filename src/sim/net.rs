@@ -167,7 +167,7 @@ impl Net {
         let mut state = self.state.lock().unwrap();
         let ended = state.served.get(from).and_then(|served| served.ended.lock().unwrap().clone());
         if let Some(why) = ended {
-            state.broken.push(format!("I-18: {from} asked {to} after its end: {why}"));
+            state.broken.push(format!("I-18: {from} sent a request to {to} after stopping: {why}"));
         }
     }
 
@@ -298,7 +298,7 @@ impl Net {
         self.trace.note(format_args!("{from}>{to} {} {:08x}", body.len(), crc32c::crc32c(&body)));
         let served = self.state.lock().unwrap().served.get(&to).cloned();
         let answer = match served {
-            None => Err(Error::new(Status::Io, "refused")),
+            None => Err(Error::new(Status::Io, "connection refused")),
             Some(served) => {
                 let ended = served.ended.lock().unwrap().clone();
                 let mut serving = pin!(served.machine.run(served.server.serve(None, body)));
@@ -316,7 +316,7 @@ impl Net {
                         .lock()
                         .unwrap()
                         .broken
-                        .push(format!("I-18: {to} answered {from} after its end: {why}"));
+                        .push(format!("I-18: {to} responded to {from} after stopping: {why}"));
                 }
                 answer
             }
@@ -348,7 +348,7 @@ impl Net {
 fn fail(asking: Vec<Tell>) {
     for tell in asking {
         // Callers that already have a response have dropped their receiver.
-        let _ = tell.send(Err(Error::new(Status::Unavailable, "the connection broke")));
+        let _ = tell.send(Err(Error::new(Status::Unavailable, "connection lost")));
     }
 }
 
@@ -395,7 +395,7 @@ impl PeerTransport for Wire {
             let _tell = tell;
             match timeout(limit, told.recv()).await {
                 Ok(Some(answer)) => answer,
-                _ => Err(Error::new(Status::Unavailable, "no answer came")),
+                _ => Err(Error::new(Status::Unavailable, "request timed out")),
             }
         })
     }

@@ -202,31 +202,31 @@ impl Raft {
         member.now = Now::Log(log.clone());
         assert!(
             held.vote >= member.vote,
-            "I-15: {host} has voted {:?}, and its disk says {:?}",
+            "I-15: {host} persisted vote {:?}, but its disk has {:?}",
             member.vote,
             held.vote
         );
         assert!(
             held.purged >= member.purged,
-            "I-15: {host} had purged up to {}, and its disk says {}",
+            "I-15: {host} purged up to {}, but its disk has {}",
             member.purged,
             held.purged
         );
         assert!(
             snapshot >= member.snapshot,
-            "I-15: {host} had a snapshot up to {}, and its disk says {snapshot}",
+            "I-15: {host} had a snapshot up to {}, but its disk has {snapshot}",
             member.snapshot
         );
         assert!(
             held.purged <= snapshot,
-            "I-15: {host} has purged up to {} with a snapshot up to {snapshot}",
+            "I-15: {host} purged up to {}, beyond its snapshot at {snapshot}",
             held.purged
         );
         self.keeps(host);
         if let Some(entries) = log.entries(start) {
             self.learn(host, None, &entries);
         }
-        self.counts.done("disk of a dead member read");
+        self.counts.done("crashed disk checked");
     }
 
     /// Checks that a member has not lost any committed entry that it had persisted.
@@ -239,7 +239,7 @@ impl Raft {
             let there = if let Now::Log(log) = &member.now { Some(there(log)) } else { None };
             assert!(
                 member.has(*at),
-                "I-15: {host} has lost {at:?}, which it had on disk and which is committed: {there:?}"
+                "I-15: {host} lost committed entry {at:?} after persisting it: {there:?}"
             );
         }
     }
@@ -257,7 +257,7 @@ impl Raft {
                 if let Some((after, next)) = self.proposed.get(&leader)
                     && at.index > *after
                 {
-                    assert_eq!(voters, next, "I-15: {who} has other voters than were counted");
+                    assert_eq!(voters, next, "I-15: {who} has unexpected voters");
                     self.proposed.remove(&leader);
                     self.counts.done("voters counted early");
                 }
@@ -268,12 +268,13 @@ impl Raft {
                 Some(known) => {
                     assert_eq!(
                         known.digest, *digest,
-                        "I-15: {who} has another entry {at:?} than it was elsewhere"
+                        "I-15: {who} has a conflicting entry at {at:?}"
                     );
                     let same = known.before.is_none() || prior.is_none() || known.before == prior;
                     assert!(
                         same,
-                        "I-15: before {at:?} {who} has an entry of {prior:?}, and elsewhere it is of {:?}",
+                        "I-15: on {who}, the entry before {at:?} is from leader {prior:?}, \
+                         but other logs have {:?}",
                         known.before
                     );
                     known.before = known.before.or(prior);
@@ -346,14 +347,14 @@ impl Raft {
     /// committed it.
     fn commit(&mut self, who: &str, at: ObservedPosition, by: Leader) {
         if let Some((known, _)) = self.committed.get(&at.index) {
-            assert_eq!(*known, at, "I-15: {who} has another committed entry than others");
+            assert_eq!(*known, at, "I-15: {who} committed a conflicting entry");
             return self.counts.done("commit compared");
         }
         let having: Vec<String> =
             self.members.iter().filter(|(_, m)| m.has(at)).map(|(name, _)| name.clone()).collect();
         assert!(
             self.is_on_a_majority(at) || self.is_on_the_next_majority(at),
-            "I-15: {who} takes {at:?} for committed, which only {having:?} have on disk"
+            "I-15: {who} committed {at:?}, but only {having:?} persisted it"
         );
         for name in having {
             if let Some(member) =
@@ -363,7 +364,7 @@ impl Raft {
             }
         }
         self.committed.insert(at.index, (at, by));
-        self.counts.done("commit on a majority");
+        self.counts.done("commit on quorum");
     }
 
     /// Returns the latest leader from which a member may have learned of commits.
@@ -380,7 +381,7 @@ impl Raft {
         let next = &mut self.shown.entry(who.to_owned()).or_default().next;
         assert!(
             next.is_none_or(|next| next == at.index),
-            "I-15: {who} applies {at:?} when {next:?} is due"
+            "I-15: {who} applied {at:?}, expected index {next:?}"
         );
         *next = Some(at.index + 1);
         self.learn(who, None, std::slice::from_ref(entry));
@@ -392,7 +393,7 @@ impl Raft {
         let next = &mut self.shown.entry(who.to_owned()).or_default().next;
         assert!(
             next.is_none_or(|next| next <= at.index),
-            "I-15: {who} goes back to a snapshot of {at:?} when {next:?} is due"
+            "I-15: {who} installed a stale snapshot at {at:?}, expected index {next:?}"
         );
         *next = Some(at.index + 1);
         self.commit(who, at, self.heard(member(who)));
@@ -413,7 +414,8 @@ impl Raft {
         let there = s.applied <= start || log.place(s.applied - 1).is_some();
         assert!(
             there,
-            "I-15: {who} has applied an entry that is not in its log, which begins with {start}: {s:?}"
+            "I-15: {who} applied an entry that is not in its log, which starts at {start}: \
+             {s:?}"
         );
         shown.committed = shown.committed.max(start.min(s.committed));
         // A paused or stopped process may have accepted the leader's entries without writing them
@@ -427,7 +429,7 @@ impl Raft {
         let lacking = works && shown.committed < s.committed;
         assert!(
             !lacking,
-            "I-15: {who} takes entry {} for committed, which is not in its log: {s:?}",
+            "I-15: {who} committed entry {}, which is not in its log: {s:?}",
             shown.committed
         );
         if s.leads && held.vote == (ObservedVote { node: s.number, won: true, ..held.vote }) {
@@ -460,30 +462,31 @@ impl Raft {
         let back = before.iter().zip(&after).any(|(before, after)| after < before);
         assert!(
             !back,
-            "I-15: term, purged, snapshot, applied, committed of {who} went from {before:?} to {after:?}"
+            "I-15: term, purged, snapshot, applied, committed of {who} regressed \
+             from {before:?} to {after:?}"
         );
         assert!(
             s.vote >= was.vote,
-            "I-15: {who}'s vote went back from {:?} to {:?}",
+            "I-15: the vote of {who} regressed from {:?} to {:?}",
             was.vote,
             s.vote
         );
         assert!(
             s.vote.term == 0 || s.vote <= held.vote,
-            "I-15: {who} acts on the vote {:?}, and on disk is {:?}",
+            "I-15: {who} acts on vote {:?}, but has persisted only {:?}",
             s.vote,
             held.vote
         );
         let Some(member) = self.members.get_mut(member(who)) else { return };
         assert!(
             held.vote >= member.vote,
-            "I-15: {who}'s vote on disk went back from {:?} to {:?}",
+            "I-15: the persisted vote of {who} regressed from {:?} to {:?}",
             member.vote,
             held.vote
         );
         assert!(
             held.purged >= member.purged,
-            "I-15: {who} had purged up to {}, and now up to {}",
+            "I-15: the purge index of {who} regressed from {} to {}",
             member.purged,
             held.purged
         );
@@ -498,7 +501,7 @@ impl Raft {
             at.filter(|p| p.index >= log.start() && log.place(p.index) != Some(*p))
         {
             let kept = self.committed.get(&place.index).is_none_or(|(known, _)| *known != place);
-            assert!(kept, "I-15: {who} has cut off {place:?}, which is committed");
+            assert!(kept, "I-15: {who} truncated committed entry {place:?}");
             let before = self.entries.get(&place).and_then(|entry| entry.before);
             at = before.map(|(term, leader)| ObservedPosition {
                 term,
@@ -516,7 +519,7 @@ impl Raft {
     /// Checks election safety and leader completeness for a process that is leader.
     fn leads(&mut self, who: &str, leader: Leader, log: &Log, shown: &mut Shown) {
         let known = self.leaders.entry(leader).or_insert_with(|| who.to_owned());
-        assert_eq!(known, who, "I-15, I-20: term and number {leader:?} have two leaders");
+        assert_eq!(known, who, "I-15, I-20: leader ID {leader:?} has two leaders");
         if shown.complete.0 != leader {
             shown.complete = (leader, 0);
             let vote = ObservedVote { term: leader.0, node: leader.1, won: false };
@@ -529,9 +532,9 @@ impl Raft {
             let electorate = self.electorate(leader, log);
             assert!(
                 electorate.is_some_and(|all| self.decides(all, |m| m.has_voted(vote))),
-                "I-15: {who} leads as {leader:?} with the votes of {voters:?} alone"
+                "I-15: {who} is leader {leader:?} with votes from only {voters:?}"
             );
-            self.counts.done("leader judged");
+            self.counts.done("leader checked");
         }
         for (index, (at, by)) in self.committed.range(shown.complete.1.max(log.start())..) {
             // A stale leader may lack entries that a later leader committed.
@@ -539,7 +542,7 @@ impl Raft {
                 assert_eq!(
                     log.place(*index),
                     Some(*at),
-                    "I-15: {who} leads as {leader:?} without what is committed"
+                    "I-15: {who} is leader {leader:?} but lacks a committed entry"
                 );
             }
             shown.complete.1 = index + 1;

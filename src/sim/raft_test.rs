@@ -138,7 +138,7 @@ fn what_may_be_is_let_pass() {
     scene.falls(2, 8);
     let of = |what| scene.raft.counts.of_done(what);
     assert_eq!(
-        (of("leader judged"), of("commit on a majority"), of("disk of a dead member read")),
+        (of("leader checked"), of("commit on quorum"), of("crashed disk checked")),
         (2, 11, 2)
     );
     assert!(of("entry compared") >= 20 && of("commit compared") >= 20);
@@ -155,7 +155,7 @@ fn a_damaged_disk_may_have_lost_anything() {
 }
 
 #[test]
-#[should_panic(expected = "I-15, I-20: term and number (1, 1) have two leaders")]
+#[should_panic(expected = "I-15, I-20: leader ID (1, 1) has two leaders")]
 fn election_safety_two_leaders() {
     let mut scene = Scene::new();
     scene.raft.rises("b#2", 1, scene.logs[1].clone());
@@ -163,7 +163,7 @@ fn election_safety_two_leaders() {
 }
 
 #[test]
-#[should_panic(expected = "I-15: c#1 leads as (2, 2) with the votes of [\"c\"] alone")]
+#[should_panic(expected = "I-15: c#1 is leader (2, 2) with votes from only [\"c\"]")]
 fn election_safety_no_majority() {
     let mut scene = Scene::new();
     scene.next_leader();
@@ -174,7 +174,8 @@ fn election_safety_no_majority() {
 
 #[test]
 #[should_panic(
-    expected = "I-15: b#1 has another entry ObservedPosition { term: 1, leader: 1, index: 10 } than it was elsewhere"
+    expected = "I-15: b#1 has a conflicting entry at \
+                ObservedPosition { term: 1, leader: 1, index: 10 }"
 )]
 fn log_matching_of_an_entry() {
     let mut scene = Scene::new();
@@ -185,7 +186,8 @@ fn log_matching_of_an_entry() {
 
 #[test]
 #[should_panic(
-    expected = "I-15: before ObservedPosition { term: 3, leader: 0, index: 11 } b#1 has an entry of Some((1, 1))"
+    expected = "I-15: on b#1, the entry before ObservedPosition { term: 3, leader: 0, index: 11 } \
+                is from leader Some((1, 1))"
 )]
 fn log_matching_of_what_is_before() {
     let mut scene = Scene::new();
@@ -197,7 +199,7 @@ fn log_matching_of_what_is_before() {
 }
 
 #[test]
-#[should_panic(expected = "I-15: c#1 leads as (2, 2) without what is committed")]
+#[should_panic(expected = "I-15: c#1 is leader (2, 2) but lacks a committed entry")]
 fn leader_completeness() {
     let mut scene = Scene::new();
     scene.next_leader();
@@ -212,7 +214,7 @@ fn leader_completeness() {
 }
 
 #[test]
-#[should_panic(expected = "I-15: a#1 has another committed entry than others")]
+#[should_panic(expected = "I-15: a#1 committed a conflicting entry")]
 fn what_is_committed_stays_the_same() {
     let mut scene = Scene::new();
     scene.logs[0].put(2, 6..7);
@@ -222,7 +224,9 @@ fn what_is_committed_stays_the_same() {
 }
 
 #[test]
-#[should_panic(expected = "I-15: a has lost ObservedPosition { term: 1, leader: 1, index: 5 }")]
+#[should_panic(
+    expected = "I-15: a lost committed entry ObservedPosition { term: 1, leader: 1, index: 5 }"
+)]
 fn what_is_committed_is_not_overwritten() {
     let mut scene = Scene::new();
     scene.logs[0].put(2, 5..6);
@@ -231,7 +235,8 @@ fn what_is_committed_is_not_overwritten() {
 
 #[test]
 #[should_panic(
-    expected = "I-15: a#1 has cut off ObservedPosition { term: 1, leader: 1, index: 7 }, which is committed"
+    expected = "I-15: a#1 truncated committed entry \
+                ObservedPosition { term: 1, leader: 1, index: 7 }"
 )]
 fn what_is_committed_is_not_cut_off() {
     let mut scene = Scene::new();
@@ -247,7 +252,8 @@ fn what_is_committed_is_not_cut_off() {
 
 #[test]
 #[should_panic(
-    expected = "I-15: b#1 takes ObservedPosition { term: 1, leader: 1, index: 10 } for committed, which only [\"b\"] have on disk"
+    expected = "I-15: b#1 committed ObservedPosition { term: 1, leader: 1, index: 10 }, \
+                but only [\"b\"] persisted it"
 )]
 fn committed_without_a_majority() {
     let mut scene = Scene::new();
@@ -261,7 +267,8 @@ fn committed_without_a_majority() {
 
 #[test]
 #[should_panic(
-    expected = "I-15: b#1 takes ObservedPosition { term: 1, leader: 1, index: 10 } for committed, which only [\"b\"] have on disk"
+    expected = "I-15: b#1 committed ObservedPosition { term: 1, leader: 1, index: 10 }, \
+                but only [\"b\"] persisted it"
 )]
 fn applied_without_a_majority() {
     let mut scene = Scene::new();
@@ -270,7 +277,7 @@ fn applied_without_a_majority() {
 }
 
 #[test]
-#[should_panic(expected = "which only [\"a\", \"b\"] have on disk")]
+#[should_panic(expected = "but only [\"a\", \"b\"] persisted it")]
 fn committed_without_a_majority_of_the_new_voters() {
     let mut scene = Scene::new();
     // A joint configuration replaces `b` and `c` with members that have empty logs.
@@ -283,7 +290,7 @@ fn committed_without_a_majority_of_the_new_voters() {
 
 #[test]
 #[should_panic(
-    expected = "I-15: c#1 leads as (2, 2) with the votes of [\"a\", \"b\", \"c\"] alone"
+    expected = "I-15: c#1 is leader (2, 2) with votes from only [\"a\", \"b\", \"c\"]"
 )]
 fn election_safety_no_majority_of_the_present_voters() {
     let mut scene = Scene::new();
@@ -310,11 +317,11 @@ fn voters_come_and_go() {
     scene.logs[1..].iter().for_each(|log| log.put(2, 12..13));
     (scene.sights[2].committed, scene.sights[2].end) = (13, 13);
     scene.look();
-    assert_eq!(scene.raft.counts.of_done("leader judged"), 2);
+    assert_eq!(scene.raft.counts.of_done("leader checked"), 2);
 }
 
 #[test]
-#[should_panic(expected = "I-15: b#1 has another entry")]
+#[should_panic(expected = "I-15: b#1 has a conflicting entry")]
 fn applied_is_what_is_in_the_log() {
     let mut scene = Scene::new();
     scene.raft.applies("b#1", &entry(1, 3, 77));
@@ -322,7 +329,8 @@ fn applied_is_what_is_in_the_log() {
 
 #[test]
 #[should_panic(
-    expected = "I-15: b#1 applies ObservedPosition { term: 1, leader: 1, index: 3 } when Some(2) is due"
+    expected = "I-15: b#1 applied ObservedPosition { term: 1, leader: 1, index: 3 }, \
+                expected index Some(2)"
 )]
 fn applied_in_order() {
     let mut scene = Scene::new();
@@ -332,7 +340,7 @@ fn applied_in_order() {
 }
 
 #[test]
-#[should_panic(expected = "I-15: b#1 goes back to a snapshot")]
+#[should_panic(expected = "I-15: b#1 installed a stale snapshot")]
 fn a_snapshot_is_no_way_back() {
     let mut scene = Scene::new();
     (0..4).for_each(|index| scene.raft.applies("b#1", &entry(index.min(1), index, index as u32)));
@@ -340,7 +348,7 @@ fn a_snapshot_is_no_way_back() {
 }
 
 #[test]
-#[should_panic(expected = "I-15: c#1 has applied an entry that is not in its log")]
+#[should_panic(expected = "I-15: c#1 applied an entry that is not in its log")]
 fn what_is_applied_is_in_the_log() {
     let mut scene = Scene::new();
     (scene.sights[2].applied, scene.sights[2].committed, scene.sights[2].end) = (11, 11, 11);
@@ -348,7 +356,7 @@ fn what_is_applied_is_in_the_log() {
 }
 
 #[test]
-#[should_panic(expected = "I-15: c#1 takes entry 10 for committed, which is not in its log")]
+#[should_panic(expected = "I-15: c#1 committed entry 10, which is not in its log")]
 fn committed_is_in_the_log() {
     let mut scene = Scene::new();
     (scene.sights[2].committed, scene.sights[2].end) = (11, 11);
@@ -368,7 +376,7 @@ fn one_is_not_ahead_of_the_next() {
 }
 
 #[test]
-#[should_panic(expected = "I-15: a has purged up to 4 with a snapshot up to 3")]
+#[should_panic(expected = "I-15: a purged up to 4, beyond its snapshot at 3")]
 fn what_is_purged_is_in_the_snapshot_on_disk() {
     let mut scene = Scene::new();
     scene.logs[0].purge(4);
@@ -376,7 +384,7 @@ fn what_is_purged_is_in_the_snapshot_on_disk() {
 }
 
 #[test]
-#[should_panic(expected = "of a#1 went from [1, 0, 0, 5, 6] to [1, 0, 0, 5, 5]")]
+#[should_panic(expected = "of a#1 regressed from [1, 0, 0, 5, 6] to [1, 0, 0, 5, 5]")]
 fn commits_do_not_go_back() {
     let mut scene = Scene::new();
     scene.sights[0].committed = 5;
@@ -384,7 +392,7 @@ fn commits_do_not_go_back() {
 }
 
 #[test]
-#[should_panic(expected = "of a#1 went from [1, 0, 0, 5, 6] to [0, 0, 0, 5, 6]")]
+#[should_panic(expected = "of a#1 regressed from [1, 0, 0, 5, 6] to [0, 0, 0, 5, 6]")]
 fn terms_do_not_go_back() {
     let mut scene = Scene::new();
     scene.sights[0].term = 0;
@@ -392,7 +400,7 @@ fn terms_do_not_go_back() {
 }
 
 #[test]
-#[should_panic(expected = "I-15: a#1's vote went back")]
+#[should_panic(expected = "I-15: the vote of a#1 regressed")]
 fn votes_do_not_go_back() {
     let mut scene = Scene::new();
     scene.sights[0].vote.won = false;
@@ -400,7 +408,7 @@ fn votes_do_not_go_back() {
 }
 
 #[test]
-#[should_panic(expected = "I-15: a#1 acts on the vote")]
+#[should_panic(expected = "I-15: a#1 acts on vote")]
 fn a_vote_is_on_disk_before_it_counts() {
     let mut scene = Scene::new();
     scene.sights[0].vote.term = 2;
@@ -408,7 +416,7 @@ fn a_vote_is_on_disk_before_it_counts() {
 }
 
 #[test]
-#[should_panic(expected = "I-15: a has voted")]
+#[should_panic(expected = "I-15: a persisted vote")]
 fn a_vote_outlives_its_process() {
     let mut scene = Scene::new();
     scene.logs[0].vote.lock().unwrap().won = false;
@@ -416,7 +424,7 @@ fn a_vote_outlives_its_process() {
 }
 
 #[test]
-#[should_panic(expected = "I-15: a#2's vote on disk went back")]
+#[should_panic(expected = "I-15: the persisted vote of a#2 regressed")]
 fn the_next_process_knows_the_vote() {
     let mut scene = Scene::new();
     *scene.logs[0].vote.lock().unwrap() = ObservedVote::default();
@@ -425,7 +433,7 @@ fn the_next_process_knows_the_vote() {
 }
 
 #[test]
-#[should_panic(expected = "I-15: a had purged up to 4, and its disk says 0")]
+#[should_panic(expected = "I-15: a purged up to 4, but its disk has 0")]
 fn a_purge_outlives_its_process() {
     let mut scene = Scene::new();
     scene.logs[0].purge(4);
@@ -436,7 +444,7 @@ fn a_purge_outlives_its_process() {
 }
 
 #[test]
-#[should_panic(expected = "I-15: a had a snapshot up to 5, and its disk says 4")]
+#[should_panic(expected = "I-15: a had a snapshot up to 5, but its disk has 4")]
 fn a_snapshot_outlives_its_process() {
     let mut scene = Scene::new();
     scene.sights[0].snapshot = 5;
@@ -446,7 +454,8 @@ fn a_snapshot_outlives_its_process() {
 
 #[test]
 #[should_panic(
-    expected = "I-15: a has lost ObservedPosition { term: 1, leader: 1, index: 5 }, which it had on disk and which is committed"
+    expected = "I-15: a lost committed entry ObservedPosition { term: 1, leader: 1, index: 5 } \
+                after persisting it"
 )]
 fn what_is_committed_outlives_the_process() {
     let mut scene = Scene::new();

@@ -17,7 +17,7 @@ use super::{BEGAN_MS, Counts, Net, Told, chance, watch};
 use crate::base::{Key, Rng, SeededRng};
 use crate::ledger::{Op, Outcome, RenewalMode, Spec};
 
-const BEAT: &str = "beat";
+const BEAT: &str = "service";
 const TTL: Duration = Duration::from_millis(5_000);
 /// TTL for the scenario in which only the holder restarts and the members keep running.
 const SERVICE_TTL: Duration = Duration::from_millis(800);
@@ -53,7 +53,7 @@ async fn story(seed: u64) -> Told {
     let mut looking = tokio::spawn(watch(world.clone()));
     tokio::select! {
         biased;
-        _ = &mut looking => panic!("the judge has found something"),
+        _ = &mut looking => panic!("an invariant was violated"),
         () = play(&world, &mut site, &mut rng) => {}
     }
     looking.abort();
@@ -72,20 +72,20 @@ async fn play(world: &Arc<World>, site: &mut Site, rng: &mut SeededRng) {
             let late = asked.duration_since(after).saturating_sub(TTL);
             assert!(
                 granted || late <= DELAY + ROUNDED * restarts,
-                "I-38: {BEAT} is held {late:?} after its time, {restarts} restarts later"
+                "I-38: {BEAT} is held {late:?} past expiry ({restarts} restarts)"
             );
             assert!(
                 !granted || before.elapsed() >= TTL,
-                "I-12: {BEAT} is free {:?} after it was asked for",
+                "I-12: {BEAT} was free only {:?} after its last acquire request",
                 before.elapsed()
             );
         }
         if granted {
             times += usize::from(left.is_some());
             (left, restarts) = (Some((asked, Instant::now())), 0);
-            world.counts.done("left by the dead");
+            world.counts.done("abandoned lock acquired");
         } else {
-            world.counts.done("held for the dead");
+            world.counts.done("blocked by dead holder");
         }
         if times == LEFT {
             return;
@@ -120,12 +120,12 @@ pub async fn of_a_service(world: &Arc<World>, rng: &mut SeededRng) {
         let asked = Instant::now();
         match (starts(world, rng, number, SERVICE_TTL).await, left) {
             (true, None) => left = Some(Instant::now()),
-            (true, Some(_)) => return world.counts.done("left by the dead"),
+            (true, Some(_)) => return world.counts.done("abandoned lock acquired"),
             (false, since) => {
                 let late = since.map_or(Duration::MAX, |since| {
                     asked.duration_since(since).saturating_sub(SERVICE_TTL)
                 });
-                assert!(late <= DELAY + TICK, "I-38: {BEAT} is held {late:?} after its time");
+                assert!(late <= DELAY + TICK, "I-38: {BEAT} is still held {late:?} after expiry");
             }
         }
         sleep(Duration::from_millis(50 + rng.below(300))).await;

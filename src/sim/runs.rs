@@ -23,11 +23,11 @@ const USED: u64 = 20;
 const COMPARED: [(&str, u64); 4] = [
     ("entry compared", 2_000),
     ("commit compared", 1_000),
-    ("commit on a majority", 200),
-    ("leader judged", 1),
+    ("commit on quorum", 200),
+    ("leader checked", 1),
 ];
 /// Results that must occur at least once across all seeds.
-const SEEN: [&str; 2] = ["disk of a dead member read", "snapshot installed"];
+const SEEN: [&str; 2] = ["crashed disk checked", "snapshot installed"];
 
 /// Returns the seeds from `TENURE_SEEDS`, or `usual` if it is not set.
 pub fn seeds(usual: Range<u64>) -> Range<u64> {
@@ -38,7 +38,7 @@ pub fn seeds(usual: Range<u64>) -> Range<u64> {
     {
         None => usual,
         Some(Some((Ok(from), Ok(to)))) => from..to,
-        Some(_) => panic!("TENURE_SEEDS is FROM..TO"),
+        Some(_) => panic!("cannot parse TENURE_SEEDS: expected FROM..TO"),
     }
 }
 
@@ -53,11 +53,11 @@ fn sweep(usual: Range<u64>, members: usize, calm: bool, kinds: &[Fault]) {
         let told = run(seed, members, calm);
         println!("seed {seed}: {:016x} of {} events; {}", told.hash.0, told.hash.1, told.counts);
         let answered = told.counts.of_done("granted") + told.counts.of_done("read");
-        assert!(answered >= ANSWERED, "I-35: only {answered} operations were answered");
-        let used = told.counts.of_done("grant of use");
-        assert!(used >= USED, "I-35: only {used} grants were looked at as their callers got them");
+        assert!(answered >= ANSWERED, "I-35: only {answered} operations completed");
+        let used = told.counts.of_done("grant TTL checked");
+        assert!(used >= USED, "I-35: only {used} grants were checked on receipt");
         let begun = told.counts.of_done("run started");
-        assert!(begun >= BEGUN, "I-35: only {begun} runs of the orchestrator were begun");
+        assert!(begun >= BEGUN, "I-35: only {begun} orchestrator runs started");
         // Each member's entries are compared once when read and once when applied. Losing a member
         // to corruption reduces the number of comparisons, but not the number of commits.
         let lost = told.counts.of(Fault::Flip) + told.counts.of(Fault::FlipOfLog) > 0;
@@ -70,14 +70,14 @@ fn sweep(usual: Range<u64>, members: usize, calm: bool, kinds: &[Fault]) {
         }
         if seed % 8 == 0 || (asked && runs == 1) {
             let again = run(seed, members, calm);
-            assert_eq!(told.hash, again.hash, "I-36: seed {seed} has told another story");
+            assert_eq!(told.hash, again.hash, "I-36: seed {seed} is not deterministic");
             twice += 1;
         }
         time += told.virtual_time;
         all.take(&told.counts);
     }
     println!(
-        "{runs} seeds of {members} members, {:.2} virtual hours, {twice} of them twice; {all}",
+        "{runs} seeds of {members} members, {:.2} virtual hours, {twice} replayed; {all}",
         time.as_secs_f64() / 3_600.0
     );
     if runs > 1 {
@@ -89,9 +89,9 @@ fn sweep(usual: Range<u64>, members: usize, calm: bool, kinds: &[Fault]) {
             Fault::ALL.into_iter().filter(|kind| *kind != Fault::Freeze || !calm).collect()
         };
         let missing: Vec<_> = kinds.iter().filter(|kind| all.of(**kind) == 0).collect();
-        assert!(missing.is_empty(), "I-35: nothing of these kinds was injected: {missing:?}");
+        assert!(missing.is_empty(), "I-35: these faults were never injected: {missing:?}");
         let unseen: Vec<_> = SEEN.into_iter().filter(|what| all.of_done(what) == 0).collect();
-        assert!(unseen.is_empty(), "I-35: nothing of this was seen: {unseen:?}");
+        assert!(unseen.is_empty(), "I-35: these results never occurred: {unseen:?}");
     }
 }
 
@@ -110,21 +110,21 @@ fn a_lone_member_restarts_faster_than_leases_run_out() {
     let seeds = seeds(3_001..3_004);
     let (runs, mut held) = (seeds.end - seeds.start, 0);
     for seed in seeds {
-        println!("seed {seed}, a lone member");
+        println!("seed {seed}, single member");
         let told = restarts::run(seed);
         println!("seed {seed}: {:016x} of {} events; {}", told.hash.0, told.hash.1, told.counts);
-        held += told.counts.of_done("held for the dead");
+        held += told.counts.of_done("blocked by dead holder");
         if seed % 8 == 1 {
             assert_eq!(
                 told.hash,
                 restarts::run(seed).hash,
-                "I-36: seed {seed} has told another story"
+                "I-36: seed {seed} is not deterministic"
             );
         }
     }
     assert!(
         held >= runs,
-        "I-35: only {held} processes were started while the lock was held for a dead one"
+        "I-35: only {held} processes started while a dead process held the lock"
     );
 }
 

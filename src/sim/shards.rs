@@ -49,7 +49,7 @@ fn three_groups(seed: u64, options: ShardOptions, durable: bool) -> Cluster {
     c.group(1, &[1, 2, 3], (0, 2), durable);
     c.group(2, &[3, 4], (3, 5), true);
     c.group(3, &[5, 1, 4], (6, 7), durable);
-    c.run_until("three leaders", 3_000_000, |c| {
+    c.run_until("three primaries", 3_000_000, |c| {
         ["g1", "g2", "g3"].iter().all(|group| c.leader_of(group).is_some())
     });
     c
@@ -60,7 +60,7 @@ fn two_groups(options: ShardOptions) -> Cluster {
     let mut c = Cluster::new(1, 3, ShardOptions { lag_ms: 20_000, ..options });
     c.group(1, &[1, 2], (0, 3), true);
     c.group(2, &[3], (4, 7), true);
-    c.run_until("two leaders", 3_000_000, |c| {
+    c.run_until("two primaries", 3_000_000, |c| {
         c.leader_of("g1").is_some() && c.leader_of("g2").is_some()
     });
     c
@@ -90,7 +90,7 @@ fn story(seed: u64) -> (CrashPoints, (u64, u64, u64)) {
     c.suffer(12_000_000);
     let done = c.table.history.iter().filter(|ended| ended.end == MoveEnd::Done).count();
     println!(
-        "seed {seed}: {} writes, {done} of {} moves done, {:?}",
+        "seed {seed}: {} writes, {done} of {} migrations done, {:?}",
         c.checks.count,
         c.table.history.len(),
         c.crashes
@@ -108,7 +108,7 @@ fn ten_thousand_crash_points_end_done_or_undone() {
         println!("seed {seed}");
         let (crashes, figures) = story(seed);
         if seed % 16 == 0 {
-            assert_eq!(figures, story(seed).1, "I-36: seed {seed} has told another story");
+            assert_eq!(figures, story(seed).1, "I-36: seed {seed} is not deterministic");
         }
         for (step, count) in crashes {
             *all.entry(step).or_default() += count;
@@ -130,10 +130,10 @@ fn a_write_pauses_for_milliseconds_while_its_shard_moves() {
     c.run(500_000);
     c.checks.longest_us = Default::default();
     let id = c.order(to("g2", 0, 1)).unwrap();
-    let took_us = c.run_until("the end of the move", 5_000_000, |c| c.table.moves.is_empty());
+    let took_us = c.run_until("migration finished", 5_000_000, |c| c.table.moves.is_empty());
     c.run(500_000);
     let (ended, pauses_us) = (end_of(&c, id), c.checks.longest_us);
-    println!("moved in {took_us} us, pauses {pauses_us:?} us, {ended:?}");
+    println!("migrated in {took_us} us, pauses {pauses_us:?} us, {ended:?}");
     assert_eq!(ended.end, MoveEnd::Done);
     assert!(ended.row.pause_us < 100_000 && pauses_us[..2].iter().all(|us| *us < 250_000));
     c.come_to_rest();
@@ -151,7 +151,7 @@ fn failover_compares_no_logs_and_loses_nothing() {
         let took_us = c.run_until("the next write", 10_000_000, |c| {
             c.checks.latest_us[..3].iter().all(|latest_us| *latest_us > killed_us)
         });
-        println!("seed {seed}: {} ms without a leader", took_us / 1_000);
+        println!("seed {seed}: {} ms without a primary", took_us / 1_000);
         // The 2 s lease, plus the time to remove the dead primary from the in-sync set.
         assert!((1_000_000..3_500_000).contains(&took_us));
         c.start(leader);
@@ -191,13 +191,13 @@ fn cut_and_unfence_exclude_each_other() {
                 assert_eq!(step_of(&c, id), Some(MoveStep::Fence), "seed {seed}");
             }
         }
-        c.run_until("the end", 10_000_000, |c| c.table.moves.is_empty());
+        c.run_until("migrations finished", 10_000_000, |c| c.table.moves.is_empty());
         let ended = end_of(&c, id);
         assert_eq!((ended.end, ended.row.attempt), (MoveEnd::Done, u32::from(unfenced)));
         seen.insert(unfenced);
         c.come_to_rest();
     }
-    assert_eq!(seen.len(), 2, "I-35: only one of both came first");
+    assert_eq!(seen.len(), 2, "I-35: the race always had the same winner");
 }
 
 // F46.
@@ -215,7 +215,7 @@ fn successor_keeps_the_fence() {
         let successor = c.machines[c.leader_of("g1").unwrap()].process.as_ref().unwrap();
         assert_eq!(successor.word(0), ShardWord::Frozen);
         assert_eq!(successor.word(1), ShardWord::Open("g1"));
-        c.run_until("the end", 10_000_000, |c| c.table.moves.is_empty());
+        c.run_until("migrations finished", 10_000_000, |c| c.table.moves.is_empty());
         assert_eq!(end_of(&c, id).end, MoveEnd::Done);
         c.start(leader);
         c.come_to_rest();
@@ -233,12 +233,12 @@ fn lost_answer_of_cut_makes_no_second_owner() {
     let source = c.leader_of("g1").unwrap();
     c.run(1_500);
     (c.loses_answers, c.machines[source].slow_us) = (true, c.now_us + 1_500_000);
-    c.run_until("the cut", 1_000_000, |c| step_of(c, id) == Some(MoveStep::Clean));
+    c.run_until("the cutover", 1_000_000, |c| step_of(c, id) == Some(MoveStep::Clean));
     let cut_us = c.now_us;
     c.run_until("a write at the target", 1_000_000, |c| c.checks.latest_us[0] > cut_us);
     assert_eq!(c.machines[source].process.as_ref().unwrap().word(0), ShardWord::Frozen);
     c.loses_answers = false;
-    c.run_until("the end", 10_000_000, |c| c.table.moves.is_empty());
+    c.run_until("migrations finished", 10_000_000, |c| c.table.moves.is_empty());
     assert_eq!(end_of(&c, id).end, MoveEnd::Done);
     c.come_to_rest();
 }
@@ -257,11 +257,11 @@ fn abort_leaves_no_learner_and_no_data() {
         target.is_some_and(|disk| disk.log.shards[0].is_some())
             && c.machines[4].disks.contains_key("g1")
     };
-    c.run_until("some data at the new places", 1_000_000, has_data);
+    c.run_until("data on both targets", 1_000_000, has_data);
     c.order(RouteOrder::Abort(shards)).unwrap();
     c.order(RouteOrder::Abort(member)).unwrap();
     assert!(c.table.moves.is_empty() && c.table.group("g1").unwrap().member("n5").is_none());
-    c.run_until("no data", 3_000_000, |c| c.unsettled().is_none());
+    c.run_until("cleanup", 3_000_000, |c| c.unsettled().is_none());
     c.come_to_rest();
 }
 
@@ -282,7 +282,7 @@ fn unreachable_target_aborts_in_30_s() {
             }
         }
         let ended = |c: &Cluster| c.table.moves.is_empty();
-        let took_us = c.run_until("the end", 40_000_000, ended);
+        let took_us = c.run_until("migrations finished", 40_000_000, ended);
         println!("{} ms, {:?}", took_us / 1_000, end_of(&c, id));
         assert_eq!(end_of(&c, id).end, aborted(AbortReason::Unreachable));
         assert!((30_000_000..35_000_000).contains(&(c.now_us - began_us)));
@@ -296,18 +296,18 @@ fn too_hot_shard_says_so() {
     c.write_on(100_000);
     c.terms.write_us = 10_000_000;
     let id = c.order(to("g2", 0, 0)).unwrap();
-    c.run_until("the end", 60_000_000, |c| c.table.moves.is_empty());
+    c.run_until("migrations finished", 60_000_000, |c| c.table.moves.is_empty());
     let ended = end_of(&c, id);
     println!("{ended:?}");
     assert_eq!((ended.end, ended.row.attempt), (aborted(AbortReason::TooHot), 12));
-    assert!(ended.row.note.contains("a write has taken longer than"), "{}", ended.row.note);
+    assert!(ended.row.note.contains("a write in flight took longer than"), "{}", ended.row.note);
     // Writes that outpace the copy. A write pause is attempted only if it could be long enough.
     for (copy_us, attempts) in [(200_000, 12), (1, 0)] {
         let options = ShardOptions { abort_after_ms: 600_000, ..ShardOptions::default() };
         let mut c = three_groups(1, options, true);
         (c.terms.copy_us, c.terms.behind) = (copy_us, 20_000_000);
         let id = c.order(to("g2", 0, 0)).unwrap();
-        c.run_until("the end", 900_000_000, |c| c.table.moves.is_empty());
+        c.run_until("migrations finished", 900_000_000, |c| c.table.moves.is_empty());
         let ended = end_of(&c, id);
         println!("{ended:?}");
         assert_eq!((ended.end, ended.row.attempt), (aborted(AbortReason::TooHot), attempts));
@@ -343,7 +343,7 @@ fn the_last_member_leads_once_another_has_caught_up() {
     c.kill(leader);
     c.kill(other);
     let group = |c: &Cluster| c.table.group("g1").unwrap().clone();
-    c.run_until("the exclusion of one", 20_000_000, |c| group(c).in_sync() == 2);
+    c.run_until("one replica out of sync", 20_000_000, |c| group(c).in_sync() == 2);
     // Restart the excluded replica. The dead replica that is still marked in sync stays down.
     let excluded = [leader, other]
         .into_iter()
@@ -394,7 +394,7 @@ fn a_copy_of_three_hours_is_not_aborted() {
     let mut c = two_groups(ShardOptions::default());
     (c.terms.copy_us, c.terms.batch_us) = (3 * HOUR_US, 5_000_000);
     let id = c.order(to("g2", 0, 0)).unwrap();
-    let took_us = c.run_until("the end", 4 * HOUR_US, |c| c.table.moves.is_empty());
+    let took_us = c.run_until("migrations finished", 4 * HOUR_US, |c| c.table.moves.is_empty());
     assert!(took_us >= 3 * HOUR_US);
     assert_eq!(end_of(&c, id).end, MoveEnd::Done);
 }
@@ -404,7 +404,7 @@ fn a_move_without_progress_is_aborted_after_an_hour() {
     let mut c = two_groups(ShardOptions::default());
     (c.terms.copy_us, c.terms.batch_us) = (u64::MAX, 5_000_000);
     let id = c.order(to("g2", 0, 0)).unwrap();
-    c.run_until("the end", 4_000_000_000, |c| c.table.moves.is_empty());
+    c.run_until("migrations finished", 4_000_000_000, |c| c.table.moves.is_empty());
     let ended = end_of(&c, id);
     println!("{ended:?}");
     assert_eq!(ended.end, aborted(AbortReason::Stalled));
@@ -422,11 +422,11 @@ fn a_new_leader_tells_each_open_move_once() {
     c.run(1_000_000);
     (c.terms.copy_us, c.terms.batch_us) = (100_000, 40_000);
     let finished = c.order(to("g2", 2, 2)).unwrap();
-    c.run_until("the cut", 5_000_000, |c| step_of(c, finished) == Some(MoveStep::Clean));
+    c.run_until("the cutover", 5_000_000, |c| step_of(c, finished) == Some(MoveStep::Clean));
     assert_eq!(c.news, []);
     let leader = c.leader_of("g1").unwrap();
     c.kill(leader);
-    c.run_until("the end", 60_000_000, |c| c.table.moves.is_empty());
+    c.run_until("migrations finished", 60_000_000, |c| c.table.moves.is_empty());
     c.run(1_000_000);
     let told = |id: u64| -> Vec<MoveEvent> {
         c.news.iter().filter(|news| news.id == id).map(|news| news.event).collect()
@@ -455,12 +455,12 @@ fn a_bad_row_freezes_only_its_move() {
     let page = RoutePage { rev, rows: vec![RouteRow::Move(row)], ..RoutePage::default() };
     c.process_mut(pid).unwrap().driver.update(page, now_us);
     c.table_changed(pid);
-    c.run_until("the end of the other move", 5_000_000, |c| !c.table.moves.contains_key(&good));
+    c.run_until("valid migration finished", 5_000_000, |c| !c.table.moves.contains_key(&good));
     c.run(5_000_000);
     assert_eq!(end_of(&c, good).end, MoveEnd::Done);
     assert_eq!((step_of(&c, bad), c.table.owner(0)), (Some(MoveStep::Copy), Some(1)));
     // The next primary has the correct row.
     c.kill(leader);
-    c.run_until("the end", 20_000_000, |c| c.table.moves.is_empty());
+    c.run_until("migrations finished", 20_000_000, |c| c.table.moves.is_empty());
     assert_eq!(end_of(&c, bad).end, MoveEnd::Done);
 }

@@ -20,13 +20,13 @@ use crate::node::orchestrator::{Handler, Stop, TaskContext};
 /// The task kind used by all schedules.
 const KIND: &str = "work";
 /// ID of the schedule that runs only when triggered manually.
-pub const ASKED: &str = "asked";
+pub const ASKED: &str = "manual";
 /// ID of the schedule with a time window.
 pub const WINDOWED: &str = "windowed";
 /// Triggers within the same interval of this length share an idempotency key, and thus a run.
 const ASKED_EVERY_NS: u64 = 2_000_000_000;
 /// The error that causes a task to be retried under the same claim.
-const AGAIN: &str = "again";
+const AGAIN: &str = "retry";
 
 fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
@@ -89,7 +89,7 @@ impl Client {
             let op = OrchOp::Define { now_ms, schedule: Box::new(schedule), expected: Some(0) };
             match self.asks(op).await {
                 Outcome::Component(ComponentOutcome::Schedules(OrchAnswer::Written { .. })) => {}
-                other => panic!("a schedule is answered {other:?}"),
+                other => panic!("cannot define the schedule: {other:?}"),
             }
         }
     }

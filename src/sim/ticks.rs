@@ -69,17 +69,17 @@ impl Ticks {
         self.hear_all(world);
         let (run, attempt, token) = (context.run(), context.attempt(), context.token().0);
         world.trace.note(format_args!(
-            "{} begins {} of run {run}/{attempt} under {token}",
+            "{} starts {} of run {run}/{attempt} with token {token}",
             up.name,
             context.idempotency_key()
         ));
         assert!(
             self.begun.insert((run, attempt, context.try_number())),
-            "G1: attempt {attempt} of run {run} is begun twice"
+            "G1: attempt {attempt} of run {run} started twice"
         );
         assert!(
             context.tick_ms() <= self.latest_ms,
-            "I-27: {context:?} is begun when no clock has shown more than {}",
+            "I-27: {context:?} started early; the latest wall-clock time is {}",
             self.latest_ms
         );
         self.makes(context.schedule(), context.target(), context.tick_ms(), run);
@@ -87,14 +87,14 @@ impl Ticks {
         let other = tokens.insert(attempt, token).is_some_and(|known| known != token);
         assert!(
             !other && tokens.values().is_sorted_by(|a, b| a < b),
-            "G2: run {run} has the tokens {tokens:?}"
+            "G2: run {run} has inconsistent tokens {tokens:?}"
         );
         if context.try_number() == 1 {
             world.counts.done("run started");
             world.counts.done(match (attempt, context.schedule()) {
-                (1, ASKED) => "run asked for started",
+                (1, ASKED) => "manual run started",
                 (1, _) => "tick started",
-                _ => "take-over",
+                _ => "takeover",
             });
         }
         self.working.push(Working { up: up.clone(), context: context.clone() });
@@ -117,11 +117,11 @@ impl Ticks {
             *largest = token;
             return world.counts.done("task wrote");
         }
-        world.counts.done("late task write refused");
+        world.counts.done("stale task write rejected");
         let believes = context.check().is_ok();
         assert!(
             !world.calm || !believes,
-            "G4: {} writes to run {run} under {token} after {largest}, and believes in it",
+            "G4: {} considers token {token} of run {run} valid after a write with {largest}",
             up.name
         );
     }
@@ -136,7 +136,7 @@ impl Ticks {
 
     /// Checks the response to a trigger: the same idempotency key must always return the same run.
     pub fn asked_for(&mut self, world: &World, key: &str, run: u64) {
-        world.counts.done("run asked for");
+        world.counts.done("run triggered");
         let known = *self.asked.entry(key.to_owned()).or_insert(run);
         assert_eq!(known, run, "I-26: two runs for the key {key}");
     }
@@ -164,12 +164,12 @@ impl Ticks {
             if !w.up.lives() || !w.up.machine.runs() || w.context.check().is_err() {
                 continue;
             }
-            world.counts.done("run's view compared");
+            world.counts.done("claim checked");
             ledgers(world, |up, ledger| {
                 let of = ledger.orch(|state| state.run(run).map(|r| r.token));
                 assert!(
                     of == Some(token) || ledger.counts().last_token < token.0,
-                    "G2: {} believes that it has run {run} under {token:?}, and {} knows {of:?}",
+                    "G2: {} still claims run {run} with {token:?}, but {} has {of:?}",
                     w.up.name,
                     up.name
                 );
@@ -198,12 +198,12 @@ impl Ticks {
             let most = if let OverlapPolicy::Allow(n) = definition.overlap { n } else { 1 };
             assert!(
                 at_work.values().all(|n| *n <= most),
-                "I-26: {id} has {at_work:?} runs at work"
+                "I-26: {id} exceeds its overlap limit: {at_work:?}"
             );
             if let Some(RunScope::EachNode { max_parallel, .. }) = definition.scope {
                 assert!(
                     at_work.values().sum::<u32>() <= max_parallel,
-                    "I-26: {id} is at work on {at_work:?}"
+                    "I-26: {id} exceeds max_parallel: {at_work:?}"
                 );
             }
             for line in entry.history.iter().filter(|line| line.run != 0) {
@@ -283,12 +283,13 @@ fn account_for(entry: &ScheduleEntry, target: &str, lines: &[(i64, u64)], first:
     let (id, every_ms) = (&entry.definition.id, entry.definition.every_ms as i64);
     let mut before = first;
     for (tick, count) in lines {
-        assert_eq!(tick % every_ms, 0, "I-27: {id}/{target}: {tick} is no tick");
+        assert_eq!(tick % every_ms, 0, "I-27: {id}/{target}: {tick} is not a tick time");
         if let Some(before) = before {
             let ticks = tick.div_euclid(every_ms) - before.div_euclid(every_ms);
             assert_eq!(
                 ticks, *count as i64,
-                "G5: {id}/{target}: the line of {tick} after {before} stands for {count}: {lines:?}"
+                "G5: {id}/{target}: record {tick} after {before} covers {count} ticks: \
+                 {lines:?}"
             );
         }
         before = Some(*tick);
@@ -297,7 +298,7 @@ fn account_for(entry: &ScheduleEntry, target: &str, lines: &[(i64, u64)], first:
     assert_eq!(
         lines.last().map(|(tick, _)| tick),
         mark,
-        "G5: {id}/{target}: the watermark is not that of the last line: {lines:?}"
+        "G5: {id}/{target}: the watermark does not match the last record: {lines:?}"
     );
 }
 
@@ -317,7 +318,7 @@ fn in_window(world: &World, entry: &ScheduleEntry, state: &OrchestratorState) {
         let late = calm && started_ms > world.closes_ms() + LATE_MS;
         assert!(
             tick_ms < world.closes_ms() && !late,
-            "I-27: run {run} of {tick_ms}, begun at {started_ms}, is outside of the window"
+            "I-27: run {run} for tick {tick_ms}, started at {started_ms}, is outside the window"
         );
     }
 }

@@ -106,14 +106,14 @@ impl World {
         self.counts.done("drained");
         assert_eq!(
             left, 0,
-            "I-22: {who} tells that epoch {epoch} is drained, with writes in flight"
+            "I-22: {who} reported epoch {epoch} as drained with writes in flight"
         );
     }
 
     /// Fails the run if [`World::drained`] has panicked. That panic happens in an event listener
     /// and does not propagate, but it poisons the mutex.
     pub fn check_listeners(&self) {
-        assert!(!self.in_flight.is_poisoned(), "a gate's event was not as it must be");
+        assert!(!self.in_flight.is_poisoned(), "a gate event violated an invariant");
     }
 
     /// I-15: checks every process's log and vote.

@@ -127,7 +127,7 @@ mod tests {
             assert_eq!(
                 next.of(boot - 1),
                 (boot > 1).then(|| mark(boot - 1, 20)),
-                "its successor's stamps may not have come to the log"
+                "the next process's timestamps may not have reached the log"
             );
         }
     }

@@ -111,7 +111,7 @@ struct CrashFile {
 }
 
 fn power_is_off() -> io::Error {
-    io::Error::other("the power is off")
+    io::Error::other("simulated power loss")
 }
 
 impl CrashDisk {
@@ -506,7 +506,7 @@ mod tests {
             let bytes = read_all(&after, "a", 4000).unwrap();
             assert!(
                 bytes.chunks(SECTOR).all(|c| c.iter().all(|b| *b == c[0])),
-                "sectors are whole"
+                "sector writes are atomic"
             );
         }
         assert!((5..35).contains(&lost), "{lost} of 40 names lost");

@@ -86,8 +86,8 @@ impl DirectoryLock {
         // Use a dedicated descriptor, so that dropping the `DataDir` releases the lock even if
         // files in the directory are still open.
         let disk = OsDisk::open(path)
-            .map_err(|e| Error::io(format_args!("opening {}", path.display()), &e))?;
-        let locking = |e: &std::io::Error| Error::io(format_args!("locking {}", path.display()), e);
+            .map_err(|e| Error::io(format_args!("cannot open {}", path.display()), &e))?;
+        let locking = |e: &std::io::Error| Error::io(format_args!("cannot lock {}", path.display()), e);
         let kept = CloseOnFork::new(disk.dir().map_err(|e| locking(&e))?);
         match disk.dir().map_err(std::fs::TryLockError::Error).and_then(std::fs::File::try_lock) {
             Ok(()) => {}
@@ -95,8 +95,8 @@ impl DirectoryLock {
                 return Err(Error::new(
                     Status::DataLocked,
                     format!(
-                        "{}: another process, or another node of this one, has it open: give \
-                         each node a directory of its own",
+                        "cannot lock data directory {}: it is in use by another process or \
+                         node; give each node its own directory",
                         path.display()
                     ),
                 ));
@@ -114,7 +114,7 @@ impl Drop for DirectoryLock {
         if process::check_generation(self.generation).is_ok()
             && let Err(error) = self.disk.dir().and_then(std::fs::File::unlock)
         {
-            tracing::warn!(%error, "unlocking the data directory");
+            tracing::warn!(%error, "cannot unlock the data directory");
         }
     }
 }
@@ -153,7 +153,7 @@ impl DataDir {
         let path = parent.join(&name);
         let beside: Arc<dyn Disk> = Arc::new(
             OsDisk::open(&parent)
-                .map_err(|e| Error::io(format_args!("opening {}", parent.display()), &e))?,
+                .map_err(|e| Error::io(format_args!("cannot open {}", parent.display()), &e))?,
         );
         if !path.exists() {
             may_create(beside.as_ref(), &name, &path, owner, "does not exist")?;
@@ -161,10 +161,10 @@ impl DataDir {
                 .mode(0o700)
                 .create(&path)
                 .and_then(|()| beside.sync_dir())
-                .map_err(|e| Error::io(format_args!("creating {}", path.display()), &e))?;
+                .map_err(|e| Error::io(format_args!("cannot create {}", path.display()), &e))?;
         }
         let disk = OsDisk::open(&path)
-            .map_err(|e| Error::io(format_args!("opening {}", path.display()), &e))?;
+            .map_err(|e| Error::io(format_args!("cannot open {}", path.display()), &e))?;
         check_permissions(&disk)?;
         let lock = DirectoryLock::new(&path)?;
         let opened = DataDir::open_on(Arc::new(disk), beside.as_ref(), &name, owner, rng, fill)?;
@@ -187,7 +187,7 @@ impl DataDir {
         let overlay = |path: &Path| {
             OsDisk::open(path)
                 .and_then(|disk| DiskOverlay::new(Arc::new(disk)))
-                .map_err(|e| Error::io(format_args!("opening {}", path.display()), &e))
+                .map_err(|e| Error::io(format_args!("cannot open {}", path.display()), &e))
         };
         let lock = DirectoryLock::new(&path)?;
         let (disk, beside) = (overlay(&path)?, overlay(&parent)?);
@@ -214,13 +214,13 @@ impl DataDir {
         if owner.cluster_id.is_empty() || owner.cluster_id.len() > CLUSTER_ID_MAX {
             return Err(Error::invalid(
                 "cluster_id",
-                format_args!("its length is not in 1..={CLUSTER_ID_MAX} bytes"),
+                format_args!("must be 1 to {CLUSTER_ID_MAX} bytes long"),
             ));
         }
         let at = |file: &str| disk.path().join(file).display().to_string();
         let names = disk
             .list()
-            .map_err(|e| Error::io(format_args!("listing {}", disk.path().display()), &e))?;
+            .map_err(|e| Error::io(format_args!("cannot list {}", disk.path().display()), &e))?;
         let known = if names.iter().any(|n| n == IDENTITY) {
             Some(read_identity(disk.as_ref(), IDENTITY).map_err(|e| in_file(at(IDENTITY), &e))?)
         } else {
@@ -236,7 +236,8 @@ impl DataDir {
                 if let Some(marker) = &marker {
                     if marker.disk_id != identity.disk_id {
                         let why = format!(
-                            "{}: not the directory that was here when {} was written",
+                            "{}: disk ID does not match the marker file {}; the data \
+                             directory was replaced",
                             at(IDENTITY),
                             marker_at()
                         );
@@ -246,7 +247,8 @@ impl DataDir {
                         && !mutant!("old-copy-accepted")
                     {
                         let why = format!(
-                            "{}: older than {} remembers, as if restored from a copy",
+                            "{}: older than the marker file {}; the data directory may have \
+                             been restored from a backup",
                             at(IDENTITY),
                             marker_at()
                         );
@@ -262,19 +264,19 @@ impl DataDir {
                     && let Some(stranger) = names.iter().find(|n| !is_scrap(n))
                 {
                     let (status, why) = if is_ours(stranger) {
-                        (Status::DataLost, format!("{}: missing beside {stranger}", at(IDENTITY)))
+                        (Status::DataLost, format!("{}: missing, although {stranger} exists", at(IDENTITY)))
                     } else {
                         (
                             Status::DataForeign,
-                            format!("{}: not a file of a data directory", at(stranger)),
+                            format!("{}: unexpected file; a new data directory must be empty", at(stranger)),
                         )
                     };
                     return Err(Error::new(status, why));
                 }
-                may_create(beside, name, disk.path(), owner, "holds nothing")?;
+                may_create(beside, name, disk.path(), owner, "is empty")?;
                 for file in names.iter().filter(|n| is_ours(n) && *n != IDENTITY) {
                     disk.remove(file)
-                        .map_err(|e| Error::io(format_args!("removing {}", at(file)), &e))?;
+                        .map_err(|e| Error::io(format_args!("cannot remove {}", at(file)), &e))?;
                 }
                 let node_id = match (owner.node_id, &unfinished) {
                     (Some(given), _) => given.to_string(),
@@ -300,7 +302,11 @@ impl DataDir {
             if !is_space(error.os_errno()) || disk.remove(BALLAST).is_err() {
                 return Err(error);
             }
-            tracing::warn!(directory = %disk.path().display(), %error, "the reserve is used to open the data directory");
+            tracing::warn!(
+                directory = %disk.path().display(),
+                %error,
+                "disk is full; deleted the ballast file to open the data directory"
+            );
             write_identity(disk.as_ref(), IDENTITY, &identity)?;
         }
         // Write the marker after the identity file. A crash in between leaves an older marker,
@@ -311,11 +317,19 @@ impl DataDir {
                 if marker.is_none()
                     && [libc::EACCES, libc::EPERM, libc::EROFS].contains(&e.os_errno()) =>
             {
-                tracing::warn!(directory = %disk.path().display(), error = %e, "the data directory stays unmarked: it would not be missed if it were wiped");
+                tracing::warn!(
+                    directory = %disk.path().display(),
+                    error = %e,
+                    "cannot create the marker file; a wiped data directory will not be detected"
+                );
                 false
             }
             Err(e) if marker.is_some() && is_space(e.os_errno()) => {
-                tracing::warn!(directory = %disk.path().display(), error = %e, "the marker of the data directory stays as it was");
+                tracing::warn!(
+                    directory = %disk.path().display(),
+                    error = %e,
+                    "cannot update the marker file"
+                );
                 true
             }
             Err(e) => return Err(e),
@@ -363,23 +377,23 @@ fn locate(path: &Path) -> Result<(PathBuf, String)> {
     let whole = match path.canonicalize() {
         Ok(whole) => whole,
         Err(e) if e.kind() == ErrorKind::NotFound => {
-            let name = path.file_name().ok_or_else(|| not_usable("has no name"))?;
+            let name = path.file_name().ok_or_else(|| not_usable("the path has no final component"))?;
             let parent = match path.parent() {
                 Some(parent) if parent != Path::new("") => parent,
                 _ => Path::new("."),
             };
             parent
                 .canonicalize()
-                .map_err(|e| Error::io(format_args!("data_dir: needs {}", parent.display()), &e))?
+                .map_err(|e| Error::io(format_args!("data_dir: cannot access parent directory {}", parent.display()), &e))?
                 .join(name)
         }
-        Err(e) => return Err(Error::io(format_args!("data_dir: opening {}", path.display()), &e)),
+        Err(e) => return Err(Error::io(format_args!("data_dir: cannot open {}", path.display()), &e)),
     };
     let name = whole
         .file_name()
         .and_then(|n| n.to_str())
-        .ok_or_else(|| not_usable("its name is not usable"))?;
-    let parent = whole.parent().ok_or_else(|| not_usable("has no parent"))?;
+        .ok_or_else(|| not_usable("the directory name is missing or not valid UTF-8"))?;
+    let parent = whole.parent().ok_or_else(|| not_usable("the path has no parent directory"))?;
     Ok((parent.to_owned(), name.to_owned()))
 }
 
@@ -387,21 +401,21 @@ fn locate(path: &Path) -> Result<(PathBuf, String)> {
 /// nor root.
 fn check_permissions(disk: &OsDisk) -> Result<()> {
     let failed = |e: std::io::Error| {
-        Error::io(format_args!("reading the permissions of {}", disk.path().display()), &e)
+        Error::io(format_args!("cannot read the permissions of {}", disk.path().display()), &e)
     };
     let found = disk.dir().and_then(std::fs::File::metadata).map_err(failed)?;
     let refuse = |why: String| {
         Err(Error::invalid("data_dir", format_args!("{}: {why}", disk.path().display())))
     };
     if found.mode() & 0o022 != 0 {
-        return refuse(format!("mode {:03o} lets others write there", found.mode() & 0o777));
+        return refuse(format!("mode {:03o} is group- or world-writable; run chmod go-w on it", found.mode() & 0o777));
     }
     // In any user namespace, `/proc/self` has the same owner as the files this process creates.
     let us = std::fs::metadata("/proc/self")
-        .map_err(|e| Error::io("reading /proc/self, which has to be mounted", &e))?
+        .map_err(|e| Error::io("cannot read /proc/self, which must be mounted", &e))?
         .uid();
     if found.uid() != us && found.uid() != 0 {
-        return refuse(format!("belongs to user {}, not to {us}; run as its owner", found.uid()));
+        return refuse(format!("owned by user {}, but the process runs as user {us}; run it as the owner", found.uid()));
     }
     Ok(())
 }
@@ -418,7 +432,9 @@ fn may_create(
         return Err(Error::new(
             Status::DataLost,
             format!(
-                "{}: {how}, although {} says that it was made. Mount its disk. If the data is lost, remove the member from its cluster, delete that file, and let it join anew",
+                "{}: {how}, but the marker file {} shows that it was initialized; mount its \
+                 disk or, if the data is lost, remove the member from the cluster, delete the \
+                 marker file and rejoin",
                 path.display(),
                 marker.display()
             ),
@@ -437,14 +453,14 @@ fn check_owner(identity: &DirectoryIdentity, owner: &DirectoryOwner<'_>) -> Resu
     if identity.cluster_id != owner.cluster_id {
         return Err(Error::new(
             Status::DataForeign,
-            format!("of cluster {:?}, not {:?}", identity.cluster_id, owner.cluster_id),
+            format!("belongs to cluster {:?}, not {:?}", identity.cluster_id, owner.cluster_id),
         ));
     }
     if owner.node_id.is_some_and(|n| n.as_str() != identity.node_id) {
         let ours = owner.node_id.map_or("", NodeId::as_str);
         return Err(Error::new(
             Status::DataForeign,
-            format!("of node {:?}, not {ours:?}", identity.node_id),
+            format!("belongs to node {:?}, not {ours:?}", identity.node_id),
         ));
     }
     Ok(())
@@ -456,7 +472,7 @@ fn read_identity(disk: &dyn Disk, name: &str) -> Result<DirectoryIdentity> {
         Err(e) if e.kind() == ErrorKind::FileTooLarge => {
             return Err(Error::new(Status::DataCorrupt, e.to_string()));
         }
-        Err(e) => return Err(Error::io("reading", &e)),
+        Err(e) => return Err(Error::io("cannot read", &e)),
     };
     if bytes.is_empty() {
         return Err(Error::new(Status::DataLost, "the file is empty"));
@@ -481,7 +497,7 @@ fn read_marker(beside: &dyn Disk, name: &str) -> Result<Option<DirectoryIdentity
 fn write_identity(disk: &dyn Disk, name: &str, identity: &DirectoryIdentity) -> Result<()> {
     let bytes = codec::encode(codec::EnvelopeKind::Identity, identity)?;
     replace(disk, name, &bytes)
-        .map_err(|e| Error::io(format_args!("writing {}", disk.path().join(name).display()), &e))
+        .map_err(|e| Error::io(format_args!("cannot write {}", disk.path().join(name).display()), &e))
 }
 
 #[cfg(test)]
@@ -498,7 +514,7 @@ mod tests {
     }
 
     fn fill(disk: &Arc<dyn Disk>, _: u128) -> Result<()> {
-        replace(disk.as_ref(), "wal-1", b"log").map_err(|e| Error::io("filling", &e))
+        replace(disk.as_ref(), "wal-1", b"log").map_err(|e| Error::io("cannot populate the directory", &e))
     }
 
     fn open(path: &Path, owner: &DirectoryOwner<'_>) -> Result<DataDir> {

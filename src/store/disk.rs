@@ -134,7 +134,7 @@ pub fn read_all(disk: &dyn Disk, name: &str, cap: u64) -> io::Result<Vec<u8>> {
     if len > cap {
         return Err(io::Error::new(
             ErrorKind::FileTooLarge,
-            format!("{len} bytes, at most {cap} are expected"),
+            format!("file size of {len} bytes exceeds the limit of {cap}"),
         ));
     }
     let mut bytes = vec![0; len as usize];
@@ -184,7 +184,7 @@ impl OsDisk {
         if name.contains('/') {
             return Err(io::Error::new(
                 ErrorKind::InvalidInput,
-                "the name of a file holds a slash",
+                "file name contains a slash",
             ));
         }
         let c_name = c_string(name.as_bytes())?;
@@ -202,7 +202,7 @@ impl OsDisk {
 
 fn c_string(bytes: &[u8]) -> io::Result<CString> {
     CString::new(bytes)
-        .map_err(|_| io::Error::new(ErrorKind::InvalidInput, "the path holds a NUL byte"))
+        .map_err(|_| io::Error::new(ErrorKind::InvalidInput, "path contains a NUL byte"))
 }
 
 /// Takes ownership of a descriptor returned by a system call. Descriptors 0 to 2 belong to the

@@ -55,7 +55,7 @@ impl Disk for DiskOverlay {
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let mut names = lock(&self.names);
         if names.contains_key(name) {
-            return Err(io::Error::new(ErrorKind::AlreadyExists, format!("{name}: exists")));
+            return Err(io::Error::new(ErrorKind::AlreadyExists, format!("{name}: already exists")));
         }
         let file = Arc::new(OverlayFile { below: None, content: Mutex::default() });
         names.insert(name.to_owned(), Some(file.clone()));

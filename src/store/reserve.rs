@@ -80,9 +80,18 @@ impl SpaceReserve {
             self.full = full;
             let path = self.disk.path().display();
             if full {
-                tracing::warn!(directory = %path, free, needed, "space runs out: no session or lock can be added");
+                tracing::warn!(
+                    directory = %path,
+                    free,
+                    needed,
+                    "low disk space; rejecting new sessions and locks"
+                );
             } else {
-                tracing::info!(directory = %path, free, "sessions and locks can be added again");
+                tracing::info!(
+                    directory = %path,
+                    free,
+                    "accepting new sessions and locks again"
+                );
             }
         }
         self.lacking = None;
@@ -95,7 +104,7 @@ impl SpaceReserve {
         self.lacking =
             (!is_space(error.os_errno()) && error.os_errno() != 0).then(|| error.clone());
         if !std::mem::replace(&mut self.full, true) {
-            tracing::warn!(%error, "no session or lock can be added for now");
+            tracing::warn!(%error, "resource shortage; rejecting new sessions and locks");
         }
         self.looked_ns = Some(now_ns);
     }
@@ -104,13 +113,13 @@ impl SpaceReserve {
     pub fn refusal(&self) -> Error {
         let path = self.disk.path().display();
         let why = match &self.lacking {
-            None => format!("{path}: space runs out"),
+            None => format!("{path}: low disk space"),
             Some(error) => error.message().to_owned(),
         };
         let errno = self.lacking.as_ref().map_or(libc::ENOSPC, Error::os_errno);
         Error::new(
             Status::Limit,
-            format!("{why}, so no session or lock can be added; what there is is kept up"),
+            format!("cannot add a session or lock: {why}; existing ones are not affected"),
         )
         .with_errno(errno)
     }
@@ -127,7 +136,7 @@ impl SpaceReserve {
         }
         let removed = self.disk.remove(BALLAST).and_then(|()| self.disk.sync_dir());
         removed.map_err(|e| {
-            Error::io(format_args!("removing {}", self.disk.path().join(BALLAST).display()), &e)
+            Error::io(format_args!("cannot remove {}", self.disk.path().join(BALLAST).display()), &e)
         })?;
         Ok(true)
     }
@@ -142,7 +151,7 @@ impl SpaceReserve {
             return Ok(());
         }
         let failed = |e: std::io::Error| {
-            Error::io(format_args!("making {}", self.disk.path().join(BALLAST).display()), &e)
+            Error::io(format_args!("cannot create {}", self.disk.path().join(BALLAST).display()), &e)
         };
         let lack = |e: &std::io::Error| e.raw_os_error().is_some_and(is_shortage);
         match self.disk.create(BALLAST) {

@@ -86,14 +86,14 @@ impl RedbState {
     /// [`Status::Limit`] if the disk is full, or [`Status::Io`].
     pub fn create(disk: &dyn Disk, disk_id: u128) -> Result<RedbState> {
         let path = disk.path().join(FILE).display().to_string();
-        let file = disk.create(FILE).map_err(|e| Error::io(format_args!("creating {path}"), &e))?;
+        let file = disk.create(FILE).map_err(|e| Error::io(format_args!("cannot create {path}"), &e))?;
         let db = guarded(|| database(&file)).map_err(|e| in_file(&path, &e))?;
         let inner = Mutex::new(DatabaseState::Open(db));
         let state = RedbState { path, file, inner, failure: OnceLock::new() };
         state
             .put_meta(&[(DISK_ID, &disk_id.to_le_bytes()), (RELEASE, own_release().as_bytes())])?;
         disk.sync_dir()
-            .map_err(|e| Error::io(format_args!("syncing {}", disk.path().display()), &e))?;
+            .map_err(|e| Error::io(format_args!("cannot sync {}", disk.path().display()), &e))?;
         Ok(state)
     }
 
@@ -109,22 +109,22 @@ impl RedbState {
         let path = disk.path().join(FILE).display().to_string();
         let file = disk.open(FILE).map_err(|e| match e.kind() {
             io::ErrorKind::NotFound => Error::new(Status::DataLost, format!("{path}: missing")),
-            _ => Error::io(format_args!("opening {path}"), &e),
+            _ => Error::io(format_args!("cannot open {path}"), &e),
         })?;
-        if file.is_empty().map_err(|e| Error::io(format_args!("reading {path}"), &e))? {
+        if file.is_empty().map_err(|e| Error::io(format_args!("cannot read {path}"), &e))? {
             return Err(Error::new(Status::DataLost, format!("{path}: the file is empty")));
         }
         // A killed process may have left data only in the page cache. Make that data durable before
         // acting on it.
         let safe = if rewrite { write_again(file.as_ref()) } else { Ok(()) };
         safe.and_then(|()| file.sync())
-            .map_err(|e| Error::io(format_args!("syncing {path}"), &e))?;
+            .map_err(|e| Error::io(format_args!("cannot sync {path}"), &e))?;
         let checked = guarded(|| {
             let mut db = database(&file)?;
             if db.check_integrity().map_err(|e| Error::new(Status::DataCorrupt, e.to_string()))? {
                 Ok(db)
             } else {
-                Err(Error::new(Status::DataCorrupt, "its checksums do not match"))
+                Err(Error::new(Status::DataCorrupt, "integrity check failed"))
             }
         });
         let db = checked.map_err(|e| in_file(&path, &e))?;
@@ -140,7 +140,7 @@ impl RedbState {
                 format!("{}: the file is from another data directory", state.path),
             )),
             None => {
-                Err(Error::new(Status::DataLost, format!("{}: its values are gone", state.path)))
+                Err(Error::new(Status::DataLost, format!("{}: the stored disk ID is missing", state.path)))
             }
         }
     }
@@ -163,7 +163,12 @@ impl RedbState {
             return Ok(());
         }
         let before = before.map(|text| String::from_utf8_lossy(&text).into_owned());
-        tracing::info!(file = %self.path, before, now, "another release used the data directory last");
+        tracing::info!(
+            file = %self.path,
+            before,
+            now,
+            "the data directory was last opened by a different release"
+        );
         match self.put_meta(&[(RELEASE, now.as_bytes())]) {
             // A node must be able to start on a full disk.
             Err(error) if error.status() == Status::Limit => Ok(()),
@@ -186,7 +191,7 @@ impl RedbState {
             DatabaseState::Dead(cause) => {
                 return Err(Error::new(
                     Status::Poisoned,
-                    format!("the state ended: {}", cause.message()),
+                    format!("the state store is unusable: {}", cause.message()),
                 )
                 .with_errno(cause.os_errno()));
             }
@@ -240,17 +245,17 @@ fn database(file: &Arc<dyn DiskFile>) -> Result<Database> {
 /// Runs `body` and converts a panic to [`Status::DataCorrupt`]: redb panics on some corrupt files.
 fn guarded<T>(body: impl FnOnce() -> Result<T>) -> Result<T> {
     catch_unwind(AssertUnwindSafe(body))
-        .unwrap_or_else(|_| Err(Error::new(Status::DataCorrupt, "the database cannot be read")))
+        .unwrap_or_else(|_| Err(Error::new(Status::DataCorrupt, "the database is corrupt")))
 }
 
 fn error(cause: impl Into<redb::Error>) -> Error {
     match cause.into() {
         redb::Error::Io(e) => match e.raw_os_error() {
             Some(libc::ENOSPC | libc::EDQUOT) => {
-                Error::new(Status::Limit, format!("no space: {e}"))
+                Error::new(Status::Limit, format!("disk is full: {e}"))
                     .with_errno(e.raw_os_error().unwrap_or(0))
             }
-            Some(_) => Error::io("input/output", &e),
+            Some(_) => Error::io("I/O error", &e),
             // redb reports a corrupt file as `InvalidData` and a truncated one as `UnexpectedEof`.
             None if matches!(
                 e.kind(),
@@ -259,11 +264,11 @@ fn error(cause: impl Into<redb::Error>) -> Error {
             {
                 Error::new(Status::DataCorrupt, e.to_string())
             }
-            None => Error::io("input/output", &e),
+            None => Error::io("I/O error", &e),
         },
-        redb::Error::PreviousIo => Error::new(Status::Io, "input/output failed before"),
+        redb::Error::PreviousIo => Error::new(Status::Io, "an earlier I/O operation failed"),
         redb::Error::UpgradeRequired(version) => {
-            Error::new(Status::DataVersion, format!("file format {version}"))
+            Error::new(Status::DataVersion, format!("unsupported file format version {version}"))
         }
         other => Error::new(Status::DataCorrupt, other.to_string()),
     }
@@ -293,7 +298,7 @@ fn verified<'a>(table: &str, key: &[u8], stored: &'a [u8]) -> Result<&'a [u8]> {
         }
         _ => Err(Error::new(
             Status::DataCorrupt,
-            format!("a value of table {table} fails its checksum"),
+            format!("checksum mismatch in table {table}"),
         )),
     }
 }
@@ -329,7 +334,7 @@ impl StateStore for RedbState {
                 Err(e) => return Err(error(e)),
             };
             let Some(head) = table.get(HEAD).map_err(error)? else {
-                return Err(Error::new(Status::DataCorrupt, "the snapshot has no head"));
+                return Err(Error::new(Status::DataCorrupt, "the snapshot manifest is missing"));
             };
             let head: SnapshotManifest = codec::decode(
                 codec::EnvelopeKind::Snapshot,
@@ -341,7 +346,7 @@ impl StateStore for RedbState {
                 let Some(stored) = table.get(part).map_err(error)? else {
                     return Err(Error::new(
                         Status::DataCorrupt,
-                        format!("part {part} of {} of the snapshot is missing", head.parts),
+                        format!("snapshot part {part} of {} is missing", head.parts),
                     ));
                 };
                 let value = verified("snapshot", &part.to_le_bytes(), stored.value())?;
@@ -352,7 +357,7 @@ impl StateStore for RedbState {
             if (bytes, crc) != (head.bytes, head.checksum) {
                 return Err(Error::new(
                     Status::DataCorrupt,
-                    "the snapshot as a whole fails its checksum",
+                    "snapshot checksum mismatch",
                 ));
             }
             Ok(Some(SnapshotHead { index: head.index, clock_ms: head.clock_ms }))
@@ -410,7 +415,7 @@ impl StateStore for RedbState {
     }
 
     fn close(&self) {
-        let ended = DatabaseState::Dead(Error::new(Status::Closed, "it was closed"));
+        let ended = DatabaseState::Dead(Error::new(Status::Closed, "already closed"));
         let before = std::mem::replace(&mut *lock(&self.inner), ended);
         if let DatabaseState::Open(db) = before {
             // Dropping the state store writes to it, which needs a large stack. If no thread can be
@@ -494,7 +499,7 @@ mod tests {
                 (epoch, index) = (found, loaded);
             }
         }
-        assert!(cuts > 50, "only {cuts} power cuts struck");
+        assert!(cuts > 50, "only {cuts} power losses were injected");
     }
 
     #[test]
@@ -540,7 +545,7 @@ mod tests {
                 }
             }
         }
-        assert!(refused > 15, "only {refused} of 150 hit anything that is in use");
+        assert!(refused > 15, "only {refused} of 150 bit flips hit live data");
     }
 
     #[test]

@@ -86,8 +86,8 @@ mod tests {
         };
         assert_eq!(add(4, 400_000), None);
         assert_eq!(add(10, 400), Some(500));
-        assert_eq!(add(1, 400_000), Some(500_000), "one in three is no exception");
-        assert_eq!(add(485, 400), Some(500), "500 syncs, 1 % of them long");
+        assert_eq!(add(1, 400_000), Some(500_000), "a third of the syncs are not outliers");
+        assert_eq!(add(485, 400), Some(500), "1% of 500 syncs are slow");
         assert_eq!(add(10, 400_000), Some(500_000));
     }
 

@@ -84,7 +84,7 @@ fn run_victim(path: &Path, lines: u64) -> Vec<(String, u64, u64)> {
         }
     }
     assert!(!child.wait().unwrap().success());
-    assert!(said.len() as u64 >= lines, "it died by itself after {} lines", said.len());
+    assert!(said.len() as u64 >= lines, "the child exited on its own after {} lines", said.len());
     said
 }
 
@@ -108,12 +108,12 @@ fn a_killed_process_loses_no_grant_and_no_token_is_given_twice() {
                 "granted" => {
                     assert!(
                         token > before && tokens.insert(token),
-                        "life {life}: token {token} again, {before} was given before"
+                        "round {life}: token {token} was reused; the previous maximum is {before}"
                     );
                     assert_eq!(
                         held.insert(n, token),
                         None,
-                        "life {life}: key {n} granted while held"
+                        "round {life}: key {n} granted while held"
                     );
                     highest = highest.max(token);
                     grants += 1;
@@ -126,7 +126,7 @@ fn a_killed_process_loses_no_grant_and_no_token_is_given_twice() {
         let node = node(&path).unwrap();
         for (n, token) in &held {
             let holder = node.session().holder(&key(*n)).unwrap().map(|holder| holder.token.0);
-            assert_eq!(holder, Some(*token), "life {life}: the grant of key {n} is lost");
+            assert_eq!(holder, Some(*token), "round {life}: lost the grant of key {n}");
         }
         let last_token = node.status().last_token;
         assert!(last_token >= highest);
@@ -160,7 +160,7 @@ fn a_node_finds_its_name_its_locks_and_its_epochs_again() {
         )
         .unwrap();
     let gate = first.gate("g", &Config::new()).unwrap();
-    gate.hold(b"office", scaled(Duration::from_secs(10))).unwrap();
+    gate.hold(b"lease", scaled(Duration::from_secs(10))).unwrap();
     let epoch = wait_until("the gate opens", || gate.check().ok());
     // The next segment and the ballast file are created in the background. Wait for them, so that
     // the copy below does not include a partial file.
@@ -185,7 +185,7 @@ fn a_node_finds_its_name_its_locks_and_its_epochs_again() {
     let holder = again.session().holder(b"k").unwrap().unwrap();
     assert_eq!((holder.token, holder.node.as_str()), (token, "other"));
     let gate = again.gate("g", &Config::new()).unwrap();
-    assert!(gate.check().is_err(), "it comes up closed");
+    assert!(gate.check().is_err(), "a gate starts closed");
     let stale: Error = gate.check_epoch(epoch - 1).unwrap_err();
     assert_eq!(stale.status(), Status::Fenced);
     let next = again.session().try_acquire_token(b"new", &LockOptions::default()).unwrap();

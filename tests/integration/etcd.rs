@@ -123,19 +123,19 @@ fn a_grant_is_renewed_while_its_node_lives_and_runs_out_afterwards() {
     assert!(
         one.renew(b"left", left, scaled(Duration::from_secs(10))).unwrap()
             > scaled(Duration::from_secs(5)),
-        "a longer lease"
+        "the renewal extends the lease"
     );
     let later = two.acquire_token(b"left", &options, Some(*LIMIT)).unwrap();
     assert!(later > left);
     assert!(!one.is_held(b"left", left), "two holders at once");
-    wait_until("the loss is told", || *told.lock().unwrap() == [left]);
+    wait_until("the loss is reported", || *told.lock().unwrap() == [left]);
     assert_eq!(one.release(b"left", left).unwrap_err().status(), Status::NotHolder);
-    assert!(two.is_held(b"left", later), "a late release freed another's lock");
-    assert!(one.is_held(b"kept", kept), "a grant that its node renews was lost");
+    assert!(two.is_held(b"left", later), "a stale release freed another holder's lock");
+    assert!(one.is_held(b"kept", kept), "an automatically renewed grant was lost");
     assert_eq!(two.try_acquire_token(b"kept", &options).unwrap_err().status(), Status::Busy);
     a.close(*LIMIT).unwrap();
     let freed = two.acquire_token(b"kept", &options, Some(*LIMIT)).unwrap();
-    assert!(freed > kept, "the close of its node freed it");
+    assert!(freed > kept, "closing the node releases the lock");
     b.close(*LIMIT).unwrap();
 }
 
@@ -155,8 +155,8 @@ fn waiters_of_three_nodes_are_served_in_order_and_one_at_a_time() {
             queue.lock().unwrap().push((i, token));
             session.release(b"k", token).unwrap();
         }));
-        // In etcd, a waiter is a key beside the holder's.
-        wait_until("it waits", || keys(&server) == i as i64 + 1);
+        // Each waiter has its own etcd key next to the holder's.
+        wait_until("the waiter is queued", || keys(&server) == i as i64 + 1);
     }
     nodes[0].session().release(b"k", held).unwrap();
     for waiter in waiters {
@@ -188,7 +188,7 @@ fn waiters_of_three_nodes_are_served_in_order_and_one_at_a_time() {
         worker.join().unwrap();
     }
     assert_eq!((most.load(SeqCst), turns.load(SeqCst)), (1, 30));
-    wait_until("nothing is left in etcd", || keys(&server) == 0);
+    wait_until("all etcd keys are deleted", || keys(&server) == 0);
     for node in &nodes {
         node.close(*LIMIT).unwrap();
     }
@@ -211,15 +211,15 @@ fn a_gate_is_closed_in_time_when_etcd_is_gone() {
     let node = server.node("a").unwrap();
     let gate = node.gate("writes", &Config::new()).unwrap();
     let ttl = scaled(Duration::from_secs(6));
-    gate.hold(b"office", ttl).unwrap();
-    let epoch = wait_until("it opens", || gate.check().ok());
-    assert_eq!(node.session().holder(b"office").unwrap().unwrap().token.0, epoch);
+    gate.hold(b"lease", ttl).unwrap();
+    let epoch = wait_until("the gate opens", || gate.check().ok());
+    assert_eq!(node.session().holder(b"lease").unwrap().unwrap().token.0, epoch);
     server.process.kill().unwrap();
     server.process.wait().unwrap();
     let gone = Instant::now();
     // The time is read before each check, so that a pause of this thread cannot inflate it.
     let mut open = gone;
-    wait_until("it closes", || {
+    wait_until("the gate closes", || {
         let looked = Instant::now();
         let closed = gate.check().is_err();
         if !closed {
@@ -228,7 +228,7 @@ fn a_gate_is_closed_in_time_when_etcd_is_gone() {
         closed
     });
     let late = open - gone;
-    assert!(late < ttl + Duration::from_secs(1), "it was open after {late:?}");
+    assert!(late < ttl + Duration::from_secs(1), "the gate was still open after {late:?}");
     let error = node.session().try_acquire_token(b"other", &LockOptions::default()).unwrap_err();
     assert_eq!(error.status(), Status::Unavailable);
     let _ = node.close(Duration::from_secs(1));

@@ -118,7 +118,7 @@ fn arrows_point_down_only() {
             }
         }
     }
-    assert!(seen.len() >= 5, "the reading of the source found too little to be believed: {seen:?}");
+    assert!(seen.len() >= 5, "the source scan found too few dependencies: {seen:?}");
 }
 
 /// Names, and the only modules that may mention them. `clippy.toml` restricts single calls.
@@ -181,7 +181,7 @@ fn a_type_name_is_used_once_in_the_crate() {
             }
         }
     }
-    assert!(defined.len() > 500, "the reading of the source found only {}", defined.len());
+    assert!(defined.len() > 500, "the source scan found only {} types", defined.len());
     defined.retain(|name, files| files.len() > 1 && !SHARED_NAMES.contains(&name.as_str()));
-    assert!(defined.is_empty(), "one name, one meaning: {defined:#?}");
+    assert!(defined.is_empty(), "duplicate type names: {defined:#?}");
 }

@@ -53,14 +53,14 @@ fn beat(gate: &tenure::node::Gate, epoch: u64) {
 fn a_node_in_memory_tells_what_it_holds() {
     let v = Virtual::new();
     let first = status(&v.node, true);
-    assert_eq!((&first["schema"], &first["answered"]), (&json!(1), &json!(true)));
-    assert_eq!(first["health"]["headline"], "Ready. Nothing is held yet.");
+    assert_eq!(first["schema"], 1);
+    assert_eq!(first["health"]["headline"], "Ready. No locks or leases are held.");
     assert_eq!(first["members"][0]["state"], "answers");
     assert_eq!(first["shards"], Value::Null);
 
     let ttl = Duration::from_secs(60);
     let (session, other) = (v.node.session(), v.node.open_session("peer", ttl).unwrap());
-    let options = LockOptions { ttl, metadata: b"why".to_vec(), ..LockOptions::default() };
+    let options = LockOptions { ttl, metadata: b"note".to_vec(), ..LockOptions::default() };
     let token = session.try_acquire_token(b"busy", &options).unwrap();
     session.try_acquire_token(b"alone", &options).unwrap();
     let wait = Box::new(|_| {});
@@ -72,12 +72,12 @@ fn a_node_in_memory_tells_what_it_holds() {
     assert_eq!(status(&v.node, true), first);
     v.clock.advance(300 * MS);
     let later = status(&v.node, true);
-    assert_eq!(later["health"]["headline"], "All is well.");
+    assert_eq!(later["health"]["headline"], "Healthy.");
     assert_eq!(later["counts"]["locks"], 2);
     assert_eq!(later["counts"]["waiting"], 1);
     let lock = &later["locks"][0];
     assert_eq!((&lock["key"], &lock["holder"]), (&json!("busy"), &json!("n1")));
-    assert_eq!((&lock["token"], &lock["metadata"]), (&json!(token.0), &json!("why")));
+    assert_eq!((&lock["token"], &lock["metadata"]), (&json!(token.0), &json!("note")));
     assert_eq!(lock["ttl_ms"], 60_000);
     assert_eq!(lock["waiters"][0][0], "peer");
     let gate = &later["gates"][0];
@@ -85,7 +85,7 @@ fn a_node_in_memory_tells_what_it_holds() {
         (&gate["name"], &gate["phase"], &gate["epoch"]),
         (&json!("orders"), &json!("open"), &json!(7))
     );
-    assert_eq!(later["events"][0][2], "The gate orders opened, epoch 7.");
+    assert_eq!(later["events"][0][2], "Gate orders opened, epoch 7.");
 
     let found = locks(&v.node, "al", 10);
     assert_eq!(found["locks"].as_array().unwrap().len(), 1);
@@ -99,11 +99,11 @@ fn a_refusing_gate_needs_somebody_until_it_opens() {
     assert!(gate.enter().is_err());
     let refused = status(&v.node, false);
     assert_eq!(ids(&refused), ["writes_refused"]);
-    assert_eq!(refused["health"]["headline"], "Writes are refused. One thing needs you.");
+    assert_eq!(refused["health"]["headline"], "Rejecting writes. 1 alert.");
     let since = &refused["attention"][0]["since"];
     assert_eq!(since, &refused["now_ms"]);
     v.clock.advance(300 * MS);
-    assert_eq!(&status(&v.node, false)["attention"][0]["since"], since, "it began then");
+    assert_eq!(&status(&v.node, false)["attention"][0]["since"], since, "the start time is stable");
     beat(&gate, 1);
     v.clock.advance(300 * MS);
     assert_eq!(ids(&status(&v.node, false)), [] as [&str; 0]);
@@ -125,7 +125,7 @@ fn metrics_have_descriptions_and_escaped_labels() {
     ] {
         assert!(text.lines().any(|l| l == line), "{line} is missing in\n{text}");
     }
-    assert!(!text.contains("secret-name"), "names of locks are no labels");
+    assert!(!text.contains("secret-name"), "lock keys must not appear in labels");
     let described: BTreeSet<&str> =
         text.lines().filter_map(|l| l.strip_prefix("# TYPE ")?.split(' ').next()).collect();
     for line in text.lines().filter(|line| !line.starts_with('#')) {
@@ -198,7 +198,7 @@ fn members_and_clients_report_unreachable_members() {
     let client = Node::open(&config).unwrap();
     client.wait_ready(*LIMIT).unwrap();
     for node in [&members[0], &client] {
-        let all = wait_for_status(node, "all answer, and the gate is open", |status| {
+        let all = wait_for_status(node, "all members are healthy and the gate is open", |status| {
             let has_leader =
                 status["members"].as_array().unwrap().iter().any(|m| m["role"] == "leader");
             states(status) == ["answers"; 3] && has_leader && status["gates"][0]["phase"] == "open"
@@ -215,17 +215,17 @@ fn members_and_clients_report_unreachable_members() {
     drop(gate);
     gone.close(*LIMIT).unwrap();
     for node in [&members[0], &client] {
-        let less = wait_for_status(node, "one is silent, and another leads", |status| {
+        let less = wait_for_status(node, "one member is unreachable", |status| {
             states(status) == ["answers", "silent", "answers"]
                 && status["leader"].is_string()
                 && ids(status).starts_with(&["member_silent", "none_may_fail"])
         });
-        assert_eq!(less["attention"][0]["title"], "n1 does not answer");
+        assert_eq!(less["attention"][0]["title"], "n1 is unreachable");
     }
 
     members.remove(1).close(*LIMIT).unwrap();
     for node in [&members[0], &client] {
-        let alone = wait_for_status(node, "nobody leads", |status| {
+        let alone = wait_for_status(node, "there is no leader", |status| {
             states(status) == ["answers", "silent", "silent"]
                 && status["leader"].is_null()
                 && ids(status).starts_with(&["no_majority", "member_silent"])

@@ -23,7 +23,7 @@ pub async fn wait(etcd: &Etcd) -> Res<()> {
             match tokio::time::timeout(Duration::from_secs(1), asked).await {
                 Ok(Ok(_)) => break,
                 _ if start.elapsed() > LIMIT => {
-                    return Err(wrong("etcd did not come up within a minute"));
+                    return Err(wrong("timed out waiting for etcd to start"));
                 }
                 _ => tokio::time::sleep(Duration::from_millis(10)).await,
             }
@@ -71,7 +71,7 @@ pub async fn pairs(etcd: &Etcd, count: usize, seconds: f64) -> Res<Load> {
                 while start.elapsed() < time {
                     let one = Instant::now();
                     if !client.txn(take(&key, Some(lease))).await?.succeeded() {
-                        return Err(wrong("not granted"));
+                        return Err(wrong("cannot acquire etcd lock: key exists"));
                     }
                     client.delete(key.as_str(), None).await?;
                     ns.push(one.elapsed().as_nanos() as u64);
@@ -104,7 +104,7 @@ async fn gather(local: LocalSet, mut tasks: JoinSet<Res<Vec<u64>>>) -> Res<Vec<u
 /// Measures lock handoff: the time from a release until the next waiter in etcd's queue acquires.
 pub async fn handoff(etcd: &Etcd, waiters: usize, count: u64) -> Res<Load> {
     let all = clients(etcd, waiters + 1, true).await?;
-    let (base, key) = (Instant::now(), format!("hand/{waiters}"));
+    let (base, key) = (Instant::now(), format!("handoff/{waiters}"));
     let (released, done) = (Rc::new(Cell::new(0u64)), Rc::new(Cell::new(0u64)));
     let ns = Rc::new(RefCell::new(Vec::new()));
     let mut tasks = JoinSet::new();
@@ -153,7 +153,7 @@ pub async fn renewals(etcd: &Etcd, count: usize, seconds: f64) -> Res<f64> {
                     (client.lease_keep_alive(lease).await?, Vec::new());
                 while start.elapsed() < time {
                     keeper.keep_alive().await?;
-                    answers.message().await?.ok_or_else(|| wrong("the stream ended"))?;
+                    answers.message().await?.ok_or_else(|| wrong("keep-alive stream closed"))?;
                     ns.push(0);
                 }
                 Ok(ns)
@@ -191,7 +191,7 @@ pub async fn read(etcd: &Etcd) -> Res<()> {
     let mut client = Client::connect([&etcd.addresses[0]], None).await?;
     let found =
         client.get("held-lock-", Some(GetOptions::new().with_prefix().with_count_only())).await?;
-    if found.count() == 0 { Err(wrong("the keys are gone")) } else { Ok(()) }
+    if found.count() == 0 { Err(wrong("etcd lost its keys in the restart")) } else { Ok(()) }
 }
 
 /// Sends `signal` to the leader. Returns the milliseconds until another server commits a write.
@@ -226,7 +226,7 @@ pub async fn outage(etcd: &mut Etcd, signal: &str) -> Res<f64> {
             break;
         }
         if start.elapsed() > LIMIT {
-            return Err(wrong("no grant of etcd's within a minute"));
+            return Err(wrong("timed out waiting for etcd to fail over"));
         }
     }
     Ok(start.elapsed().as_secs_f64() * 1000.0)

@@ -16,7 +16,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 pub fn run(settings: &[&str]) -> Res<()> {
     let mut config = Config::new();
     for setting in settings {
-        let (name, value) = setting.split_once('=').ok_or_else(|| wrong("NAME=VALUE"))?;
+        let (name, value) = setting.split_once('=').ok_or_else(|| wrong("expected NAME=VALUE"))?;
         config.set(name, value)?;
     }
     let node = Node::open(&config)?;
@@ -29,7 +29,7 @@ pub fn run(settings: &[&str]) -> Res<()> {
                 node.wait_ready(LIMIT)?;
                 "ok".to_owned()
             }
-            ["leads"] => node.status().cluster.is_some_and(|c| c.role == "leader").to_string(),
+            ["is-leader"] => node.status().cluster.is_some_and(|c| c.role == "leader").to_string(),
             ["pairs", clients, seconds] => pairs(&node, clients.parse()?, seconds.parse()?)?,
             ["handoff", waiters, count] => handoff(&node, waiters.parse()?, count.parse()?)?,
             ["renewals", clients, seconds] => renewals(&node, clients.parse()?, seconds.parse()?)?,
@@ -54,7 +54,7 @@ pub fn run(settings: &[&str]) -> Res<()> {
                 }
                 "ok".to_owned()
             }
-            ["serves"] => serves(gate.as_ref())?,
+            ["await-write"] => serves(gate.as_ref())?,
             ["resign", to, office] => resign(gate.as_ref(), to, office)?,
             _ => break,
         };
@@ -72,7 +72,7 @@ fn grant(node: &Node, key: &str) -> Res<String> {
             return Ok("granted".to_owned());
         }
     }
-    Err(wrong("no grant"))
+    Err(wrong("timed out waiting for a grant"))
 }
 
 fn now_us() -> u64 {
@@ -82,20 +82,20 @@ fn now_us() -> u64 {
 
 /// Waits for the gate to open. Returns the monotonic time of the first write, in microseconds.
 fn serves(gate: Option<&Gate>) -> Res<String> {
-    let (gate, start) = (gate.ok_or_else(|| wrong("no gate"))?, Instant::now());
+    let (gate, start) = (gate.ok_or_else(|| wrong("no gate is open"))?, Instant::now());
     while start.elapsed() < LIMIT {
         if gate.enter().is_ok_and(|permit| permit.finish() == Verdict::Held) {
             return Ok(now_us().to_string());
         }
         std::thread::sleep(Duration::from_micros(20));
     }
-    Err(wrong("not in office within a minute"))
+    Err(wrong("timed out waiting for the gate to open"))
 }
 
 /// Transfers the lease to `to` while another thread writes, then campaigns again. Returns the
 /// monotonic time of the last acknowledged write, in microseconds.
 fn resign(gate: Option<&Gate>, to: &str, office: &str) -> Res<String> {
-    let gate = gate.ok_or_else(|| wrong("no gate"))?;
+    let gate = gate.ok_or_else(|| wrong("no gate is open"))?;
     let stop = AtomicBool::new(false);
     let last = std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
@@ -232,7 +232,7 @@ fn told(ns: Vec<u64>, elapsed: Duration) -> String {
 
 /// Measures lock handoff with one holder and `waiters` waiters, each in its own session.
 fn handoff(node: &Node, waiters: usize, count: u64) -> Res<String> {
-    let key = format!("hand/{waiters}");
+    let key = format!("handoff/{waiters}");
     let (released, done, base) = (AtomicU64::new(0), AtomicU64::new(0), Instant::now());
     let all = Mutex::new(Vec::new());
     let one = |i: usize| -> Res<()> {
@@ -305,7 +305,7 @@ fn expire(node: &Node, locks: u64) -> Res<String> {
             }
         }
     }
-    Err(wrong("the locks did not end"))
+    Err(wrong("timed out waiting for the locks to expire"))
 }
 
 /// Acquires and keeps the locks numbered `from..to`, with up to 2,048 requests in flight. Retries

@@ -121,7 +121,7 @@ fn alone(dir: &Path, rounds: usize, seconds: f64) -> Res<()> {
 /// Simulates a dedicated disk per member, as in production: the files are in memory, and a sync
 /// takes [`SYNC`]. On a shared disk, the followers' syncs would queue behind the leader's.
 fn disks(dir: &Path, rounds: usize, seconds: f64) -> Res<()> {
-    let memory = Path::new("/dev/shm").join(dir.file_name().ok_or_else(|| wrong("no directory"))?);
+    let memory = Path::new("/dev/shm").join(dir.file_name().ok_or_else(|| wrong("invalid directory"))?);
     let members = Members::start(3, &memory, Kind::OwnDisk { sync: SYNC });
     let done = members.and_then(|members| without_peers("own_disk", members, rounds, seconds));
     std::fs::remove_dir_all(&memory)?;
@@ -169,9 +169,9 @@ fn idle(dir: &Path) -> Res<()> {
     std::thread::sleep(Duration::from_secs(6));
     let used =
         (members.cpu_us()? - before) as f64 / 3.0 / start.elapsed().as_micros() as f64 * 100.0;
-    report("cluster.idle_cpu", "% of a core a member", used, target(0.5), 1);
+    report("cluster.idle_cpu", "% of a core per member", used, target(0.5), 1);
     let memory = members.memory()? as f64 / 3.0 / 1e6;
-    report("cluster.idle_memory", "MB a member", memory, target(30.0), 1);
+    report("cluster.idle_memory", "MB per member", memory, target(30.0), 1);
     Ok(())
 }
 
@@ -196,7 +196,7 @@ async fn full(dir: &Path, locks: u64, peer: bool) -> Res<()> {
         etcd.start_again().await?;
         etcd::read(&etcd).await?;
         restart_reference =
-            Some(("etcd, to its first linearizable read", start.elapsed().as_secs_f64()));
+            Some(("etcd, until the first linearizable read", start.elapsed().as_secs_f64()));
     }
     let mut ours = Members::start(3, &dir.join("ours"), Kind::Patient)?;
     let before = ours.memories()?;
@@ -214,14 +214,14 @@ async fn full(dir: &Path, locks: u64, peer: bool) -> Res<()> {
     let held = after.0.saturating_sub(before.0) as f64 / locks as f64;
     report(
         &format!("cluster.lock_bytes_{name}"),
-        "B of memory a member",
+        "B per lock per member",
         each,
         memory_reference,
         1,
     );
     report(
         &format!("cluster.held_bytes_{name}"),
-        "B of memory where it is held, member and holder",
+        "B per lock on the holding member",
         held,
         None,
         1,
@@ -262,8 +262,8 @@ fn switch(dir: &Path) -> Res<()> {
     const TTL_US: f64 = 3e6;
     let mut members = Members::start(3, &dir.join("switch"), Kind::Default)?;
     let gaps = latencies(members.switches(60)?.into_iter().map(|us| us * 1_000).collect());
-    report("failover.planned_switch_p50", "us", gaps.p50, Some(("lease TTL", TTL_US)), 1);
-    report("failover.planned_switch_p99", "us", gaps.p99, Some(("lease TTL", TTL_US)), 1);
+    report("failover.switchover_p50", "us", gaps.p50, Some(("lease TTL", TTL_US)), 1);
+    report("failover.switchover_p99", "us", gaps.p99, Some(("lease TTL", TTL_US)), 1);
     Ok(())
 }
 

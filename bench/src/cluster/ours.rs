@@ -29,7 +29,7 @@ struct Member {
 
 impl Member {
     fn tell(&mut self, line: &str) -> Res<()> {
-        let input = self.child.stdin.as_mut().ok_or_else(|| wrong("no input"))?;
+        let input = self.child.stdin.as_mut().ok_or_else(|| wrong("stdin is not piped"))?;
         writeln!(input, "{line}")?;
         Ok(input.flush()?)
     }
@@ -37,7 +37,7 @@ impl Member {
     fn answer(&mut self) -> Res<Vec<String>> {
         let mut line = String::new();
         if self.answers.read_line(&mut line)? == 0 {
-            return Err(wrong("a member has ended; what it said is above"));
+            return Err(wrong("a member exited; see its output above"));
         }
         Ok(line.split_whitespace().map(str::to_owned).collect())
     }
@@ -117,7 +117,7 @@ impl Members {
                 .stdin(Stdio::piped())
                 .stdout(Stdio::piped())
                 .spawn()?;
-            let answers = BufReader::new(child.stdout.take().ok_or_else(|| wrong("no output"))?);
+            let answers = BufReader::new(child.stdout.take().ok_or_else(|| wrong("stdout is not piped"))?);
             self.members.push(Member { child, answers });
         }
         for member in &mut self.members {
@@ -126,36 +126,36 @@ impl Members {
         let start = Instant::now();
         while start.elapsed() < Duration::from_secs(60) {
             for (i, member) in self.members.iter_mut().enumerate() {
-                if member.ask("leads")?.first().is_some_and(|l| l == "true") {
+                if member.ask("is-leader")?.first().is_some_and(|l| l == "true") {
                     self.leader = i;
                     return Ok(());
                 }
             }
             std::thread::sleep(Duration::from_millis(5));
         }
-        Err(wrong("no leader within a minute"))
+        Err(wrong("timed out waiting for a leader"))
     }
 
     /// Performs `count` switchovers. Returns the microseconds from each old holder's last
     /// acknowledged write to the new holder's first write.
     pub fn switches(&mut self, count: usize) -> Res<Vec<u64>> {
         let number = |words: Vec<String>| -> Res<u64> {
-            Ok(words.first().ok_or_else(|| wrong("no answer"))?.parse()?)
+            Ok(words.first().ok_or_else(|| wrong("empty response from a member"))?.parse()?)
         };
         let all = self.members.len();
-        self.members[0].ask("campaign bench/office")?;
-        number(self.members[0].ask("serves")?)?;
+        self.members[0].ask("campaign bench/lease")?;
+        number(self.members[0].ask("await-write")?)?;
         for member in &mut self.members[1..] {
-            member.ask("campaign bench/office")?;
+            member.ask("campaign bench/lease")?;
         }
         let mut gaps = Vec::new();
         for i in 0..count {
             let (from, to) = (i % all, (i + 1) % all);
-            self.members[from].ask(&format!("queued bench/office {}", all - 1))?;
-            self.members[to].tell("serves")?;
-            let last = number(self.members[from].ask(&format!("resign n{to} bench/office"))?)?;
+            self.members[from].ask(&format!("queued bench/lease {}", all - 1))?;
+            self.members[to].tell("await-write")?;
+            let last = number(self.members[from].ask(&format!("resign n{to} bench/lease"))?)?;
             let first = number(self.members[to].answer()?)?;
-            gaps.push(first.checked_sub(last).ok_or_else(|| wrong("two in office at once"))?);
+            gaps.push(first.checked_sub(last).ok_or_else(|| wrong("two lease holders overlapped"))?);
         }
         Ok(gaps)
     }
@@ -230,7 +230,7 @@ impl Members {
     pub fn count(&mut self, locks: u64) -> Res<()> {
         match self.members[0].ask(&format!("held held-lock-{:09}", locks - 1))?.first() {
             Some(held) if held == "true" => Ok(()),
-            _ => Err(wrong("a lock is gone")),
+            _ => Err(wrong("a lock was lost in the restart")),
         }
     }
 
@@ -263,5 +263,5 @@ impl Members {
 /// Sends a signal to a child process.
 pub fn send(signal: &str, process: u32) -> Res<()> {
     let sent = Command::new("kill").args([&format!("-{signal}"), &process.to_string()]).status()?;
-    if sent.success() { Ok(()) } else { Err(wrong("a signal was not sent")) }
+    if sent.success() { Ok(()) } else { Err(wrong("cannot send signal: `kill` failed")) }
 }

@@ -80,7 +80,7 @@ impl Etcd {
         let version = text
             .lines()
             .find_map(|l| l.strip_prefix("etcd Version: "))
-            .unwrap_or("of no version")
+            .unwrap_or("(unknown version)")
             .to_owned();
         let ports = ports(6)?;
         let url = |i: usize| format!("http://127.0.0.1:{}", ports[i]);
@@ -147,7 +147,7 @@ impl Zookeeper {
     pub async fn start(dir: &Path) -> Res<Option<Zookeeper>> {
         if !Path::new(Zookeeper::JAR).exists() {
             eprintln!(
-                "ZooKeeper is left out: {} is missing (Debian's package zookeeper)",
+                "skipping ZooKeeper: cannot find {}; install the Debian package zookeeper",
                 Zookeeper::JAR
             );
             return Ok(None);
@@ -160,7 +160,7 @@ impl Zookeeper {
                 .map(str::to_owned)
         };
         let files = std::fs::read_dir(
-            Path::new(Zookeeper::JAR).parent().ok_or_else(|| wrong("no directory"))?,
+            Path::new(Zookeeper::JAR).parent().ok_or_else(|| wrong("invalid JAR path"))?,
         )?;
         let version = files
             .filter_map(Result::ok)
@@ -213,7 +213,7 @@ impl Zookeeper {
             match super::zk::mode(&addresses[up]).await.as_deref() {
                 Ok("leader" | "follower") => up += 1,
                 _ if start.elapsed() > Duration::from_secs(60) => {
-                    return Err(wrong("ZooKeeper did not come up within a minute"));
+                    return Err(wrong("timed out waiting for ZooKeeper to start"));
                 }
                 _ => tokio::time::sleep(Duration::from_millis(50)).await,
             }

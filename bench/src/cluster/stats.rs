@@ -19,7 +19,7 @@ impl Load {
             ("pairs", "1/s", self.rate),
             ("pair_p50", "us", self.p50),
             ("pair_p99", "us", self.p99),
-            ("pair_cpu", "us of the servers", self.cpu),
+            ("pair_cpu", "us of server CPU", self.cpu),
         ]
     }
 }

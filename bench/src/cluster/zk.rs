@@ -27,7 +27,7 @@ fn text(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 fn word(bytes: &[u8], at: usize) -> Res<i32> {
-    let four = bytes.get(at..at + 4).ok_or_else(|| wrong("a short answer of ZooKeeper's"))?;
+    let four = bytes.get(at..at + 4).ok_or_else(|| wrong("truncated ZooKeeper response"))?;
     Ok(i32::from_be_bytes(four.try_into()?))
 }
 
@@ -46,7 +46,7 @@ impl Connection {
         connection.send(&hello).await?;
         let answer = connection.frame().await?;
         if word(&answer, 4)? <= 0 {
-            return Err(wrong("ZooKeeper refuses a session"));
+            return Err(wrong("ZooKeeper rejected the session"));
         }
         Ok(connection)
     }
@@ -110,7 +110,7 @@ pub async fn mode(address: &str) -> Res<String> {
         .lines()
         .find_map(|l| l.strip_prefix("Mode: "))
         .map(str::to_owned)
-        .ok_or_else(|| wrong("no mode"))
+        .ok_or_else(|| wrong("ZooKeeper reported no mode"))
 }
 
 pub async fn pairs(zookeeper: &Zookeeper, clients: usize, seconds: f64) -> Res<Load> {
@@ -122,7 +122,7 @@ pub async fn pairs(zookeeper: &Zookeeper, clients: usize, seconds: f64) -> Res<L
     {
         match connections[0].create(&path, 0).await? {
             0 | ALREADY_THERE => {}
-            error => return Err(wrong(format!("ZooKeeper: creating {path}: {error}"))),
+            error => return Err(wrong(format!("cannot create znode {path}: error {error}"))),
         }
     }
     let before = zookeeper.cpu_us()?;
@@ -136,7 +136,7 @@ pub async fn pairs(zookeeper: &Zookeeper, clients: usize, seconds: f64) -> Res<L
                 if connection.create(&path, EPHEMERAL).await? != 0
                     || connection.delete(&path).await? != 0
                 {
-                    return Err(wrong("ZooKeeper: not granted"));
+                    return Err(wrong("cannot create or delete the lock znode"));
                 }
                 ns.push(one.elapsed().as_nanos() as u64);
             }

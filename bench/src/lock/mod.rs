@@ -92,7 +92,7 @@ fn million(rounds: usize) {
     let before = resident_bytes();
     let ours = Ours::new(&work);
     let each = (resident_bytes() - before) as f64 / work.held.len() as f64;
-    report("memory of a held lock, 1 M locks, 16-byte names", "B", each, target(160.0), 1);
+    report("memory per held lock, 1 M locks, 16-byte names", "B", each, target(160.0), 1);
     let (rust, cpp) = (RustMap::new(&work), Cpp::new(&work, 64));
     let times = measure(&[&ours, &rust, &cpp], rounds);
     report(
@@ -107,7 +107,7 @@ fn million(rounds: usize) {
         "lock acquire + release, 1 M keys, 2 threads",
         "ns",
         times[0].1,
-        Some(("C++ unordered_map + mutex, 64 shards", times[2].1)),
+        Some(("C++ unordered_map + mutex, 64 stripes", times[2].1)),
         rounds,
     );
 }
@@ -135,7 +135,7 @@ fn thousand(rounds: usize) {
         "lock acquire + release, 1 000 keys, 2 threads",
         "ns",
         times[0].1,
-        Some(("C++ unordered_map + mutex, 64 shards", times[3].1)),
+        Some(("C++ unordered_map + mutex, 64 stripes", times[3].1)),
         rounds,
     );
 }

@@ -82,7 +82,7 @@ pub fn restore() {
     let start = Instant::now();
     let mut restore = Restore::new();
     let taken = bytes.chunks(1 << 20).try_for_each(|piece| restore.push(piece));
-    let copy = taken.and_then(|()| restore.finish()).expect("a whole snapshot");
+    let copy = taken.and_then(|()| restore.finish()).expect("snapshot is valid");
     let read = start.elapsed();
     assert_eq!(copy.counts().locks, LOCKS);
     report(
@@ -109,14 +109,14 @@ fn ms(d: Duration) -> f64 {
 /// sessions. Expiry runs in slices, so that other requests can proceed.
 pub fn expire() {
     for (what, renew) in [
-        ("each with a lease of its own", RenewalMode::Manual),
-        ("of 1 000 sessions", RenewalMode::Session),
+        ("per-lock TTLs", RenewalMode::Manual),
+        ("1 000 sessions", RenewalMode::Session),
     ] {
         let clock = VirtualClock::new(0);
         let shared: Arc<dyn Clock> = Arc::new(clock.clone());
         let engine = MemoryEngine::new(Params::default(), 0, shared, Arc::new(Deaf));
         let ttl_ms = if renew == RenewalMode::Manual { 3_600_000 } else { 10_000 };
-        let id = |request| engine.execute(&request).map(session).expect("opened");
+        let id = |request| engine.execute(&request).map(session).expect("engine is open");
         let sessions: Vec<SessionId> = (0..SESSIONS).map(|n| id(open(n, ttl_ms))).collect();
         let alive = id(open(SESSIONS, 86_400_000));
         let spec = Spec { ttl_ms: 10_000, renew, ..Spec::default() };
@@ -127,18 +127,18 @@ pub fn expire() {
         let start = Instant::now();
         let mut slices = 0;
         while engine.next_tick() == Some(Duration::ZERO) {
-            engine.tick().expect("open");
+            engine.tick().expect("engine is open");
             slices += 1;
             // Requests that wait for a stripe proceed between slices. Renewals never wait.
             let renewed = engine.execute(&Request { session: alive, seq: 0, op: Op::RenewSession });
             assert!(matches!(renewed, Ok(Outcome::Renewed { .. })));
         }
         let took = start.elapsed();
-        assert_eq!(engine.counts().expect("open").locks, 0);
-        report(&format!("1 M locks ended at once, {what}"), "ms", ms(took), target(5_000.0), 1);
+        assert_eq!(engine.counts().expect("engine is open").locks, 0);
+        report(&format!("expiry of 1 M locks, {what}"), "ms", ms(took), target(5_000.0), 1);
         let slice = ms(took) / f64::from(slices);
         report(
-            &format!("mean slice of that, {what}"),
+            &format!("expiry of 1 M locks, mean slice, {what}"),
             "ms",
             slice,
             Some(("renewal target", 50.0)),

@@ -88,7 +88,7 @@ fn key(name: &Name) -> Key {
 
 impl Ours {
     pub fn new(work: &Work) -> Ours {
-        let shards = std::env::var("SHARDS").ok().and_then(|s| s.parse().ok()).unwrap_or(0);
+        let shards = std::env::var("STRIPES").ok().and_then(|s| s.parse().ok()).unwrap_or(0);
         let engine =
             MemoryEngine::new(Params::default(), shards, Arc::new(SystemClock), Arc::new(Deaf));
         let open = |nonce, name: &str| {

@@ -10,17 +10,17 @@ use tenure_sql::ServerOptions;
 pub const HELP: &str = "\
 usage: tenure-sql [--connect HOST:PORT,...] [--listen HOST:PORT] [...]
 
-Answers psql, drivers and Grafana with the tables of a cluster.
+Serves a cluster's tables to psql, PostgreSQL drivers and Grafana.
 
-  --connect HOST:PORT,...  addresses of members, any of them will do (default: $TENURE_CONNECT)
-  --config FILE            read settings of the client from FILE: key = value lines
-  --set KEY=VALUE          a setting of docs/configuration.md
-  --listen HOST:PORT       where to listen (default: 127.0.0.1:5433)
-  --users FILE             who may connect; without it everybody on this machine may read
-  --tls-cert FILE          certificate of the server, PEM; all connections are then encrypted
-  --tls-key FILE           its key, PEM
-  --add-user NAME:CLASS    print a line for FILE of --users, and end; the password is read from the
-                           input, CLASS is viewer, operator or owner
+  --connect HOST:PORT,...  addresses of one or more members (default: $TENURE_CONNECT)
+  --config FILE            read client settings from FILE, one key = value per line
+  --set KEY=VALUE          set a client setting; see docs/configuration.md
+  --listen HOST:PORT       listen address (default: 127.0.0.1:5433)
+  --users FILE             user file; without it, any local client has read-only access
+  --tls-cert FILE          server certificate (PEM); requires TLS on all connections
+  --tls-key FILE           private key of the certificate (PEM)
+  --add-user NAME:CLASS    print an entry for the user file and exit; reads the password from
+                           standard input; CLASS is viewer, operator or owner
   --version, --help";
 
 /// Default listen address, one port above PostgreSQL's.
@@ -70,21 +70,22 @@ pub fn parse(arguments: impl Iterator<Item = String>) -> Result<Command, String>
             "--version" => return Ok(Command::Version),
             _ => {}
         }
-        let mut value = || arguments.next().ok_or_else(|| format!("{name} needs a value"));
+        let mut value = || arguments.next().ok_or_else(|| format!("{name} requires a value"));
         match name.as_str() {
             "--connect" => connect = value()?,
             "--listen" => listen = value()?,
             "--config" => {
                 let path = value()?;
-                let text = std::fs::read_to_string(&path).map_err(|e| format!("{path}: {e}"))?;
-                config.load(&text).map_err(|e| format!("{path}: {}", e.message()))?;
+                let text = std::fs::read_to_string(&path)
+                    .map_err(|e| format!("cannot read {path}: {e}"))?;
+                config.load(&text).map_err(|e| format!("cannot load {path}: {}", e.message()))?;
             }
             "--set" => settings.push(value()?),
             "--users" => options.users = Some(PathBuf::from(value()?)),
             "--tls-cert" => certificate = Some(PathBuf::from(value()?)),
             "--tls-key" => key = Some(PathBuf::from(value()?)),
             "--add-user" => return new_user(&value()?).map(Command::AddUser),
-            _ => return Err(format!("{name}: no argument is called so")),
+            _ => return Err(format!("unknown argument {name}")),
         }
     }
     for setting in settings {
@@ -93,13 +94,13 @@ pub fn parse(arguments: impl Iterator<Item = String>) -> Result<Command, String>
         config.set(name.trim(), value.trim()).map_err(|e| format!("--set: {}", e.message()))?;
     }
     if connect.is_empty() {
-        return Err("no cluster: give --connect HOST:PORT,... or set TENURE_CONNECT".to_owned());
+        return Err("no cluster address: pass --connect or set TENURE_CONNECT".to_owned());
     }
     config.set("connect", &connect).map_err(|e| format!("--connect: {}", e.message()))?;
     options.certificate = match (certificate, key) {
         (Some(certificate), Some(key)) => Some((certificate, key)),
         (None, None) => None,
-        _ => return Err("--tls-cert and --tls-key belong together".to_owned()),
+        _ => return Err("--tls-cert and --tls-key must be used together".to_owned()),
     };
     Ok(Command::Serve(Box::new(ServeArguments { client: config, listen, options })))
 }
@@ -111,6 +112,6 @@ fn new_user(text: &str) -> Result<NewUser, String> {
         Some(NewUser { name: name.to_owned(), class })
     });
     let wrong =
-        || format!("--add-user {text}: expected NAME:CLASS, CLASS viewer, operator or owner");
+        || format!("--add-user {text}: expected NAME:viewer, NAME:operator or NAME:owner");
     named.ok_or_else(wrong)
 }

@@ -27,7 +27,7 @@ fn main() -> ExitCode {
         Ok(Command::AddUser(user)) => add_user(&user),
         Ok(Command::Serve(arguments)) => serve(*arguments),
         Err(error) => {
-            report(format_args!("{error}; --help shows the arguments"));
+            report(format_args!("{error}; see --help"));
             return ExitCode::from(EX_USAGE);
         }
     };
@@ -42,11 +42,12 @@ fn main() -> ExitCode {
 
 /// Serves connections until SIGINT or SIGTERM.
 fn serve(arguments: ServeArguments) -> Result<(), String> {
-    let mut signals = Signals::new([SIGINT, SIGTERM]).map_err(|e| format!("no signals: {e}"))?;
+    let mut signals = Signals::new([SIGINT, SIGTERM])
+        .map_err(|e| format!("cannot install signal handlers: {e}"))?;
     let node = Node::open(&arguments.client).map_err(|error| error.message().to_owned())?;
     let listener = Listener::open(node.clone(), &arguments.listen, arguments.options)?;
     let address = listener.address();
-    let text = format!("listening at {address}: psql -h {} -p {}", address.ip(), address.port());
+    let text = format!("listening on {address}: psql -h {} -p {}", address.ip(), address.port());
     writeln!(io::stdout(), "{text}").map_err(|e| e.to_string())?;
     signals.forever().next();
     listener.stop(CLOSE_TIMEOUT);
@@ -61,7 +62,7 @@ fn add_user(user: &NewUser) -> Result<(), String> {
     io::stdin().lock().read_line(&mut password).map_err(|error| error.to_string())?;
     let password = password.trim_end_matches(['\r', '\n']);
     if password.is_empty() || !password.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
-        return Err("the password on the input has to be of printable ASCII characters".to_owned());
+        return Err("cannot add user: the password must be non-empty printable ASCII".to_owned());
     }
     let mut system = SystemRng::new().map_err(|error| error.message().to_owned())?;
     let verifier = Verifier::new(password, &system.next_u128().to_be_bytes());

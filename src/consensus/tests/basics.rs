@@ -48,7 +48,7 @@ async fn any_member_takes_operations_and_reads() {
         assert_eq!(
             rig.acquire(other, session, "x").await.is_ok(),
             i == 0,
-            "held from the first round on, by any member's account"
+            "every member sees the lock as held after the first round"
         );
     }
     rig.converge().await;
@@ -67,7 +67,7 @@ async fn a_killed_leader_is_replaced_in_time_and_its_grants_stay() {
         let next = rig.acquire(other, session, "k2").await.unwrap();
         let gap = start.elapsed();
         println!("seed {seed}: the next grant came {gap:?} after the leader was killed");
-        assert!(gap <= Duration::from_millis(600), "fail-over took {gap:?}");
+        assert!(gap <= Duration::from_millis(600), "failover took {gap:?}");
         assert!(next > token);
         assert_eq!(rig.holder(other, "k").await.unwrap(), Some(token));
         rig.boot(leader).await.unwrap();
@@ -92,14 +92,14 @@ async fn a_minority_answers_unavailable_in_time_and_the_majority_goes_on() {
     assert_eq!(refused.status(), Status::Unavailable, "{refused}");
     assert!(
         start.elapsed() <= rig.timeout + Duration::from_millis(100),
-        "answered after {:?}",
+        "failed after {:?}",
         start.elapsed()
     );
     let start = Instant::now();
     assert_eq!(
         rig.holder(old, "k").await.unwrap_err().status(),
         Status::Unavailable,
-        "a minority does not read"
+        "a minority serves no reads"
     );
     assert!(start.elapsed() <= rig.timeout * 2);
     rig.net.heal();
@@ -139,7 +139,10 @@ async fn a_waiter_on_any_member_is_told_there() {
     assert!(matches!(queued, Outcome::Queued { position: 0 }), "{queued:?}");
     rig.execute(leader, holder, Op::Release { key: key("k"), token }).await.unwrap();
     for i in 0..3 {
-        let granted = |e: &Event| matches!(e, Event::Granted { session, req: 9, token: t, .. } if *session == waiter && *t > token);
+        let granted = |e: &Event| match e {
+            Event::Granted { session, req: 9, token: t, .. } => *session == waiter && *t > token,
+            _ => false,
+        };
         wait_until_virtual("the grant is seen", || {
             rig.hosts[i].seen.events.lock().unwrap().iter().any(granted)
         })
@@ -153,7 +156,7 @@ async fn time_passes_in_the_ledger_though_nobody_asks_for_anything() {
     let short = rig.open_session(0, 1_000).await;
     rig.acquire(0, short, "k").await.unwrap();
     let start = Instant::now();
-    wait_until_virtual("the session has run out", || {
+    wait_until_virtual("the session expires", || {
         rig.core(1).shared.live().state.ledger.sessions().is_empty()
     })
     .await;
@@ -167,7 +170,7 @@ async fn time_passes_in_the_ledger_though_nobody_asks_for_anything() {
     rig.kill(leader).await;
     let start = Instant::now();
     let left = (leader + 1) % 3;
-    wait_until_virtual("the session has run out", || {
+    wait_until_virtual("the session expires", || {
         rig.core(left).shared.live().state.ledger.sessions().is_empty()
     })
     .await;
@@ -200,7 +203,7 @@ async fn a_follower_that_is_far_behind_gets_a_snapshot() {
     assert_eq!(
         *rig.hosts[behind].seen.skipped.lock().unwrap(),
         1,
-        "it was told that events are missing"
+        "the observer is notified of missed events"
     );
     assert_eq!(rig.core(behind).shared.live().state.ledger.counts().locks, 50);
     // The member restarts from its own snapshot and log.
@@ -221,7 +224,7 @@ async fn heartbeats_wait_behind_no_log() {
         rig.acquire(leader, session, &format!("k{i}")).await.unwrap();
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
-    assert_eq!(rig.core(leader).role(), term, "the member without entries has heard of its leader");
+    assert_eq!(rig.core(leader).role(), term, "the lagging member still receives heartbeats");
     rig.net.heal();
     rig.converge().await;
 }
@@ -240,7 +243,7 @@ async fn heartbeats_wait_behind_no_snapshot() {
     for i in 0..600 {
         rig.acquire(leader, session, &format!("k{i}")).await.unwrap();
     }
-    wait_until_virtual("what the other lacks is purged", || {
+    wait_until_virtual("the missing entries are purged", || {
         super::super::node::status(rig.core(leader)).purged_end > 256
     })
     .await;
@@ -249,8 +252,8 @@ async fn heartbeats_wait_behind_no_snapshot() {
     rig.boot(behind).await.unwrap();
     tokio::time::sleep(Duration::from_secs(10)).await;
     let applied = rig.core(behind).shared.live().state.applied.map_or(0, |last| last.index);
-    assert!(applied < 256, "it waits for the snapshot, at {applied}");
-    assert_eq!(rig.core(leader).role(), term, "and has heard of its leader");
+    assert!(applied < 256, "applied {applied} without the snapshot");
+    assert_eq!(rig.core(leader).role(), term, "the lagging member still receives heartbeats");
     rig.net.heal();
     rig.converge().await;
 }
@@ -268,7 +271,7 @@ async fn the_leadership_can_be_handed_over() {
         let token = rig.acquire(to, session, "k").await.unwrap();
         assert!(start.elapsed() < Duration::from_millis(100), "{:?}", start.elapsed());
         rig.execute(to, session, Op::Release { key: key("k"), token }).await.unwrap();
-        wait_until_virtual("the new leader leads", || rig.leads(to)).await;
+        wait_until_virtual("the transfer completes", || rig.leads(to)).await;
     }
     rig.converge().await;
 }
@@ -287,9 +290,9 @@ async fn a_broken_disk_ends_the_leader_and_only_it() {
     assert_eq!(
         failed.status(),
         Status::Unavailable,
-        "in doubt, and no fault of the member that was asked: {failed}"
+        "the outcome is unknown, and the forwarding member is healthy: {failed}"
     );
-    wait_until_virtual("it has ended", || rig.hosts[leader].seen.ended.lock().unwrap().is_some())
+    wait_until_virtual("the leader stops", || rig.hosts[leader].seen.ended.lock().unwrap().is_some())
         .await;
     // The command is first sent to the failed leader, and then executed by its successor.
     let order = AdminCommand::CreateJoinToken { hash: [7; 32], node: "z".into(), ttl_ms: 60_000 };
@@ -345,7 +348,7 @@ async fn a_disk_that_was_wiped_copied_or_doubled_is_refused() {
     let leader = rig.leader().await;
     let victim = (leader + 1) % 3;
     let refused = async |rig: &ClusterRig, want: Status| {
-        wait_until_virtual("it is refused", || {
+        wait_until_virtual("it is rejected", || {
             rig.hosts[victim].seen.ended.lock().unwrap().is_some()
         })
         .await;
@@ -368,7 +371,7 @@ async fn a_disk_that_was_wiped_copied_or_doubled_is_refused() {
     // With its original disk the member is admitted again.
     rig.hosts[victim].log = good;
     rig.boot(victim).await.unwrap();
-    wait_until_virtual("its start is remembered", || {
+    wait_until_virtual("the roster records the instance", || {
         let me = &rig.core(victim).me;
         (0..3).all(|i| rig.core(i).shared.live().state.roster.is_known(&me.name, &me.sighting))
     })
@@ -404,10 +407,10 @@ async fn a_wiped_node_that_first_gets_messages_for_its_predecessor_is_refused() 
         rig.net.part_one_way(&name, &other.name);
     }
     rig.boot(victim).await.unwrap();
-    wait_until_virtual("it has heard of the leader", || rig.core(victim).term() > 0).await;
+    wait_until_virtual("the node receives a leader message", || rig.core(victim).term() > 0).await;
     rig.net.heal();
     let ended = || rig.hosts[victim].seen.ended.lock().unwrap().clone();
-    wait_until_virtual("it is refused", || ended().is_some()).await;
+    wait_until_virtual("it is rejected", || ended().is_some()).await;
     assert_eq!(ended().unwrap().status(), Status::DataForeign);
 }
 
@@ -437,7 +440,7 @@ async fn an_old_copy_is_refused_by_a_leader_that_has_just_started() {
         for i in 0..3 {
             rig.boot(i).await.unwrap();
         }
-        wait_until_virtual("it is refused", || rig.hosts[old].seen.ended.lock().unwrap().is_some())
+        wait_until_virtual("it is rejected", || rig.hosts[old].seen.ended.lock().unwrap().is_some())
             .await;
         let why = rig.hosts[old].seen.ended.lock().unwrap().clone().unwrap();
         assert_eq!(why.status(), Status::DataLost, "{why}");
@@ -464,13 +467,13 @@ async fn restarted_member_does_not_vote_twice_in_a_term() {
         rig.core(voter).raft().unwrap().vote(request).await.unwrap().vote_granted
     };
     assert!(ask(&rig, 2_000).await, "its first vote in this term");
-    assert!(!ask(&rig, 1_999).await, "it has voted");
+    assert!(!ask(&rig, 1_999).await, "already voted in this term");
     rig.kill(voter).await;
     rig.boot(voter).await.unwrap();
-    assert!(!ask(&rig, 1_999).await, "it has voted, before its restart");
-    assert!(ask(&rig, 2_000).await, "and says so again to whom it voted for");
+    assert!(!ask(&rig, 1_999).await, "the vote survives a restart");
+    assert!(ask(&rig, 2_000).await, "the same candidate is granted again");
     // Votes are ordered by term, then by the candidate's Raft ID, so a higher ID supersedes a vote
     // in the same term.
-    assert!(ask(&rig, 2_001).await, "one that comes after");
-    assert!(!ask(&rig, 2_000).await, "there is no way back");
+    assert!(ask(&rig, 2_001).await, "a higher Raft ID supersedes the vote");
+    assert!(!ask(&rig, 2_000).await, "a superseded vote is rejected");
 }

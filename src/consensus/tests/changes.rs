@@ -65,7 +65,7 @@ async fn a_node_that_joins_while_the_leader_is_killed_becomes_a_voter() {
     .await;
     rig.kill(leader).await;
     rig.net.heal();
-    wait_until_virtual("the newcomer votes", || voters(&rig, left) == [founders_and_d()]).await;
+    wait_until_virtual("the new node is a voter", || voters(&rig, left) == [founders_and_d()]).await;
     rig.boot(leader).await.unwrap();
     rig.converge().await;
 }
@@ -81,11 +81,11 @@ async fn a_learner_that_restarts_asks_again_for_its_vote() {
     // The leader adds the learner, and is killed before promoting it.
     let (number, member) = (rig.core(d).number, rig.core(d).me.member());
     rig.core(leader).raft().unwrap().add_learner(number, member, true).await.unwrap();
-    wait_until_virtual("it knows the members", || rig.core(d).knows_members()).await;
+    wait_until_virtual("the learner has the membership", || rig.core(d).knows_members()).await;
     rig.kill(leader).await;
     rig.kill(d).await;
     rig.boot_with(d, founders()).await.unwrap();
-    wait_until_virtual("it votes", || voters(&rig, left) == [founders_and_d()]).await;
+    wait_until_virtual("the learner is promoted", || voters(&rig, left) == [founders_and_d()]).await;
     rig.boot(leader).await.unwrap();
     rig.converge().await;
 }
@@ -134,7 +134,7 @@ async fn an_entry_of_another_leader_answers_nobody() {
     for name in ["one", "two"] {
         let before = end(old);
         lost.push(rig.submit(old, session, 0, acquire(name, None, 1)));
-        wait_until_virtual("the operation has its place in the log", || end(old) > before).await;
+        wait_until_virtual("the operation is appended", || end(old) > before).await;
     }
     // The next leader writes different entries at the same indexes.
     let new = rig.leader_among(&others).await;
@@ -147,7 +147,7 @@ async fn an_entry_of_another_leader_answers_nobody() {
         let error = answer.await.unwrap().unwrap_err();
         assert_eq!(error.status(), Status::Unavailable, "{error}");
     }
-    assert!(start.elapsed() < rig.timeout, "answered by the entries and not by the timeout");
+    assert!(start.elapsed() < rig.timeout, "failed by the conflicting entries, not by the timeout");
     rig.converge().await;
     for name in ["one", "two"] {
         assert_eq!(rig.holder(old, name).await.unwrap(), None, "{name}");

@@ -40,7 +40,7 @@ async fn an_idle_follower_learns_of_a_commit_by_the_next_heartbeat() {
         assert!(start.elapsed() <= Duration::from_millis(90), "{:?}", start.elapsed());
         late += u32::from(start.elapsed() > AT_ONCE);
     }
-    assert!(late >= 5, "{late} of 10 commits were held back");
+    assert!(late >= 5, "{late} of 10 commit updates were deferred");
     rig.converge().await;
 }
 
@@ -104,7 +104,7 @@ async fn a_leader_that_leads_again_does_not_go_by_who_was_idle_before() {
     for (from, to) in [(leader, (leader + 2) % 3), ((leader + 2) % 3, leader)] {
         let raft = rig.core(from).raft().unwrap();
         raft.trigger().transfer_leader(rig.core(to).number).await.unwrap();
-        wait_until_virtual("it leads", || rig.leads(to) && !rig.leads(from)).await;
+        wait_until_virtual("the transfer completes", || rig.leads(to) && !rig.leads(from)).await;
         rig.hosts[follower].seen.is_idle.store(false, SeqCst);
     }
     let token = rig.acquire(leader, session, "k").await.unwrap();

@@ -32,7 +32,7 @@ async fn say(
 fn refusal(answer: PeerResponse) -> Error {
     match answer {
         PeerResponse::Failed(failure) => failure.into(),
-        other => panic!("obeyed: {other:?}"),
+        other => panic!("not rejected: {other:?}"),
     }
 }
 
@@ -65,7 +65,7 @@ async fn a_node_that_is_no_member_is_not_obeyed() {
     }
     assert!(
         rig.core(0).shared.live().state.roster.disk_of("x").is_none(),
-        "nothing of it is remembered"
+        "the roster does not record the non-member"
     );
 }
 
@@ -126,10 +126,10 @@ async fn a_member_that_was_away_follows_colleagues_that_it_has_not_met() {
     let votes = |rig: &ClusterRig| {
         super::super::node::status(rig.core(here)).members.iter().any(|m| m.name == "d" && m.voter)
     };
-    wait_until_virtual("the new member votes", || votes(&rig)).await;
+    wait_until_virtual("the new member is a voter", || votes(&rig)).await;
     let transfer = AdminCommand::TransferLeader(Some("d".into()));
     members::admin(rig.core(here).clone(), transfer).await.unwrap();
-    wait_until_virtual("the new member leads", || rig.leads(new)).await;
+    wait_until_virtual("the new member is the leader", || rig.leads(new)).await;
     let session = rig.open_session(new, 60_000).await;
     let token = rig.acquire(new, session, "k").await.unwrap();
     rig.boot(away).await.unwrap();
@@ -150,7 +150,7 @@ async fn let_in(rig: &mut ClusterRig, name: &str, seed: &str) -> usize {
     let new = rig.add(name);
     rig.boot_with(new, vec![seed.into()]).await.unwrap();
     let number = rig.core(new).number;
-    wait_until_virtual("the new member votes", || {
+    wait_until_virtual("the new member is a voter", || {
         let members = super::super::node::status(rig.core(new)).members;
         rig.core(new).member(number).is_some() && members.iter().any(|m| m.name == name && m.voter)
     })
@@ -192,7 +192,7 @@ async fn a_member_whose_vote_is_needed_is_not_removed() {
     assert!(refused.message().contains("only 1 of the other 2"), "{refused:?}");
     let to_silent = AdminCommand::TransferLeader(Some(rig.hosts[silent].name.clone()));
     let refused = members::admin(rig.core(leader).clone(), to_silent).await.unwrap_err();
-    assert!(refused.message().contains("does not answer"), "{refused:?}");
+    assert!(refused.message().contains("is unreachable"), "{refused:?}");
     members::admin(rig.core(leader).clone(), order(silent)).await.unwrap();
     rig.kill(needed).await;
     // Without a quorum the leader cannot confirm its leadership.
@@ -231,7 +231,7 @@ async fn a_member_that_was_away_follows_a_colleague_whose_disk_was_replaced() {
     members::admin(rig.core(d).clone(), AdminCommand::TransferLeader(Some("a".into())))
         .await
         .unwrap();
-    wait_until_virtual("it leads", || rig.leads(new)).await;
+    wait_until_virtual("the new member is the leader", || rig.leads(new)).await;
     let session = rig.open_session(new, 60_000).await;
     rig.acquire(new, session, "k").await.unwrap();
     rig.boot(2).await.unwrap();
@@ -239,5 +239,5 @@ async fn a_member_that_was_away_follows_a_colleague_whose_disk_was_replaced() {
         rig.core(2).shared.live().state.ledger.lock(&super::rig::key("k")).is_some()
     })
     .await;
-    assert!(rig.leads(new), "the leader was not ended for it");
+    assert!(rig.leads(new), "the stale roster does not stop the leader");
 }

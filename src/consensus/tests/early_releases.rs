@@ -38,7 +38,7 @@ async fn a_release_that_was_answered_and_lost_leaves_the_lock_held() {
     let start = Instant::now();
     let answer = release_early(&rig, old, session, key("k"), token).await.unwrap();
     assert_eq!(answer, Outcome::Released);
-    assert!(start.elapsed() < Duration::from_millis(5), "nobody was asked: {:?}", start.elapsed());
+    assert!(start.elapsed() < Duration::from_millis(5), "waited for a peer: {:?}", start.elapsed());
     // The other members never receive the release, so for them the lock is still held.
     let new = rig.leader_among(&others).await;
     assert_eq!(rig.acquire(new, session, "k").await.unwrap_err().status(), Status::Busy);
@@ -86,7 +86,7 @@ async fn a_second_release_is_told_that_the_lock_is_no_longer_held() {
         let second = release_early(&rig, asked, session, key("k"), token);
         let answers = tokio::join!(first, second);
         assert_eq!(answers.0.unwrap(), Outcome::Released);
-        assert_eq!(answers.1.unwrap(), Outcome::NotHolder { current: Token(0) }, "asked {asked}");
+        assert_eq!(answers.1.unwrap(), Outcome::NotHolder { current: Token(0) }, "on member {asked}");
     }
 }
 

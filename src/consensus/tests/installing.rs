@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::super::change::ReplicatedState;
 use super::super::encoding::{self, LogPosition};
-use super::super::log::sight::{LogView, ObservedEntry};
+use super::super::log::inspection::{LogView, ObservedEntry};
 use super::super::node::status;
 use super::rig::{ClusterRig, key, stores};
 use crate::base::Status;
@@ -132,7 +132,7 @@ async fn cluster(behind: bool) -> StoppedCluster {
         sleep(QUIET).await;
         for i in [0, 2] {
             let status = status(rig.core(i));
-            assert!(status.purged_end > 100, "what the victim lacks is purged: {status:?}");
+            assert!(status.purged_end > 100, "the victim's missing entries are purged: {status:?}");
         }
         kill_all(&mut rig).await;
         rig.snapshot_after = u64::MAX;
@@ -175,9 +175,9 @@ async fn cut(
         PowerLossOutcome::Torn => disk.power_cycle(),
     };
     let (log, state) = stores(&survivor.copy(), rig.hosts[VICTIM].disk)
-        .unwrap_or_else(|e| panic!("{what}: refused: {e}"));
+        .unwrap_or_else(|e| panic!("{what}: rejected: {e}"));
     let (log, snapshot) =
-        LogView::of_disk(Box::new(log), &state).unwrap_or_else(|e| panic!("{what}: refused: {e}"));
+        LogView::of_disk(Box::new(log), &state).unwrap_or_else(|e| panic!("{what}: rejected: {e}"));
     let held = log.held();
     assert!(
         held.purged <= snapshot,
@@ -195,7 +195,7 @@ async fn cut(
     rig.snapshot_after = u64::MAX;
     rig.boot(VICTIM)
         .await
-        .unwrap_or_else(|e| panic!("{what}: a disk without damage is refused: {e}"));
+        .unwrap_or_else(|e| panic!("{what}: an intact disk was rejected: {e}"));
     // The victim's recovered state must match the other members' state at the same index.
     let core = rig.core(VICTIM).clone();
     let truth = {
@@ -208,7 +208,7 @@ async fn cut(
         let end = live.state.applied.map_or(0, |p| p.index + 1);
         assert!(end as usize <= truth.len(), "{what}: applied up to {end} of {}", truth.len());
         let prefix = replay(&truth[..end as usize]);
-        assert_eq!(live.state.applied, prefix.applied, "{what}: of the entries up to {end}");
+        assert_eq!(live.state.applied, prefix.applied, "{what}: the applied position at {end}");
         assert_eq!(live.state.roster, prefix.roster, "{what}: the roster at {end}");
         assert_eq!(
             live.state.ledger.state_hash().unwrap(),
@@ -220,7 +220,7 @@ async fn cut(
     for ObservedEntry { at, .. } in mine.entries(mine.start()).unwrap() {
         let same = truth
             .get(at.index as usize)
-            .map(|record| super::super::log::sight::ObservedPosition::of(place(record)));
+            .map(|record| super::super::log::inspection::ObservedPosition::of(place(record)));
         assert_eq!(same, Some(at), "{what}: an entry of its log");
     }
     // The victim must catch up and serve requests.
@@ -242,7 +242,7 @@ async fn every_cut(cluster: &StoppedCluster) -> BTreeMap<InstallStage, u32> {
             hit |= cut(cluster, n, left, &mut stages).await;
         }
         if !hit {
-            println!("{n} operations, each cut in three ways: {stages:?}");
+            println!("{n} operations, three outcomes each: {stages:?}");
             return stages;
         }
         n += 1;
@@ -254,7 +254,7 @@ async fn every_cut(cluster: &StoppedCluster) -> BTreeMap<InstallStage, u32> {
 async fn the_power_goes_at_every_step_of_installing_a_snapshot() {
     let cluster = cluster(true).await;
     let stages = every_cut(&cluster).await;
-    assert!(stages.len() == 3, "each stage was cut: {stages:?}");
+    assert!(stages.len() == 3, "a power loss hit every stage: {stages:?}");
 }
 
 // F25, I-13, I-15.
@@ -263,5 +263,5 @@ async fn the_power_goes_at_every_step_of_making_a_snapshot() {
     let mut cluster = cluster(false).await;
     cluster.rig.snapshot_after = 512;
     let stages = every_cut(&cluster).await;
-    assert!(stages.len() == 3, "each stage was cut: {stages:?}");
+    assert!(stages.len() == 3, "a power loss hit every stage: {stages:?}");
 }

@@ -139,7 +139,7 @@ impl RestartRun {
             let lives = |lease: &TestLease| now_ms < lease.sent_ms + lease.ttl_ms;
             assert!(
                 held.contains(token) || !lives(own) || !lives(&self.sessions[session]),
-                "I-12: {token} has ended at {now_ms} ms: {own:?}"
+                "I-12: {token} expired at {now_ms} ms: {own:?}"
             );
         }
     }
@@ -181,7 +181,7 @@ impl RestartRun {
                     let over = |lease: &TestLease| self.now_ms() >= lease.sent_ms + lease.ttl_ms;
                     assert!(
                         over(lease) || over(&self.sessions[by]),
-                        "I-12: {token} has ended at {} ms: {lease:?}",
+                        "I-12: {token} expired at {} ms: {lease:?}",
                         self.now_ms()
                     );
                     self.grants.remove(&token);
@@ -250,5 +250,5 @@ fn leases_expire_on_time_across_repeated_restarts() {
         }
         (ended, restarts) = (ended + run.ended, restarts + run.restarts);
     }
-    assert!(ended > 300 && restarts > 1_500, "{ended} grants ran out, {restarts} restarts");
+    assert!(ended > 300 && restarts > 1_500, "{ended} grants expired, {restarts} restarts");
 }

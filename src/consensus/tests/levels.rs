@@ -58,7 +58,7 @@ async fn a_new_operation_waits_for_the_last_member() {
         rig.acquire(0, session, &format!("old-{leader}")).await.unwrap();
     }
     rig.converge().await;
-    assert_eq!(ledger_level(&rig, 2), FeatureLevel::FIRST, "it was never in a log");
+    assert_eq!(ledger_level(&rig, 2), FeatureLevel::FIRST, "the operation was never logged");
 
     rig.kill(2).await;
     let refused = use_latest(&rig, 0, session).await.unwrap_err();
@@ -119,7 +119,7 @@ async fn a_node_that_cannot_read_the_ledger_comes_in_after_its_upgrade() {
     let new = rig.add("d");
     rig.boot_with(new, vec!["a".into()]).await.unwrap();
     let refused = rig.server(leader).check_level("d", FeatureLevel::FIRST).unwrap_err();
-    assert_names(&refused, Status::Refused, "start 0.1.0-test or a later one on d");
+    assert_names(&refused, Status::Refused, "upgrade d to 0.1.0-test or later");
     sleep(Duration::from_secs(5)).await;
     assert!(!rig.core(new).knows_members() && rig.core(new).check_running().is_ok());
     assert!(status(rig.core(leader)).members.iter().all(|member| member.name != "d"));
@@ -127,11 +127,11 @@ async fn a_node_that_cannot_read_the_ledger_comes_in_after_its_upgrade() {
     rig.kill(new).await;
     rig.net.set_level("d", FeatureLevel::OWN);
     rig.boot_with(new, vec!["a".into()]).await.unwrap();
-    wait_until_virtual("it votes", || {
+    wait_until_virtual("the node is a voter", || {
         status(rig.core(leader)).members.iter().any(|member| member.name == "d" && member.voter)
     })
     .await;
     rig.converge().await;
-    assert_eq!(*rig.hosts[new].seen.skipped.lock().unwrap(), 1, "it began with a snapshot");
+    assert_eq!(*rig.hosts[new].seen.skipped.lock().unwrap(), 1, "the node started from a snapshot");
     assert_eq!(ledger_level(&rig, new), FeatureLevel::OWN);
 }

@@ -68,7 +68,7 @@ async fn an_entry_of_a_newer_version_ends_the_member() {
         .client_write_ff(RaftCommand::new(newer.into()), None)
         .await
         .unwrap();
-    wait_until_virtual("it has ended", || super::super::node::status(rig.core(0)).ended.is_some())
+    wait_until_virtual("the member stops", || super::super::node::status(rig.core(0)).ended.is_some())
         .await;
     assert_eq!(rig.core(0).shared.skipped.load(std::sync::atomic::Ordering::Relaxed), 0);
 }

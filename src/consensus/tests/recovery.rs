@@ -74,7 +74,7 @@ async fn a_survivor_goes_on_alone_and_its_former_fellows_are_refused() {
         assert!(matches!(lost, Outcome::Refused(_)), "{lost:?}");
         let next = rig.open_session(0, 60_000).await;
         let held = rig.execute(0, next, acquire("k", None, 1)).await.unwrap();
-        assert!(matches!(held, Outcome::Held(_)), "its lease may not be over: {held:?}");
+        assert!(matches!(held, Outcome::Held(_)), "the old lease may still be valid: {held:?}");
         let free = rig.acquire(0, next, "free").await.unwrap();
         assert!(free.0 > token.0 + (1 << 32));
         sleep(Duration::from_secs(32)).await;
@@ -91,13 +91,13 @@ async fn a_survivor_goes_on_alone_and_its_former_fellows_are_refused() {
         }
         for i in [1, 2] {
             let seen = Arc::clone(&rig.hosts[i].seen);
-            wait_until_virtual("it is told", || seen.ended.lock().unwrap().is_some()).await;
+            wait_until_virtual("the former member stops", || seen.ended.lock().unwrap().is_some()).await;
             let why = seen.ended.lock().unwrap().clone().unwrap();
             assert_eq!(why.status(), Status::DataForeign);
             assert!(why.message().contains("empty directory"), "{why}");
             rig.kill(i).await;
         }
-        assert!(rig.leads(0), "they have not disturbed it");
+        assert!(rig.leads(0), "the survivor remains the leader");
 
         // A former member may rejoin with an empty disk, even under its old name.
         let i = rig.add("b");

@@ -24,7 +24,7 @@ async fn what_the_dead_held_runs_out_however_often_a_lone_member_restarts() {
         rig.leader().await;
         let dead = rig.open_session(0, TTL_MS).await;
         let asked = Instant::now();
-        rig.acquire(0, dead, "beat").await.unwrap();
+        rig.acquire(0, dead, "k").await.unwrap();
         let granted = Instant::now();
         let (mut life, mut looked) = (0, granted);
         loop {
@@ -37,7 +37,7 @@ async fn what_the_dead_held_runs_out_however_often_a_lone_member_restarts() {
             let before = looked;
             looked = Instant::now();
             let session = rig.open_session(0, 60_000 + life).await;
-            match rig.acquire(0, session, "beat").await {
+            match rig.acquire(0, session, "k").await {
                 Ok(_) => {
                     let held = asked.elapsed();
                     assert!(

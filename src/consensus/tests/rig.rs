@@ -579,7 +579,7 @@ impl ClusterRig {
                 .map(|r| r.core.shared.live().state.applied)
                 .collect::<Vec<_>>()
         };
-        wait_until_virtual("all members have applied the same", || {
+        wait_until_virtual("all members have applied the same index", || {
             ends().windows(2).all(|w| w[0] == w[1])
         })
         .await;

@@ -77,7 +77,7 @@ async fn who_renews_loses_nothing_however_often_the_leader_changes() {
         assert_eq!(
             host.seen.events.lock().unwrap().iter().filter(lost).count(),
             0,
-            "C9: a leader's change shortens nothing"
+            "C9: a leader change shortens no lease"
         );
     }
     assert!(rig.core(0).shared.live().state.ledger.counts().locks as usize >= count);

@@ -109,7 +109,7 @@ async fn a_read_does_not_wait_for_entries_that_the_next_leader_lacks() {
         let note = RosterChange::Marked { ends: Vec::new() };
         drop(tokio::spawn(async move { core.write_roster_change(&note).await }));
     }
-    wait_until_virtual("the leader has entries that nobody else has", || end() >= before + 8).await;
+    wait_until_virtual("the leader has unreplicated entries", || end() >= before + 8).await;
     let core = rig.core(reader).clone();
     let read = tokio::spawn(async move { linearize(&core).await });
     // Let the reader obtain its read index.

@@ -66,7 +66,7 @@ async fn a_member_that_ends_no_longer_tries_to_replace_its_leader() {
     let core = Arc::downgrade(rig.core(follower));
     rig.kill(follower).await;
     sleep(Duration::from_secs(1)).await;
-    assert!(core.upgrade().is_none(), "something of the member still runs");
+    assert!(core.upgrade().is_none(), "a task of the member is still running");
 }
 
 #[tokio::test(start_paused = true)]

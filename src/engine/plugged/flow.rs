@@ -250,8 +250,8 @@ impl ServiceLocks {
             CallPurpose::Confirm { service_token, .. } => Some(service_token),
             _ => None,
         };
-        let error = Error::new(Status::Unavailable, "the lock service did not answer in time");
-        tracing::warn!(%key, "a call of the lock service was given up");
+        let error = Error::new(Status::Unavailable, "the call to the lock service timed out");
+        tracing::warn!(%key, "abandoned a lock service call that timed out");
         if let Some(entry) = self.entries.get_mut(&key) {
             if entry.busy == Some(id) {
                 entry.busy = None;
@@ -454,7 +454,7 @@ impl ServiceLocks {
             entry.releases.push_back((token, None));
         }
         let error =
-            Error::new(Status::Unavailable, "the lock service answered when the grant had run out");
+            Error::new(Status::Unavailable, "the grant expired before the lock service confirmed it");
         self.trouble(key, session, req, error, now, out);
     }
 
@@ -499,13 +499,14 @@ impl ServiceLocks {
         if token == 0 || token > TOKEN_MAX {
             return Err(Error::new(
                 Status::ServiceFailed,
-                format!("token {token}: the lock service promises tokens in 1..=2^63-1"),
+                format!("token {token} from the lock service is outside the range 1..=2^63-1"),
             ));
         }
         let seen = self.highest.get(key).copied().unwrap_or(0);
         if token <= seen || self.live.contains(&token) {
             let why = format!(
-                "token {token}: the lock service promises tokens that increase and are nobody else's; {seen} was given before"
+                "token {token} from the lock service is invalid: fencing tokens must be \
+                 unique and increasing, and the previous token was {seen}"
             );
             return Err(Error::new(Status::ServiceFailed, why).with_token(seen));
         }
@@ -578,7 +579,7 @@ impl ServiceLocks {
             }
             (Ok(_), None) => Ok(Outcome::NotHolder { current: Token(0) }),
             (Err(error), _) => {
-                tracing::warn!(%key, %error, "a renewal at the lock service failed");
+                tracing::warn!(%key, %error, "cannot renew a grant with the lock service");
                 self.retry_renewal(key, now);
                 Err(error)
             }

@@ -94,7 +94,7 @@ impl PluggedEngineCore {
 
     fn desk(&self) -> Result<MutexGuard<'_, ServiceLocks>> {
         self.desk.lock().map_err(|_| {
-            Error::new(Status::Poisoned, "the book-keeping of the lock service failed")
+            Error::new(Status::Poisoned, "a panic has poisoned the lock service adapter")
         })
     }
 
@@ -149,7 +149,7 @@ impl PluggedEngineCore {
                 }
             };
             let ended = self.step(|desk, now, out| desk.finished(id, now, failed, now, out));
-            tracing::debug!(?ended, "no thread for a call to the lock service");
+            tracing::debug!(?ended, "cannot start a thread to call the lock service");
         }
     }
 
@@ -183,7 +183,7 @@ impl PluggedEngineCore {
         if let (Some(token), Ok(false)) = (orphan, known) {
             // The engine closed while the call was in flight, so the grant has no owner.
             let released = contained(|| service.release(key, token, self.limit));
-            tracing::debug!(key = %call.key, ?released, "released a grant made after the close");
+            tracing::debug!(key = %call.key, ?released, "released a grant that arrived after the engine closed");
         }
     }
 }
@@ -238,7 +238,7 @@ impl PluggedEngine {
         let (service, asked, limit) = (self.shared.service.clone(), key.clone(), self.shared.limit);
         let ask = move || _ = tx.send(contained(|| service.holder(asked.as_bytes(), limit)));
         self.shared.lanes.submit(CallKind::Calls, Box::new(ask))?;
-        let late = |_| Error::new(Status::Unavailable, "the lock service did not answer in time");
+        let late = |_| Error::new(Status::Unavailable, "the call to the lock service timed out");
         let Some(holding) = receive_within(&rx, limit).map_err(late)?? else { return Ok(None) };
         self.seen(key, holding).map(Some)
     }
@@ -307,7 +307,7 @@ impl Backend for PluggedEngine {
 
     fn close(&self) {
         let ended = self.shared.step(|desk, _, out| desk.close(out));
-        tracing::debug!(?ended, "the lock service is left");
+        tracing::debug!(?ended, "closed the lock service adapter");
         self.shared.lanes.stop();
         self.shared.lanes.wait(CLOSE_WAIT);
     }
@@ -339,7 +339,8 @@ impl LedgerReader for PluggedEngine {
             Query::Held { .. } | Query::Grants(_) => Err(unsupported("inherited")),
             Query::Component(_) => Err(Error::new(
                 Status::Misuse,
-                "a host's lock service keeps no promises, schedules or rights",
+                "cannot query issued leases, schedules or the ACL: this node uses an external \
+                 lock service, which stores only locks",
             )),
         }
     }

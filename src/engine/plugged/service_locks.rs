@@ -299,9 +299,9 @@ impl ServiceLocks {
             Op::Tick => out.answer(done, Outcome::Ticked),
             Op::ForceRelease { .. } => out.fail(done, unsupported("force_release")),
             Op::Component(ComponentOp::Schedules(_)) => out.fail(done, unsupported("orchestrator")),
-            Op::Component(ComponentOp::Offices(_)) => out.fail(done, unsupported("promises")),
+            Op::Component(ComponentOp::Offices(_)) => out.fail(done, unsupported("issued_leases")),
             Op::Component(ComponentOp::Claims(_)) => out.fail(done, unsupported("once")),
-            Op::Component(_) => out.fail(done, unsupported("set_rights")),
+            Op::Component(_) => out.fail(done, unsupported("set_acl")),
             Op::Revoke { .. } => out.fail(done, unsupported("revoke")),
             Op::Annotate { .. } => out.fail(done, unsupported("annotate")),
             Op::HandOver { .. } => out.fail(done, unsupported("resign_to")),
@@ -413,7 +413,7 @@ impl ServiceLocks {
             None if ttl > self.terms.caps.ttl_max => Some(Error::invalid(
                 "ttl",
                 format_args!(
-                    "{ttl:?} is above {:?}, the lock service's longest",
+                    "{ttl:?} exceeds the lock service's maximum of {:?}",
                     self.terms.caps.ttl_max
                 ),
             )),

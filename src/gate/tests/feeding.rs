@@ -26,7 +26,8 @@ fn a_lease_ends_by_itself_and_says_so_once() {
     assert_eq!(r.events(), []);
     r.pass(200);
     assert!(
-        matches!(r.events()[..], [GateEvent::AtRisk { epoch: 1, remaining_ns }] if remaining_ns <= HELD_1S / 3)
+        matches!(r.events()[..], [GateEvent::AtRisk { epoch: 1, remaining_ns }]
+            if remaining_ns <= HELD_1S / 3)
     );
     // In the last tenth of the TTL, new writes are rejected but in-flight writes may finish.
     r.pass(195);
@@ -45,7 +46,7 @@ fn a_lease_ends_by_itself_and_says_so_once() {
 
 #[test]
 fn a_gate_whose_keeper_stalls_closes_within_the_leash() {
-    let mut r = rig(&[("gate.leash_ms", "100")]);
+    let mut r = rig(&[("gate.refresh_window_ms", "100")]);
     r.grant(1, 60_000).unwrap();
     let permit = r.enter().unwrap();
     r.clock.advance(99 * MS);
@@ -62,7 +63,7 @@ fn a_gate_whose_keeper_stalls_closes_within_the_leash() {
 #[test]
 fn the_longer_of_both_clocks_counts() {
     // During a suspend, only BOOTTIME advances.
-    let mut r = rig(&[("gate.leash_ms", "10000")]);
+    let mut r = rig(&[("gate.refresh_window_ms", "10000")]);
     r.grant(1, 10_000).unwrap();
     r.clock.suspend(11_000 * MS);
     assert_ne!(r.refusal(), DenialReason::NeverGranted);
@@ -74,7 +75,7 @@ fn the_longer_of_both_clocks_counts() {
     assert_eq!(r.refusal(), DenialReason::Expired);
     // BOOTTIME is slewed by the kernel's maximum and the publisher does not tick. The gate still
     // closes before the lease expires on RAW.
-    let mut r = rig(&[("gate.leash_ms", "10000")]);
+    let mut r = rig(&[("gate.refresh_window_ms", "10000")]);
     r.grant(1, 1_000).unwrap();
     r.clock.slew(HELD_1S, HELD_1S * 9 / 10 - HELD_1S / 1_000);
     assert!(r.enter().is_err());
@@ -196,7 +197,7 @@ fn lower_epochs_are_refused_equal_ones_renew_higher_ones_take_over() {
     assert!(r.grant(5, 1_000).unwrap().accepted);
     r.grant(6, 1_000).unwrap();
     assert_eq!((r.status().grants, r.status().renewals), (2, 1));
-    assert_eq!(permit.finish(), Verdict::Uncertain, "its epoch is over");
+    assert_eq!(permit.finish(), Verdict::Uncertain, "the permit's epoch was superseded");
     assert_eq!(r.enter().unwrap().epoch(), 6);
     assert_eq!(*r.epochs.writes.lock().unwrap(), [5, 6]);
     assert_eq!((r.core.cell().check_epoch(6), r.core.cell().check_epoch(5)), (Ok(()), Err(6)));
@@ -239,7 +240,7 @@ fn a_higher_epoch_of_another_node_closes_at_once() {
     r.grant(5, 60_000).unwrap();
     let permit = r.enter().unwrap();
     r.core.observe(5, "b", &mut r.events).unwrap();
-    assert!(r.enter().is_ok(), "not a higher one");
+    assert!(r.enter().is_ok(), "an equal epoch is ignored");
     r.core.observe(6, "b", &mut r.events).unwrap();
     assert_eq!((r.refusal(), permit.finish()), (DenialReason::Superseded, Verdict::Uncertain));
     let told = [
@@ -297,7 +298,7 @@ fn the_real_clocks_open_and_close_a_gate() {
         assert_eq!(reason, DenialReason::Expired);
         assert!(at > 100 * MS, "closed after {at} ns");
         if policy == ClockPolicy::Tsc && tsc_is_invariant() && !core.wants_tsc() {
-            panic!("the TSC was given up on a machine whose kernel trusts it");
+            panic!("the gate disabled the TSC although the kernel uses it");
         }
         assert_eq!(used == "tsc", policy == ClockPolicy::Tsc && tsc_is_invariant());
         assert!(clock.boottime_ns() > 0);

@@ -9,13 +9,13 @@ fn modes_change_at_once_and_log_only_counts() {
     assert_eq!((r.status().passed, permit.epoch()), (1, 0));
     r.core.set_mode(GateMode::Block).unwrap();
     assert_eq!(r.refusal(), DenialReason::NeverGranted);
-    assert_eq!(permit.finish(), Verdict::Uncertain, "let in by a mode that is over");
+    assert_eq!(permit.finish(), Verdict::Uncertain, "admitted under the previous mode");
     r.core.set_mode(GateMode::Disabled).unwrap();
     let permit = r.enter().unwrap();
     assert_eq!((r.core.cell().check(), r.status().in_flight), (Ok(0), 0));
     r.core.set_mode(GateMode::Block).unwrap();
     r.grant(1, 1_000).unwrap();
-    assert_eq!(permit.finish(), Verdict::Held, "it would be let in now");
+    assert_eq!(permit.finish(), Verdict::Held, "the write would be admitted now");
     r.core.set_mode(GateMode::LogOnly).unwrap();
     let counted = r.enter().unwrap();
     r.pass(2_000);
@@ -44,14 +44,14 @@ fn classes_have_rules() {
     let cell = r.core.cell();
     let enter = |class| cell.enter_class(class).map(Permit::finish);
     for class in [WriteClass::Replication, WriteClass::Bootstrap] {
-        assert_eq!(enter(class), Ok(Verdict::Held), "no office, so it has a master");
+        assert_eq!(enter(class), Ok(Verdict::Held), "a replica admits replicated writes");
     }
     assert_eq!(enter(WriteClass::Deferrable), Err(DenialReason::NeverGranted));
-    assert_eq!(r.status().refused, [], "a deferrable write is not refused, it waits");
+    assert_eq!(r.status().refused, [], "deferred writes are not counted");
     let replicated = cell.enter_class(WriteClass::Replication).unwrap();
     r.grant(1, 1_000).unwrap();
     for class in [WriteClass::Replication, WriteClass::Bootstrap] {
-        assert_eq!(enter(class), Err(DenialReason::Superseded), "in office it has no master");
+        assert_eq!(enter(class), Err(DenialReason::Superseded), "a primary rejects them");
     }
     assert_eq!(enter(WriteClass::Deferrable), Ok(Verdict::Held));
     r.core.close(&mut r.events);
@@ -87,7 +87,7 @@ fn a_drain_waits_for_every_permit_and_ends_the_epoch() {
     assert_eq!(
         r.grant(1, 2_000).unwrap().refusal,
         Some(HeartbeatRefusal::Draining),
-        "the epoch is over"
+        "the epoch was drained"
     );
     assert_eq!(r.refusal(), DenialReason::Draining);
     r.grant(2, 2_000).unwrap();
@@ -180,7 +180,7 @@ fn refusals_are_summed_up_at_most_once_a_second() {
     }
     assert_eq!(summaries, 5);
     r.pass(5_000);
-    assert_eq!(r.events(), [], "nothing new, nothing said");
+    assert_eq!(r.events(), [], "no summary without new rejections");
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn a_permit_ends_once_and_a_dropped_one_is_not_held() {
 
 #[test]
 fn the_least_margin_is_remembered() {
-    let mut r = rig(&[("gate.leash_ms", "100")]);
+    let mut r = rig(&[("gate.refresh_window_ms", "100")]);
     r.grant(1, 60_000).unwrap();
     assert_eq!(r.status().least_margin_us, None);
     for (ms, least) in [(0, 99_999), (60, 39_999), (20, 39_999)] {
@@ -241,6 +241,6 @@ fn a_forked_child_finds_every_gate_closed() {
         libc::waitpid(child, &mut code, 0)
     };
     assert_eq!(code, 0);
-    assert_eq!(finish_slow(&mut permit), Verdict::Held, "the parent goes on");
+    assert_eq!(finish_slow(&mut permit), Verdict::Held, "the parent is unaffected");
     disabled.core.close(&mut Vec::new());
 }

@@ -260,7 +260,7 @@ impl<'a> BatchChange<'a> {
         debug_assert!(self.table.find(&object.name).is_none_or(|o| o.id == id), "names are unique");
         debug_assert!(
             object.parent == 0 || self.table.get(object.parent).is_some_and(|p| p.parent == 0),
-            "a parent exists and is no child itself"
+            "the parent is an existing root object"
         );
         let before = self.table.put(object);
         self.undo.push((id, before));

@@ -14,7 +14,7 @@ use crate::base::{Error, Result};
 fn check_kind(field: &str, kind: &str) -> Result<()> {
     bytes(field, kind, KIND_MAX)?;
     if kind.is_empty() || !kind.bytes().all(|c| c == b'_' || c.is_ascii_lowercase()) {
-        let text = format_args!("{kind:?} has other characters than a to z and _, or none");
+        let text = format_args!("{kind:?} must consist of one or more of a-z and _");
         return Err(Error::invalid(field, text));
     }
     Ok(())
@@ -22,7 +22,7 @@ fn check_kind(field: &str, kind: &str) -> Result<()> {
 
 fn check_name(field: &str, name: &str) -> Result<()> {
     bytes(field, name, OBJECT_NAME_MAX)?;
-    if name.is_empty() { Err(Error::invalid(field, "empty")) } else { Ok(()) }
+    if name.is_empty() { Err(Error::invalid(field, "must not be empty")) } else { Ok(()) }
 }
 
 /// Checks that a schedule step defines or removes the schedule that it names.
@@ -30,11 +30,11 @@ fn check_schedule(name: &ObjectName, op: &OrchOp) -> Result<()> {
     let id = match op {
         OrchOp::Define { schedule, .. } => &schedule.id,
         OrchOp::Remove { schedule, .. } => schedule,
-        _ => return Err(Error::invalid("schedule", "only defined or removed in a batch")),
+        _ => return Err(Error::invalid("schedule", "a batch can only define or remove schedules")),
     };
     OrchestratorState::check(op)?;
     if *name.kind != *SCHEDULE || name.name != *id {
-        return Err(Error::invalid("schedule", format_args!("{name} is not {id:?}")));
+        return Err(Error::invalid("schedule", format_args!("{name} does not match ID {id:?}")));
     }
     Ok(())
 }
@@ -45,7 +45,7 @@ fn check_step(step: &CatalogStep) -> Result<()> {
         return check_schedule(name, op);
     }
     if **kind == *SCHEDULE {
-        return Err(Error::invalid("kind", "schedules are the orchestrator's"));
+        return Err(Error::invalid("kind", "`schedule` is reserved for the orchestrator"));
     }
     check_kind("kind", kind)?;
     check_name("name", name)?;
@@ -79,7 +79,7 @@ pub(super) fn check(op: &CatalogOp) -> Result<()> {
         }
         CatalogOp::Seen { old, trouble, .. } => {
             count("old versions", old.len(), OLD_VERSIONS_MAX)?;
-            bytes("trouble", trouble, TROUBLE_MAX)
+            bytes("error", trouble, TROUBLE_MAX)
         }
         CatalogOp::Close { .. } => Ok(()),
         CatalogOp::Commit { steps, .. } => {
@@ -89,7 +89,7 @@ pub(super) fn check(op: &CatalogOp) -> Result<()> {
                 0..=BATCH_MAX => Ok(()),
                 length => {
                     let text =
-                        format_args!("{length} bytes of names and payloads, at most {BATCH_MAX}");
+                        format_args!("{length} bytes exceeds the limit of {BATCH_MAX}");
                     Err(Error::invalid("batch", text))
                 }
             }

@@ -194,7 +194,7 @@ fn index_change_versions_its_collection() {
     c.commit(&[alter("index", "by_day", b"public")]).unwrap();
     assert_eq!(c.object("collection", "orders").unwrap().0, 3);
     assert_eq!(c.object("index", "by_day").unwrap().0, 2);
-    assert_eq!(c.object("index", "by_sum").unwrap().0, 1, "it has not changed");
+    assert_eq!(c.object("index", "by_sum").unwrap().0, 1, "a sibling keeps its version");
     c.commit(&[discard("index", "by_sum")]).unwrap();
     assert_eq!(c.object("collection", "orders").unwrap().0, 4);
     let under_index = create_on("trigger", "t", "by_day");
@@ -216,7 +216,7 @@ fn if_exists_is_judged_at_apply() {
         if_not_exists: true,
     };
     assert_eq!(c.commit(&[careful(b"1")]), Ok(1));
-    assert_eq!(c.commit(&[careful(b"2")]), Ok(1), "without an effect there is no new version");
+    assert_eq!(c.commit(&[careful(b"2")]), Ok(1), "a no-op batch creates no version");
     assert_eq!(c.object("collection", "a"), Some((1, b"1".to_vec())));
     assert_eq!(c.commit(&[create("collection", "a", b"")]), Err(CatalogObjection::Exists));
     let alter_if = |name: &str, expected| CatalogStep::Alter {
@@ -323,13 +323,13 @@ fn schedules_change_with_the_rest_of_their_batch() {
     let make = |is_careful| CatalogStep::create_schedule(backup("0 3 * * *"), is_careful, 1);
     let missing = discard("collection", "a");
     assert_eq!(c.commit(&[make(false), missing]), Err(CatalogObjection::NotFound));
-    assert_eq!(cron(&c), None, "nothing has happened");
+    assert_eq!(cron(&c), None, "the batch was rolled back");
     assert_eq!(c.commit(&[make(false), create("collection", "a", b"")]), Ok(1));
     assert_eq!(c.commit(&[make(false)]), Err(CatalogObjection::Exists));
     let alter = |expected| CatalogStep::alter_schedule(backup("0 4 * * *"), expected, false, 1);
     let refused = c.commit(&[make(true), alter(Some(9))]);
     assert_eq!(refused, Err(CatalogObjection::Changed { version: 1 }));
-    assert_eq!(c.commit(&[make(true), alter(Some(1))]), Ok(1), "hosts get nothing");
+    assert_eq!(c.commit(&[make(true), alter(Some(1))]), Ok(1), "the schema version is unchanged");
     assert_eq!(cron(&c).as_deref(), Some("0 4 * * *"));
     let remove = |is_careful| CatalogStep::drop_schedule("backup", is_careful);
     assert_eq!(c.commit(&[remove(false), remove(true), make(false), remove(false)]), Ok(1));
@@ -372,7 +372,7 @@ fn a_dead_host_delays_a_change_by_its_ttl() {
         CatalogOp::Open { number: opened, kinds, position: None, seed: 1, checks: false },
     );
     assert_eq!(c.commit(&[alter("collection", "x", b"2")]), Ok(3));
-    assert_eq!(c.commit(&[alter("collection", "x", b"3")]), Ok(4), "nobody is waited for");
+    assert_eq!(c.commit(&[alter("collection", "x", b"3")]), Ok(4), "no host is open");
 }
 
 #[test]
@@ -409,11 +409,11 @@ fn a_host_goes_on_from_its_position_or_begins_anew() {
     let at = |lineage, version| Some(CatalogPosition { lineage, version });
     let foreign = CatalogOutcome::Refused { step: 0, why: CatalogObjection::Foreign };
     assert_eq!(c.open("h", &["collection"], at(8, 1)), foreign);
-    assert_eq!(c.open("h", &["collection"], at(7, 3)), foreign, "a version that is to come");
+    assert_eq!(c.open("h", &["collection"], at(7, 3)), foreign, "a future version");
     let opened = CatalogOutcome::Opened { version: 2, reset: false };
     assert_eq!(c.open("h", &["collection"], at(7, 1)), opened);
     let CatalogQueryResult::Batches(later) = c.query(CatalogQuery::Batches(1)) else {
-        panic!("the batches are remembered")
+        panic!("the batches were compacted")
     };
     assert_eq!((later.lineage, later.records.len(), later.records[0].version), (7, 1, 2));
     c.ledger.recover(0, 1);
@@ -437,7 +437,7 @@ fn a_thousand_batches_are_remembered_and_more_of_them_while_they_are_short() {
         c.commit(&[alter("collection", "a", &n.to_le_bytes())]).unwrap();
     }
     c.restore();
-    assert!(remembers(&c, 0), "they are short");
+    assert!(remembers(&c, 0), "small batches are retained");
     let mut payload = vec![0; PAYLOAD_MAX];
     for n in 0..400_u32 {
         payload[..4].copy_from_slice(&n.to_le_bytes());
@@ -608,7 +608,7 @@ proptest! {
             }).collect();
             prop_assert_eq!(&objects, &model.objects);
             let CatalogQueryResult::Batches(later) = c.query(CatalogQuery::Batches(before)) else {
-                panic!("the batches are remembered")
+                panic!("the batches were compacted")
             };
             prop_assert_eq!(later.version, model.version);
             later.records.iter().for_each(|record| copy.apply(record));

@@ -164,5 +164,5 @@ impl CatalogPosition {
 
 fn wrong_length(bytes: &[u8]) -> Error {
     let length = CatalogPosition::LENGTH;
-    Error::invalid("position", format_args!("{} bytes, not {length} or none", bytes.len()))
+    Error::invalid("position", format_args!("must be 0 or {length} bytes, got {}", bytes.len()))
 }

@@ -344,7 +344,7 @@ impl CatalogState {
         mut effects: BatchEffects,
         last_id: u64,
     ) {
-        debug_assert!(self.head.lineage != 0, "versions count within a lineage");
+        debug_assert!(self.head.lineage != 0, "the catalog has an incarnation");
         debug_assert!(last_id >= self.head.last_id, "object IDs are never reused");
         debug_assert!(self.table.after(last_id).next().is_none(), "every object ID was issued");
         debug_assert!(

@@ -66,10 +66,10 @@ fn each_tick_is_claimed_once_with_an_increasing_token() {
     let mut b = Bench::new();
     assert_eq!(b.claim("backup", 100, 1), claimed(1));
     assert_eq!(b.claim("backup", 100, 2), taken(100, 1));
-    assert_eq!(b.claim("backup", 99, 3), taken(100, 1), "an earlier tick is over");
-    assert_eq!(b.claim("report", -5, 4), claimed(2), "each job has ticks of its own");
+    assert_eq!(b.claim("backup", 99, 3), taken(100, 1), "an earlier tick is rejected");
+    assert_eq!(b.claim("report", -5, 4), claimed(2), "jobs are independent");
     assert_eq!(b.claim("backup", 101, 5), claimed(3));
-    assert_eq!(b.claim("backup", 101, 5), claimed(3), "a retry gets the same answer");
+    assert_eq!(b.claim("backup", 101, 5), claimed(3), "a retry gets the same result");
     assert_eq!(b.claim("backup", 102, 6), claimed(4));
 }
 
@@ -99,7 +99,7 @@ fn claims_survive_a_snapshot() {
     assert_eq!(copy.state_hash().unwrap(), b.ledger.state_hash().unwrap());
     b.ledger = copy;
     assert_eq!(b.infos().len(), 1_000);
-    assert_eq!(b.claim("job7", 7, 7), claimed(8), "retries of earlier claims too");
+    assert_eq!(b.claim("job7", 7, 7), claimed(8), "earlier claims are restored too");
     assert_eq!(b.claim("job7", 50, 52), taken(50, 1_001));
 }
 

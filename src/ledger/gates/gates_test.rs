@@ -69,7 +69,7 @@ impl OfficeBench {
         let QueryResult::Component(ComponentResult::Gates(GateQueryResult::Orders(mut orders))) =
             self.ledger.query(&query)
         else {
-            panic!("no orders")
+            panic!("no commands")
         };
         orders.pop().unwrap().end
     }
@@ -91,14 +91,14 @@ fn switchover_command_expires_after_its_deadline() {
     let mut rig = OfficeBench::new();
     assert_eq!(rig.order(1), GateOutcome::Refused(GateObjection::NoGate), "a plain lock");
     rig.campaign();
-    let GateOutcome::Ordered { order: first } = rig.order(2) else { panic!("no order") };
+    let GateOutcome::Ordered { order: first } = rig.order(2) else { panic!("no command") };
     assert_eq!(rig.order(2), GateOutcome::Ordered { order: first }, "a repeated request");
     assert_eq!(rig.order(3), GateOutcome::Refused(GateObjection::Ordered));
-    assert_eq!(rig.accept(rig.other, first), VOID, "it is not for this session");
+    assert_eq!(rig.accept(rig.other, first), VOID, "addressed to another session");
     rig.ticks_ms += 1_000;
     assert_eq!(rig.accept(rig.holder, first), VOID);
 
-    let GateOutcome::Ordered { order: second } = rig.order(4) else { panic!("no order") };
+    let GateOutcome::Ordered { order: second } = rig.order(4) else { panic!("no command") };
     assert_eq!(rig.accept(rig.holder, first), VOID);
     assert_eq!(rig.accept(rig.holder, second), GateOutcome::Accepted { remaining_ms: 1_000 });
     // A result that is reported after the deadline is still recorded.

@@ -180,7 +180,7 @@ impl GateOffices {
         let campaigns = &self.campaigns;
         self.orders.retain(|office, order| order.end.is_none() || is_wanted(campaigns, office));
         for order in self.orders.values_mut().filter(|o| o.end.is_none() && !lives(o.session)) {
-            let why = "the session of the holder has ended".to_owned();
+            let why = "the lease holder's session has terminated".to_owned();
             order.end = Some(SwitchoverEnd::Failed(why));
             self.revision += 1;
         }

@@ -82,7 +82,7 @@ impl GossipRegistry {
         let result = update(&mut self.keys);
         debug_assert!(
             self.keys.last == 0 || self.keys.keys.iter().any(|key| key.id == self.keys.in_use),
-            "the key in use is never removed"
+            "the active key is never removed"
         );
         self.rev += u64::from(self.keys != before);
         result

@@ -290,7 +290,7 @@ impl<'a> OpContext<'a> {
     /// Requests a retry with access to all stripes. Returns a placeholder outcome.
     #[cold]
     pub(crate) fn escalate(&mut self) -> Outcome {
-        debug_assert!(!self.has_all_stripes, "every stripe is at hand");
+        debug_assert!(!self.has_all_stripes, "cannot escalate: all stripes are already held");
         self.escalated = true;
         Outcome::Ticked
     }

@@ -44,8 +44,8 @@ impl Stripe {
         debug_assert!(x.groups <= x.waiting, "multi-key requests are waiters");
         debug_assert!((x.holders == 0) == (first_holder == NONE), "holders are counted");
         debug_assert!(x.used <= x.limit, "I-07: a semaphore is never overcommitted");
-        debug_assert!(x.used == 0 || x.holders != 0, "only holders use permits");
-        debug_assert!(x.permit_users <= x.holders + x.waiting, "permit users hold or wait");
+        debug_assert!(x.used == 0 || x.holders != 0, "only holders use semaphore units");
+        debug_assert!(x.permit_users <= x.holders + x.waiting, "semaphore users hold or wait");
     }
 
     pub(crate) fn use_permits(&mut self, entry: u32, limit: u32) {
@@ -181,7 +181,7 @@ impl Stripe {
         let now = cx.now();
         debug_assert!(
             cx.common.shared || asker.slot.lives(now),
-            "I-08: a grant goes to a living session"
+            "I-08: only a live session receives a grant"
         );
         debug_assert!((1..=cx.common.last_token()).contains(&token), "I-05: the token was issued");
         let record = self.record(cx, asker, entry, token, now, terms);
@@ -239,7 +239,7 @@ impl Stripe {
         let entry = self.records[record].entry;
         debug_assert!(
             cx.common.shared || self.slot_of(cx, record).is_some_and(|s| s.lives(now)),
-            "I-08: a grant goes to a living session"
+            "I-08: only a live session receives a grant"
         );
         debug_assert!(token > self.records[record].id, "I-05: tokens strictly increase");
         self.leave_queue(record);
@@ -291,7 +291,7 @@ impl Stripe {
     ) {
         debug_assert!(
             cx.common.shared || cx.known_now().is_none_or(|now| at <= now),
-            "a grant is never lost before its time"
+            "a grant never terminates before its deadline"
         );
         let r = &self.records[record];
         let (entry, id, is_reported) = (r.entry, r.id, r.awaits_confirmation());

@@ -148,7 +148,7 @@ impl AnswerWindow {
         let at = self.answers.partition_point(|a| a.seq < seq);
         debug_assert!(
             seq > self.floor && self.answers.get(at).is_none_or(|a| a.seq != seq),
-            "a numbered request is applied once"
+            "a sequenced request is applied once"
         );
         self.answers.insert(at, RememberedAnswer { seq, req, outcome });
         if self.answers.len() > window {
@@ -421,7 +421,7 @@ impl Sessions {
     }
 
     fn end(&self, slot: &SessionSlot, from: u64, to: u64) -> bool {
-        debug_assert!(from & ENDED == 0 && to & ENDED != 0, "a session ends once");
+        debug_assert!(from & ENDED == 0 && to & ENDED != 0, "a session terminates once");
         // Lock first, so that holders of the index never see a terminated session that is missing
         // from `terminated`.
         let mut index = self.index();

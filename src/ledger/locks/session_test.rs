@@ -31,7 +31,7 @@ fn session_allocates_one_page_regardless_of_its_id() {
     sessions.restore(id, 5, 1_000, body(1));
     sessions.restored(1, Vec::new());
     assert_eq!(pages(&sessions), 1);
-    assert_eq!(sessions.index().gaps.len(), 1, "what lies before it is one gap and no list");
+    assert_eq!(sessions.index().gaps.len(), 1, "the unused slots are stored as one range");
     assert_eq!(sessions.find(id).unwrap().id(), id);
     assert_eq!(sessions.all(), [id]);
     let (first, _) = sessions.open(2, "", 1_000, 5);
@@ -61,7 +61,7 @@ fn slots_are_taken_from_below_whether_cleared_or_never_used() {
         assert_eq!(
             plain.open(1_000 + n, "", 1_000, 5),
             restored.open(1_000 + n, "", 1_000, 5),
-            "of a replica and of its snapshot"
+            "the restored table assigns the same IDs"
         );
     }
 }

@@ -39,7 +39,7 @@ impl RightsTable {
             ALL => " on all names".to_owned(),
             name => format!(" on {:?}", String::from_utf8_lossy(name)),
         };
-        Err(forbidden(client, &format!("has no right to `{}`{on}", verb.as_str())))
+        Err(forbidden(client, &format!("lacks the `{}` permission{on}", verb.as_str())))
     }
 
     /// Authorizes a request. A client may always renew and release what it already holds.
@@ -56,7 +56,7 @@ impl RightsTable {
         }
         match &request.op {
             Op::OpenSession { .. } | Op::TakeOver { .. } if !self.knows(client) => {
-                Err(forbidden(client, "has no rights in this cluster"))
+                Err(forbidden(client, "has no permissions in this cluster"))
             }
             Op::OpenSession { .. } | Op::TakeOver { .. } => Ok(()),
             Op::Acquire { key, .. } | Op::HandOver { key, .. } => {
@@ -280,15 +280,15 @@ fn check_change(client: Option<&str>, text: &str) -> Result<()> {
         return Ok(());
     }
     let who = client.unwrap_or("clients without a certificate");
-    let why = format_args!("this text would take `operate` from you: give it to {who} on *");
-    Err(Error::invalid("rights", why))
+    let why = format_args!("would remove your own `admin` permission; grant it to {who} on *");
+    Err(Error::invalid("acl", why))
 }
 
 fn forbidden(client: Option<&str>, why: &str) -> Error {
     let who = client.map_or("a client without a certificate".to_owned(), |c| format!("client {c}"));
     Error::new(
         Status::Forbidden,
-        format!("{who} {why}: a client with `operate` can give it one (tenure rights --replace)"),
+        format!("{who} {why}; an admin can change the ACL with `tenure acl --replace`"),
     )
 }
 

@@ -13,12 +13,12 @@ use super::*;
 use crate::base::{Key, SessionId, Status, Token};
 
 const TEXT: &str = "
-# client   names     may
+# client   prefix    permissions
 web*       orders/*  lock        # the shop
 metrics    *         read
-ops        *         revoke,schedule operate
-batch      share     50%
-web*       share     5%
+ops        *         revoke,schedule admin
+batch      quota     50%
+web*       quota     5%
 ";
 
 fn table(text: &str) -> RightsTable {
@@ -30,11 +30,11 @@ fn the_text_gives_rights_and_shares() {
     let table = table(TEXT);
     let may = |client, verb, name: &str| table.allows(client, verb, name.as_bytes());
     assert!(may(Some("web7"), Verb::Lock, "orders/1"));
-    assert!(may(Some("web"), Verb::Read, "orders/1"), "whoever may lock may read");
+    assert!(may(Some("web"), Verb::Read, "orders/1"), "lock implies read");
     assert!(!may(Some("web"), Verb::Lock, "order"));
     assert!(!may(Some("we"), Verb::Lock, "orders/1"));
     assert!(!may(Some("web"), Verb::Revoke, "orders/1"));
-    assert!(!may(None, Verb::Read, "orders/1"), "no certificate, no name");
+    assert!(!may(None, Verb::Read, "orders/1"), "an anonymous client matches only *");
     assert!(may(Some("ops"), Verb::Operate, "") && !may(Some("metrics"), Verb::Operate, ""));
     assert_eq!([table.share("batch"), table.share("web1"), table.share("ops")], [50, 5, 10]);
     assert!(!table.allows_all() && !table.is_empty());
@@ -42,7 +42,7 @@ fn the_text_gives_rights_and_shares() {
 
 #[test]
 fn without_rights_everything_is_allowed() {
-    for text in ["", "# nothing\n\n", "web share 20%"] {
+    for text in ["", "# nothing\n\n", "web quota 20%"] {
         assert!(table(text).allows_all() && table(text).allows(None, Verb::Operate, b""), "{text}");
     }
 }
@@ -50,16 +50,16 @@ fn without_rights_everything_is_allowed() {
 #[test]
 fn a_text_that_is_not_understood_is_refused_with_its_line() {
     let cases = [
-        ("ops * operate\nweb orders/", "line 2: gives no right"),
-        ("ops * operate\n\nweb", "line 3: says nothing of names"),
-        ("web * lok", "line 1: \"lok\" is none of read, lock, revoke, schedule, operate"),
-        ("w*b * lock", "line 1: w*b: `*` may only stand at the end"),
-        ("ops x/ operate", "line 1: `operate` concerns the cluster as a whole"),
-        ("web * lock", "nobody could change them again"),
-        ("web share 0%", "line 1: 0% is not in 1%..=100%"),
-        ("web share 101%", "line 1: 101% is not in"),
-        ("web share 50", "line 1: a share is a percentage: 50%"),
-        ("web \"jobs/\" lock", "line 1: \"jobs/\": names are written without quotes"),
+        ("ops * admin\nweb orders/", "line 2: missing permission"),
+        ("ops * admin\n\nweb", "line 3: missing prefix"),
+        ("web * lok", "line 1: unknown permission \"lok\"; expected one of read, lock, revoke"),
+        ("w*b * lock", "line 1: w*b: `*` is allowed only at the end"),
+        ("ops x/ admin", "line 1: `admin` applies to the whole cluster"),
+        ("web * lock", "no client could change the ACL"),
+        ("web quota 0%", "line 1: quota 0% is not between 1% and 100%"),
+        ("web quota 101%", "line 1: quota 101% is not between"),
+        ("web quota 50", "line 1: a quota must be a percentage; write 50%"),
+        ("web \"jobs/\" lock", "line 1: prefix \"jobs/\" must not be quoted"),
     ];
     for (text, why) in cases {
         let error = RightsTable::parse(text).unwrap_err();
@@ -67,7 +67,7 @@ fn a_text_that_is_not_understood_is_refused_with_its_line() {
         assert!(error.message().contains(why), "{text:?}: {error}");
     }
     let long = "#".repeat(RIGHTS_MAX + 1);
-    assert!(RightsTable::parse(&long).unwrap_err().message().contains("at most"));
+    assert!(RightsTable::parse(&long).unwrap_err().message().contains("exceeds the limit"));
 }
 
 // A newer version may have written a line that this version cannot parse.
@@ -131,7 +131,7 @@ fn each_operation_needs_its_right() {
         let request = asked(op);
         for given in Verb::ALL {
             let names = if given == Verb::Operate { "*" } else { "x*" };
-            let table = table(&format!("web {names} {}\nops * operate", given.as_str()));
+            let table = table(&format!("web {names} {}\nops * admin", given.as_str()));
             let result = table.check_request(Some("web"), &request);
             assert_eq!(result.is_ok(), given == verb, "{} for {request:?}", given.as_str());
             if let Err(error) = result {
@@ -140,21 +140,21 @@ fn each_operation_needs_its_right() {
             }
             assert!(table.check_request(Some("other"), &request).is_err());
         }
-        let elsewhere = table("web y* lock revoke schedule\nops * operate");
+        let elsewhere = table("web y* lock revoke schedule\nops * admin");
         assert!(elsewhere.check_request(Some("web"), &request).is_err(), "other names");
-        assert!(table("").check_request(None, &request).is_ok(), "no rights at all");
+        assert!(table("").check_request(None, &request).is_ok(), "an empty ACL allows everything");
     }
 }
 
 // A mistyped name could lock out all operators.
 #[test]
 fn nobody_takes_operate_from_himself() {
-    let table = table("ops * operate");
+    let table = table("ops * admin");
     let set = |text: &str| asked(Op::Component(ComponentOp::Rights(RightsOp::Set(text.into()))));
-    let refused = table.check_request(Some("ops"), &set("osp * operate")).unwrap_err();
+    let refused = table.check_request(Some("ops"), &set("osp * admin")).unwrap_err();
     assert_eq!(refused.status(), Status::InvalidArgument);
-    assert!(refused.message().contains("would take `operate` from you"), "{refused}");
-    table.check_request(Some("ops"), &set("op* * operate")).unwrap();
+    assert!(refused.message().contains("would remove your own `admin` permission"), "{refused}");
+    table.check_request(Some("ops"), &set("op* * admin")).unwrap();
     table.check_request(Some("ops"), &set("")).unwrap();
     assert!(
         table
@@ -163,14 +163,14 @@ fn nobody_takes_operate_from_himself() {
     );
 
     let first = RightsTable::default();
-    assert!(first.check_request(None, &set("ops * operate")).is_err(), "without a certificate");
-    first.check_request(None, &set("* * lock operate")).unwrap();
+    assert!(first.check_request(None, &set("ops * admin")).is_err(), "without a certificate");
+    first.check_request(None, &set("* * lock admin")).unwrap();
 }
 
 // Otherwise a client whose permissions were removed could not release its locks.
 #[test]
 fn whatever_is_held_may_be_kept_and_given_back() {
-    let (table, token) = (table("ops * operate"), Token(1));
+    let (table, token) = (table("ops * admin"), Token(1));
     let own = [
         Op::RenewSession,
         Op::CloseSession,
@@ -190,7 +190,7 @@ fn whatever_is_held_may_be_kept_and_given_back() {
 
 #[test]
 fn queries_show_what_may_be_read() {
-    let table = table("web x* read\nops * operate");
+    let table = table("web x* read\nops * admin");
     let schedules = |query| Query::Component(ComponentQuery::Schedules(query));
     let check = |query| table.check_query(Some("web"), &query).is_ok();
     assert!(check(Query::Lock(key("x1"))) && !check(Query::Lock(key("y"))));
@@ -238,7 +238,7 @@ fn queries_show_what_may_be_read() {
 
 #[test]
 fn events_are_filtered_by_read_permission() {
-    let table = table("web x* read\nops * operate");
+    let table = table("web x* read\nops * admin");
     let mut ledger = Ledger::new(crate::ledger::Params::default());
     let spec = Spec::default();
     let hold = |name| Op::Acquire { key: key(name), spec: spec.clone(), wait_ms: None, req: 9 };
@@ -264,18 +264,18 @@ fn events_are_filtered_by_read_permission() {
 
 #[test]
 fn an_object_gets_no_name_that_its_definer_may_not_define() {
-    let table = table("web x* define\nhost tenure/catalog lock\nops * operate");
+    let table = table("web x* ddl\nhost tenure/catalog lock\nops * admin");
     let may = |client, op| table.check_request(Some(client), &asked(op)).is_ok();
     assert!(may("web", rename("x", "x1")) && !may("web", rename("x", "y")));
     let open =
         CatalogOp::Open { number: 1, kinds: Vec::new(), position: None, seed: 1, checks: false };
     let open = Op::Component(ComponentOp::Catalog(open));
-    assert!(may("host", open.clone()) && !may("web", open), "all others wait for a host");
+    assert!(may("host", open.clone()) && !may("web", open), "only hosts may register");
 }
 
 #[test]
 fn keys_for_gossip_are_for_those_who_take_part() {
-    let table = table("web tenure/ lock\nmetrics * read\nops * operate");
+    let table = table("web tenure/ lock\nmetrics * read\nops * admin");
     let join = GossipOp::Join { address: "h:1".into(), secret: GossipSecret::default() };
     let rotate = GossipOp::Keys(GossipKeyOp::Rotate(GossipSecret([1; 32])));
     let (join, rotate) = (asked(join.into()), asked(rotate.into()));
@@ -290,7 +290,7 @@ fn keys_for_gossip_are_for_those_who_take_part() {
 
 #[test]
 fn lists_have_the_names_that_may_be_read() {
-    let table = table("web b/c read\nweb a read\nweb b/ lock\nweb * operate\nops z read");
+    let table = table("web b/c read\nweb a read\nweb b/ lock\nweb * admin\nops z read");
     let readable = |prefix: &[u8], name: &[u8]| {
         let includes = table.readable(Some("web"), prefix).contains(&Key::new(name).unwrap());
         let allowed = table.allows(Some("web"), Verb::Read, name) && name.starts_with(prefix);
@@ -340,7 +340,7 @@ fn shares_count_sessions_and_locks_by_name() {
     let seen = |ledger: &Ledger| ledger.common.sessions.names().usages();
     assert_eq!(seen(&ledger), [usage("ops", 1, 0), usage("web", 2, 9)]);
 
-    let table = table("batch share 50%");
+    let table = table("batch quota 50%");
     let wants = |ledger: &Ledger, client, pending, request: &Request| {
         table.check_share(
             ledger,
@@ -352,16 +352,16 @@ fn shares_count_sessions_and_locks_by_name() {
     wants(&ledger, Some("web"), 0, &acquire(10)).unwrap();
     let full = wants(&ledger, Some("web"), 1, &acquire(10)).unwrap_err();
     assert_eq!(full.status(), Status::Limit);
-    assert!(full.message().contains("client web has 10 of its share of 10 (10 %)"), "{full}");
+    assert!(full.message().contains("client web is using 10 of its quota of 10 (10%)"), "{full}");
     wants(&ledger, Some("batch"), 40, &acquire(10)).unwrap();
     wants(&ledger, None, 87, &acquire(10)).unwrap();
     let reserved = wants(&ledger, None, 88, &acquire(10)).unwrap_err();
-    assert!(reserved.message().contains("max_locks: the limit of 97 is reached"), "{reserved}");
+    assert!(reserved.message().contains("max_locks: limit of 97 reached"), "{reserved}");
 
     let mut restore = super::super::Restore::new();
     ledger.snapshot(&mut |part| restore.push(part)).unwrap();
     let mut copy = restore.finish().unwrap();
-    assert_eq!(seen(&copy), seen(&ledger), "a restored ledger counts the same");
+    assert_eq!(seen(&copy), seen(&ledger), "usage is rebuilt on restore");
     let close = Request { session: id, seq: 0, op: Op::CloseSession };
     apply(&mut copy, vec![close]);
     assert_eq!(seen(&copy), [usage("ops", 1, 0), usage("web", 1, 0)]);
@@ -380,5 +380,5 @@ fn rights_survive_a_snapshot() {
     let copy = restore.finish().unwrap();
     assert_eq!(*copy.rights(), table(TEXT));
     assert_eq!(copy.state_hash().unwrap(), ledger.state_hash().unwrap());
-    assert!(FIELDS.iter().any(|field| field.name == "rights"), "its bound is tested");
+    assert!(FIELDS.iter().any(|field| field.name == "acl"), "the size limit is tested");
 }

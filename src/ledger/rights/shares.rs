@@ -74,7 +74,7 @@ impl RightsTable {
             if wanted != 0 && used + wanted > open {
                 return Err(Error::new(
                     Status::Limit,
-                    format!("{what}: the limit of {open} is reached; the members have the rest"),
+                    format!("{what}: limit of {open} reached; the rest is reserved for members"),
                 ));
             }
         }
@@ -89,8 +89,8 @@ impl RightsTable {
                 return Err(Error::new(
                     Status::Limit,
                     format!(
-                        "{what}: client {client} has {used} of its share of {most} ({share} %); \
-                         a line `{client} share N%` in the rights changes it"
+                        "{what}: client {client} is using {used} of its quota of {most} \
+                         ({share}%); raise it with the ACL rule `{client} quota N%`"
                     ),
                 ));
             }

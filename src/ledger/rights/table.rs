@@ -42,8 +42,8 @@ impl Verb {
             Verb::Lock => "lock",
             Verb::Revoke => "revoke",
             Verb::Schedule => "schedule",
-            Verb::Operate => "operate",
-            Verb::Define => "define",
+            Verb::Operate => "admin",
+            Verb::Define => "ddl",
         }
     }
 }
@@ -120,19 +120,19 @@ impl RightsTable {
     /// because nobody could then change the ACL.
     pub fn parse(text: &str) -> Result<RightsTable> {
         if text.len() > RIGHTS_MAX {
-            let why = format_args!("{} bytes, at most {RIGHTS_MAX}", text.len());
-            return Err(Error::invalid("rights", why));
+            let why = format_args!("{} bytes exceeds the limit of {RIGHTS_MAX}", text.len());
+            return Err(Error::invalid("acl", why));
         }
         let mut table = RightsTable::default();
         for (number, line) in text.lines().enumerate() {
             table.add(line).map_err(|why| {
-                Error::invalid("rights", format_args!("line {}: {why}", number + 1))
+                Error::invalid("acl", format_args!("line {}: {why}", number + 1))
             })?;
         }
         let operates = |right: &Right| right.verbs.contains(&Verb::Operate);
         if !table.rights.is_empty() && !table.rights.iter().any(operates) {
-            let why = "nobody could change them again: give a client `operate` on *";
-            return Err(Error::invalid("rights", why));
+            let why = "no client could change the ACL afterwards; grant `admin` on * to a client";
+            return Err(Error::invalid("acl", why));
         }
         Ok(table)
     }
@@ -158,25 +158,25 @@ impl RightsTable {
         let mut words = line.split('#').next().unwrap_or("").split_whitespace();
         let Some(client) = words.next() else { return Ok(()) };
         let client = pattern(client)?;
-        let names = words.next().ok_or("says nothing of names: CLIENT NAMES VERB...")?;
+        let names = words.next().ok_or("missing prefix; expected CLIENT PREFIX PERMISSION...")?;
         let rest: Vec<&str> = words.collect();
-        if let ("share", [percent]) = (names, rest.as_slice())
+        if let ("quota", [percent]) = (names, rest.as_slice())
             && let Some(number) = percent.strip_suffix('%')
         {
             let percent = number.parse().ok().filter(|n| (1..=100).contains(n));
-            let percent = percent.ok_or_else(|| format!("{number}% is not in 1%..=100%"))?;
+            let percent = percent.ok_or_else(|| format!("quota {number}% is not between 1% and 100%"))?;
             self.shares.push(Share { client, percent });
             return Ok(());
         }
         let prefix = names.strip_suffix('*').unwrap_or(names);
         if prefix.len() > KEY_MAX {
-            return Err(format!("names of {} bytes, at most {KEY_MAX}", prefix.len()));
+            return Err(format!("prefix of {} bytes exceeds the limit of {KEY_MAX}", prefix.len()));
         }
-        if names == "share" && rest.len() == 1 && rest[0].parse::<u32>().is_ok() {
-            return Err(format!("a share is a percentage: {}%", rest[0]));
+        if names == "quota" && rest.len() == 1 && rest[0].parse::<u32>().is_ok() {
+            return Err(format!("a quota must be a percentage; write {}%", rest[0]));
         }
         if names.contains(['"', '\'']) {
-            return Err(format!("{names}: names are written without quotes"));
+            return Err(format!("prefix {names} must not be quoted"));
         }
         let mut verbs = Vec::new();
         for word in rest.iter().flat_map(|words| words.split(',')).filter(|w| !w.is_empty()) {
@@ -184,14 +184,14 @@ impl RightsTable {
             verbs.push(verb.ok_or_else(|| {
                 let known = Verb::ALL.map(Verb::as_str);
                 let near = did_you_mean(word, known);
-                format!("{word:?} is none of {}{near}", known.join(", "))
+                format!("unknown permission {word:?}; expected one of {}{near}", known.join(", "))
             })?);
         }
         if verbs.is_empty() {
-            return Err("gives no right: CLIENT NAMES VERB...".to_owned());
+            return Err("missing permission; expected CLIENT PREFIX PERMISSION...".to_owned());
         }
         if verbs.contains(&Verb::Operate) && !prefix.is_empty() {
-            return Err("`operate` concerns the cluster as a whole: give it on *".to_owned());
+            return Err("`admin` applies to the whole cluster; grant it on *".to_owned());
         }
         self.rights.push(Right { client, prefix: prefix.to_owned(), verbs });
         Ok(())
@@ -251,10 +251,10 @@ impl RightsTable {
 
 fn pattern(client: &str) -> std::result::Result<ClientPattern, String> {
     if client.len() > CLIENT_MAX {
-        return Err(format!("a client of {} bytes, at most {CLIENT_MAX}", client.len()));
+        return Err(format!("client name of {} bytes exceeds the limit of {CLIENT_MAX}", client.len()));
     }
     if client.strip_suffix('*').unwrap_or(client).contains('*') {
-        return Err(format!("{client}: `*` may only stand at the end"));
+        return Err(format!("{client}: `*` is allowed only at the end"));
     }
     Ok(ClientPattern(client.to_owned()))
 }

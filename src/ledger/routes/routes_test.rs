@@ -215,13 +215,13 @@ fn only_members_in_sync_lead_and_the_preferred_one_first() {
         replaces: String::new(),
     };
     c.order(member("n3")).unwrap();
-    assert!(matches!(c.campaign(1, "n4"), Outcome::Queued { .. }), "a stranger waits");
+    assert!(matches!(c.campaign(1, "n4"), Outcome::Queued { .. }), "a non-replica waits");
     assert!(matches!(c.campaign(1, "n3"), Outcome::Queued { .. }), "a learner waits");
     assert_eq!(c.leader(1), "");
     assert!(matches!(c.campaign(1, "n2"), Outcome::Granted { .. }));
     assert!(matches!(c.campaign(1, "n1"), Outcome::Queued { .. }));
     // Once admitted, the learner becomes primary when all other replicas have stopped.
-    assert_eq!(c.admit(1, "n3"), Err(RouteObjection::NoMember), "it does not know yet");
+    assert_eq!(c.admit(1, "n3"), Err(RouteObjection::NoMember), "n3 has not seen its assignment");
     c.join("n3");
     let (session, rev) = (c.sessions["n3"], c.table().groups[&1].rev);
     c.admit(1, "n3").unwrap();
@@ -230,7 +230,7 @@ fn only_members_in_sync_lead_and_the_preferred_one_first() {
     assert_eq!(c.drive(1, late), Err(RouteObjection::Stale), "it was excluded since");
     c.admit(1, "n3").unwrap();
     c.stop("n2");
-    assert_eq!(c.leader(1), "n1", "the first member in the order of preference");
+    assert_eq!(c.leader(1), "n1", "the most preferred replica");
     c.stop("n1");
     assert_eq!(c.leader(1), "n3");
 }
@@ -253,7 +253,7 @@ fn a_waiting_member_leads_as_soon_as_it_may() {
 fn shards_move_by_the_word_of_both_leaders() {
     let mut c = two_groups();
     let id = c.order(moved("g2", 0, 3)).unwrap();
-    assert_eq!(c.order(moved("g2", 0, 3)), Ok(id), "the same order again");
+    assert_eq!(c.order(moved("g2", 0, 3)), Ok(id), "a retry");
     assert_eq!(c.order(moved("g2", 3, 4)), Err(RouteObjection::Busy { id }));
     assert_eq!(c.order(moved("g2", 7, 8)), Err(RouteObjection::SeveralGroups));
     let epoch = c.leaders["g2"].1;
@@ -275,14 +275,14 @@ fn shards_move_by_the_word_of_both_leaders() {
     assert_eq!(
         c.drive_as("n2", 1, former, cut(1, epoch)),
         Err(RouteObjection::NotLeader { current: c.leaders["g1"].1 }),
-        "the token of a former leader"
+        "the epoch of a former primary"
     );
     assert_eq!(c.table().moves[&id].step, MoveStep::Fence, "the successor keeps the fence");
     c.stop("n3");
     assert_eq!(
         c.drive(1, cut(1, epoch)),
         Err(RouteObjection::NotLeader { current: c.leaders["g2"].1 }),
-        "another leader has said that it has everything"
+        "the former target primary confirmed the copy"
     );
     let epoch = c.leaders["g2"].1;
     c.drive(1, cut(1, epoch)).unwrap();
@@ -335,7 +335,7 @@ fn an_aborted_member_leaves_no_trace() {
     let id = c.order(replace()).unwrap();
     c.join("n5");
     c.admit(1, "n5").unwrap();
-    assert_eq!(c.drive(1, DriveOp::Remove(id)), Err(RouteObjection::Leads), "n1 leads");
+    assert_eq!(c.drive(1, DriveOp::Remove(id)), Err(RouteObjection::Leads), "n1 is primary");
     c.order(RouteOrder::Abort(id)).unwrap();
     c.drive(1, DriveOp::Remove(id)).unwrap();
     assert_eq!(c.table().groups[&1].members, before.members);
@@ -350,9 +350,9 @@ fn nodes_leave_together_or_are_refused_by_group() {
     assert_eq!(
         c.order(leave(&["n2", "n4"])),
         Err(RouteObjection::TooFewNodes { group: 2, count: 1 }),
-        "n5 has room for one group"
+        "n5 can take only one group"
     );
-    assert_eq!(c.table().nodes["n2"].state, NodeState::Active, "nothing has begun");
+    assert_eq!(c.table().nodes["n2"].state, NodeState::Active, "the command had no effect");
     c.order(leave(&["n2"])).unwrap();
     assert_eq!(c.order(leave(&["n4"])), Err(RouteObjection::OthersLeave));
     let replace = |replaces: &str| RouteOrder::Member {
@@ -500,7 +500,7 @@ fn copies_follow_the_table() {
             assert!(group.in_sync() >= group.min_in_sync as usize, "{group:?}");
         }
     }
-    assert!(c.table().history.len() > 20, "few moves have ended: {}", c.table().history.len());
+    assert!(c.table().history.len() > 20, "too few migrations finished: {}", c.table().history.len());
 }
 
 // I-24.
@@ -519,7 +519,7 @@ fn a_table_that_was_recovered_is_frozen_until_it_is_confirmed() {
     ["n1", "n2"].iter().for_each(|node| c.stop(node));
     let before = c.table();
     c.ledger.recover(0, 1);
-    assert!(c.table().rev > before.rev + (1 << 31), "no copy of the table counts as up to date");
+    assert!(c.table().rev > before.rev + (1 << 31), "all cached copies are invalidated");
     assert_eq!(c.query(RouteQuery::Changes(before.rev)), RouteQueryResult::Forgotten);
 
     c.open("n1");
@@ -536,13 +536,13 @@ fn a_table_that_was_recovered_is_frozen_until_it_is_confirmed() {
     let runs = vec![ShardRun { first: 0, last: 3 }];
     let order = RouteOrder::Move { runs: runs.clone(), to: "g2".into(), budget_ms: 0 };
     assert_eq!(c.order(order), Err(RouteObjection::Frozen));
-    assert!(matches!(c.campaign(1, "n1"), Outcome::Queued { .. }), "nobody leads");
+    assert!(matches!(c.campaign(1, "n1"), Outcome::Queued { .. }), "no primary is elected");
 
     // The hosts report that these shards had already been migrated.
     c.order(RouteOrder::Assign { runs, to: "g2".into() }).unwrap();
     let runs = vec![ShardRun { first: 4, last: 5 }];
     c.order(RouteOrder::Assign { runs, to: "g1".into() }).unwrap();
-    assert!(c.table().moves.is_empty(), "its end would delete the only copy");
+    assert!(c.table().moves.is_empty(), "cleanup would delete the only copy");
     c.order(RouteOrder::Confirm).unwrap();
     assert_eq!([0, 3, 4, 8].map(|shard| c.table().owner(shard)), [2, 2, 1, 2].map(Some));
     c.join("n1");

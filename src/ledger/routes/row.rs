@@ -167,10 +167,10 @@ impl MoveStep {
         match self {
             MoveStep::Copy => "copy",
             MoveStep::Fence => "fence",
-            MoveStep::Clean => "clean",
-            MoveStep::Learn => "learn",
+            MoveStep::Clean => "cleanup",
+            MoveStep::Learn => "catch_up",
             MoveStep::Replace => "replace",
-            MoveStep::Undo => "undo",
+            MoveStep::Undo => "rollback",
         }
     }
 }

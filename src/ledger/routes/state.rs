@@ -113,16 +113,16 @@ impl RouteChange<'_> {
         let table = self.table();
         debug_assert!(
             (1..=table.settings.last_group).contains(&row.number),
-            "the number was issued"
+            "the group ID was issued"
         );
         debug_assert!(
             table.group(&row.name).is_none_or(|known| known.number == row.number),
             "group names are unique"
         );
-        debug_assert!(!row.members.is_empty(), "a group has members");
+        debug_assert!(!row.members.is_empty(), "a group has replicas");
         debug_assert!(
             row.members.iter().all(|member| table.nodes.contains_key(&member.node)),
-            "members are registered nodes"
+            "replicas are on registered nodes"
         );
         debug_assert!((1..=row.size).contains(&row.min_in_sync), "the write quorum is reachable");
         self.note(RouteKey::Group(row.number));
@@ -156,7 +156,7 @@ impl RouteChange<'_> {
     }
 
     pub(super) fn end_move(&mut self, row: MoveRow, end: MoveEnd) {
-        debug_assert!(self.table().moves.contains_key(&row.id), "a migration ends once");
+        debug_assert!(self.table().moves.contains_key(&row.id), "a migration finishes once");
         self.note(RouteKey::Move(row.id));
         self.note(RouteKey::Ended(row.id));
         self.routes.table.moves.remove(&row.id);
@@ -371,7 +371,7 @@ impl Routes {
         let RouteOrder::Leave(nodes) = order else { return Vec::new() };
         let mut placement = Placement::new(&self.table, nodes.iter().map(String::as_str));
         let lacks = |group: &GroupRow| {
-            format!("group {} needs {} members, and too few nodes are left", group.name, group.size)
+            format!("too few nodes remain for group {} ({} replicas)", group.name, group.size)
         };
         placement.replace().1.into_iter().map(lacks).collect()
     }
@@ -382,7 +382,7 @@ fn check_runs(runs: &[ShardRun]) -> Result<()> {
     count("shards", runs.len(), RUNS_MAX)?;
     let apart = runs.windows(2).all(|pair| pair[0].last < pair[1].first);
     if !apart || runs.iter().any(|run| run.first > run.last) {
-        return Err(Error::invalid("shards", "each run begins after the one before it"));
+        return Err(Error::invalid("shards", "ranges must be ascending and must not overlap"));
     }
     Ok(())
 }
@@ -392,8 +392,8 @@ fn check_order(order: &RouteOrder) -> Result<()> {
     match order {
         RouteOrder::Group(group) => {
             bytes("group", &group.name, GROUP_NAME_MAX)?;
-            count("members", group.members.len(), MEMBERS_MAX)?;
-            group.members.iter().try_for_each(|node| name("members", node))?;
+            count("replicas", group.members.len(), MEMBERS_MAX)?;
+            group.members.iter().try_for_each(|node| name("replicas", node))?;
             check_runs(&group.runs)
         }
         RouteOrder::Move { runs, to, .. } => {
@@ -402,7 +402,7 @@ fn check_order(order: &RouteOrder) -> Result<()> {
         }
         RouteOrder::Member { group, node, replaces } => {
             name("group", group)?;
-            name("member", node)?;
+            name("replica", node)?;
             name("replaces", replaces)
         }
         RouteOrder::Lead { group, node } | RouteOrder::AcceptLoss { group, node } => {
@@ -475,7 +475,7 @@ impl Component for Routes {
                         | RouteOrder::Abort(_)
                 );
                 if !may_order || office.key.as_bytes() != BALANCER {
-                    return Err(Error::invalid("order", "not one of the rebalancer's"));
+                    return Err(Error::invalid("command", "not a valid rebalancer command"));
                 }
                 check_order(order)
             }
@@ -561,7 +561,7 @@ impl Component for Routes {
         });
         debug_assert!(
             matches!(result, Ok(Ok(_))) || self.table.rev == rev,
-            "a refusal changes nothing"
+            "a rejected operation changes nothing"
         );
         cx.locks_to_serve.extend(offices);
         result.map(|answer| answer.unwrap_or_else(RouteOutcome::Refused))

@@ -143,7 +143,7 @@ impl RouteTable {
             MoveKind::Shards { runs, from, to } => {
                 if !self.groups.contains_key(from) || !self.groups.contains_key(to) {
                     return Some(format!(
-                        "move {}: its groups {from} and {to} do not exist",
+                        "migration {}: source group {from} or target group {to} does not exist",
                         row.id
                     ));
                 }
@@ -151,10 +151,10 @@ impl RouteTable {
                 let foreign = self.parts(runs).find(|(_, owner)| row.is_open() && owner != from);
                 let unknown = runs.iter().find(|run| run.last >= self.settings.shards);
                 let wrong = foreign.map(|(part, _)| part.first).or(unknown.map(|run| run.last));
-                wrong.map(|shard| format!("move {}: shard {shard} is not the source's", row.id))
+                wrong.map(|shard| format!("migration {}: the source does not own shard {shard}", row.id))
             }
             MoveKind::Member { group, .. } if !self.groups.contains_key(group) => {
-                Some(format!("move {}: its group {group} does not exist", row.id))
+                Some(format!("migration {}: group {group} does not exist", row.id))
             }
             MoveKind::Member { .. } => None,
         }

@@ -543,14 +543,14 @@ impl OrchestratorState {
                 self.end(
                     run,
                     RunState::Cancelled,
-                    "its node was lost while it stopped",
+                    "worker lost during cancellation",
                     now_ms,
                     cx,
                 );
             } else if again {
-                self.wait_again(run, "its node was lost".to_owned(), 0, cx);
+                self.wait_again(run, "worker lost".to_owned(), 0, cx);
             } else {
-                self.end(run, RunState::Lost, "its node was lost", now_ms, cx);
+                self.end(run, RunState::Lost, "worker lost", now_ms, cx);
             }
         }
         if self.version != before {

@@ -241,7 +241,7 @@ impl OrchestratorState {
             self.record_skipped(id, target, tick_ms, 1, SkipReason::Overlap, now_ms);
         }
         if overlap == OverlapPolicy::CancelOther {
-            self.cancel(other, "the next tick takes its place", now_ms, cx);
+            self.cancel(other, "superseded by the next tick", now_ms, cx);
         }
         self.touch(id);
         OrchAnswer::Busy { run: other, due: false }
@@ -391,7 +391,7 @@ impl OrchestratorState {
         self.text_bytes += own;
         if let Some(r) = self.runs.get_mut(&run) {
             (r.key, r.manual, r.force, r.params) = (key.clone(), true, *force, params.clone());
-            r.reason = "asked for".to_owned();
+            r.reason = "triggered manually".to_owned();
         }
         self.touch(schedule);
         OrchAnswer::Triggered { run, existed: false }

@@ -458,38 +458,38 @@ impl From<OrchAnswer> for Error {
         match answer {
             OrchAnswer::StaleRevision { current } => Error::new(
                 Status::Fenced,
-                format!("the schedule was changed: its revision is {current}"),
+                format!("schedule revision mismatch: the current revision is {current}"),
             )
             .with_token(current),
             OrchAnswer::StaleToken { current } => {
-                Error::new(Status::Fenced, "the token is not that of the run's present attempt")
+                Error::new(Status::Fenced, "stale token: not the run's current attempt")
                     .with_token(current.0)
             }
             OrchAnswer::NotFound => {
-                Error::new(Status::InvalidArgument, "there is no such schedule or run")
+                Error::new(Status::InvalidArgument, "no such schedule or run")
             }
             OrchAnswer::Invalid(fault) => Error::new(
                 Status::InvalidArgument,
                 match fault {
-                    OrchFault::Schedule => "the schedule is not acceptable",
+                    OrchFault::Schedule => "invalid schedule",
                     OrchFault::Name => {
-                        "a name is not 1 to 128 printable ASCII characters without space"
+                        "a name must be 1 to 128 printable ASCII characters without spaces"
                     }
-                    OrchFault::Checkpoint => "the checkpoint is longer than 65536 bytes",
-                    OrchFault::Task => "there is no such task",
-                    OrchFault::Future => "the tick lies in the future",
-                    OrchFault::Worker => "the session takes no work",
+                    OrchFault::Checkpoint => "checkpoint exceeds the limit of 65536 bytes",
+                    OrchFault::Task => "no such task",
+                    OrchFault::Future => "the tick is in the future",
+                    OrchFault::Worker => "the worker has no live session",
                 },
             ),
             OrchAnswer::Limit { max: TEXT_BYTES_MAX } => Error::new(
                 Status::Limit,
-                format!("schedules and their runs: {TEXT_BYTES_MAX} bytes of text are in use"),
+                format!("schedules and runs: total size limit of {TEXT_BYTES_MAX} bytes reached"),
             ),
             OrchAnswer::Limit { max } => {
-                Error::new(Status::Limit, format!("the limit of {max} is reached"))
+                Error::new(Status::Limit, format!("orchestrator limit of {max} reached"))
             }
             other => {
-                Error::new(Status::Internal, format!("an answer to another question: {other:?}"))
+                Error::new(Status::Internal, format!("unexpected response: {other:?}"))
             }
         }
     }

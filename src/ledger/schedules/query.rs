@@ -251,10 +251,10 @@ impl OrchestratorState {
             self.workers.values().flat_map(|w| &w.kinds).map(String::as_str).collect();
         Some(match schedule.tasks.iter().find(|t| !known.contains(t.kind.as_str())) {
             Some(task) => {
-                format!("no worker can do {}{}", task.kind, did_you_mean(&task.kind, known))
+                format!("no worker has a handler for {}{}", task.kind, did_you_mean(&task.kind, known))
             }
             None => {
-                "no worker has all of the handlers, the labels and the version that it asks for"
+                "no worker has all the required handlers, labels and version"
                     .to_owned()
             }
         })

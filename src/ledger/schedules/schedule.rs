@@ -375,7 +375,7 @@ fn name(what: &str, text: &str) -> Result<()> {
     }
     Err(Error::invalid(
         what,
-        format_args!("{text:?} is not 1 to {NAME_MAX} printable ASCII characters without space"),
+        format_args!("{text:?} must be 1 to {NAME_MAX} printable ASCII characters without spaces"),
     ))
 }
 
@@ -409,35 +409,35 @@ impl Schedule {
         if !self.cron.is_empty() && self.every_ms != 0 {
             return Err(Error::invalid(
                 "every_ms",
-                "a schedule has either a cron expression or a period",
+                "cannot be combined with cron",
             ));
         }
         if self.every_ms != 0 && !(100..=366 * 86_400_000).contains(&self.every_ms) {
-            return Err(Error::invalid("every_ms", "not in 100..=366 days"));
+            return Err(Error::invalid("every_ms", "must be between 100 ms and 366 days"));
         }
         match self.scope {
             None => {
                 return Err(Error::invalid(
                     "scope",
-                    "must be stated: singleton, each_node or each_shard",
+                    "is required; use singleton, each_node or each_shard",
                 ));
             }
             Some(RunScope::EachNode { max_parallel_percent: 101.., .. }) => {
-                return Err(Error::invalid("max_parallel_percent", "not in 0..=100"));
+                return Err(Error::invalid("max_parallel_percent", "must be between 0 and 100"));
             }
             Some(_) => {}
         }
         if !(LEASE_MIN_MS..=LEASE_MAX_MS).contains(&self.lease_ms) {
             return Err(Error::invalid(
                 "lease_ms",
-                format_args!("{} is not in {LEASE_MIN_MS}..={LEASE_MAX_MS}", self.lease_ms),
+                format_args!("{} is not between {LEASE_MIN_MS} and {LEASE_MAX_MS}", self.lease_ms),
             ));
         }
         if self.windows.len() > WINDOWS_MAX
             || self.blackouts.len() > WINDOWS_MAX
             || self.throttle_at.len() > WINDOWS_MAX
         {
-            return Err(Error::invalid("windows", format_args!("more than {WINDOWS_MAX}")));
+            return Err(Error::invalid("windows", format_args!("exceeds the limit of {WINDOWS_MAX} items")));
         }
         for window in self
             .windows
@@ -450,38 +450,38 @@ impl Schedule {
                 || window.days == 0
                 || window.days > 0x7f
             {
-                return Err(Error::invalid("windows", "minutes are in 0..1440, days in 1..=127"));
+                return Err(Error::invalid("windows", "minutes must be 0 to 1439, and days 1 to 127"));
             }
         }
         for throttle in
             std::iter::once(&self.throttle).chain(self.throttle_at.iter().map(|t| &t.throttle))
         {
             if !(1..=1000).contains(&throttle.intensity) {
-                return Err(Error::invalid("throttle", "intensity is not in 1..=1000 per mille"));
+                return Err(Error::invalid("throttle", "intensity must be 1 to 1000 per mille"));
             }
         }
         if let OverlapPolicy::Buffer(0 | 101..) | OverlapPolicy::Allow(0 | 101..) = self.overlap {
-            return Err(Error::invalid("overlap", "the number is not in 1..=100"));
+            return Err(Error::invalid("overlap", "the count must be between 1 and 100"));
         }
         if let MisfirePolicy::RunAll(0 | 10_001..) = self.misfire {
-            return Err(Error::invalid("misfire", "the number is not in 1..=10000"));
+            return Err(Error::invalid("misfire", "the count must be between 1 and 10000"));
         }
         if self.budgets.len() > 16 {
-            return Err(Error::invalid("budgets", "more than 16"));
+            return Err(Error::invalid("budgets", "exceeds the limit of 16 items"));
         }
         for (budget, amount) in &self.budgets {
             name("budgets", budget)?;
             if *amount == 0 {
                 return Err(Error::invalid(
                     "budgets",
-                    format_args!("{budget}: none of it is asked for"),
+                    format_args!("{budget}: the amount must be at least 1"),
                 ));
             }
         }
         if self.params.len() > PARAMS_MAX
             || self.attributes.iter().map(|(k, v)| k.len() + v.len()).sum::<usize>() > PARAMS_MAX
         {
-            return Err(Error::invalid("params", format_args!("more than {PARAMS_MAX} bytes")));
+            return Err(Error::invalid("params", format_args!("exceeds the limit of {PARAMS_MAX} bytes")));
         }
         self.check_tasks()
     }
@@ -490,7 +490,7 @@ impl Schedule {
         if !(1..=TASKS_MAX).contains(&self.tasks.len()) {
             return Err(Error::invalid(
                 "tasks",
-                format_args!("{} is not in 1..={TASKS_MAX}", self.tasks.len()),
+                format_args!("expected 1 to {TASKS_MAX} tasks, got {}", self.tasks.len()),
             ));
         }
         let mut names: BTreeMap<&str, usize> = BTreeMap::new();
@@ -500,13 +500,13 @@ impl Schedule {
             if names.insert(task.name(), at).is_some() {
                 return Err(Error::invalid(
                     "tasks",
-                    format_args!("two are called {}", task.name()),
+                    format_args!("duplicate task name {}", task.name()),
                 ));
             }
             if task.params.len() > PARAMS_MAX {
                 return Err(Error::invalid(
                     "tasks",
-                    format_args!("{}: params of more than {PARAMS_MAX} bytes", task.name()),
+                    format_args!("{}: params exceed the limit of {PARAMS_MAX} bytes", task.name()),
                 ));
             }
         }
@@ -517,7 +517,7 @@ impl Schedule {
             {
                 return Err(Error::invalid(
                     "tasks",
-                    format_args!("{} waits for {}, which is no task", task.name(), unknown.task),
+                    format_args!("{} depends on unknown task {}", task.name(), unknown.task),
                 ));
             }
         }
@@ -539,7 +539,7 @@ impl Schedule {
             let stuck = waits.iter().position(|w| *w > 0).map_or("", |at| self.tasks[at].name());
             return Err(Error::invalid(
                 "tasks",
-                format_args!("{stuck} waits for itself through others: a cycle"),
+                format_args!("{stuck} is blocked by a dependency cycle"),
             ));
         }
         Ok(())

@@ -143,5 +143,5 @@ fn of_two_processes_with_one_name_the_later_is_heard() {
     assert_eq!(world.processes[3].detector.listing(), OwnListing::Replaced);
     let sent = world.processes[3].messages;
     world.run(5_000);
-    assert_eq!(world.processes[3].messages, sent, "the former process is silent");
+    assert_eq!(world.processes[3].messages, sent, "a replaced process must not send");
 }

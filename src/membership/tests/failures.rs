@@ -99,13 +99,13 @@ fn a_suspect_that_is_needed_is_asked_by_everybody() {
     doubt(&mut world);
     for _ in 0..100 {
         world.run(10);
-        assert_eq!(deaf_to(&world, "n3"), 0, "it answers everybody");
+        assert_eq!(deaf_to(&world, "n3"), 0, "it responds to every probe");
     }
     assert!(world.all_see(&[3], PeerState::Alive));
 
     world.crash(3);
     world.claim(7, 3, PeerState::Suspect, incarnation + 1);
-    assert_eq!(deaf_to(&world, "n3"), 0, "the word of another one is not enough");
+    assert_eq!(deaf_to(&world, "n3"), 0, "gossip alone must not mark it unreachable");
     doubt(&mut world);
     world.run(510);
     assert_eq!(deaf_to(&world, "n3"), 49);
@@ -143,7 +143,7 @@ fn the_accused_hears_of_it_first_and_nobody_dies_of_lost_messages() {
     let mut world = GossipWorld::new(40, LAN, 1);
     world.loss_per_mille = 100;
     world.run(60_000);
-    assert!(world.count(PeerState::Suspect) > 100, "the network has lost too little");
+    assert!(world.count(PeerState::Suspect) > 100, "too few suspicions from packet loss");
     assert_eq!(world.count(PeerState::Dead), 0);
 }
 
@@ -172,7 +172,7 @@ fn slow_processes_and_a_bad_network_kill_nobody() {
     let mut world = GossipWorld::new(30, LAN, 1);
     world.loss_per_mille = 200;
     world.run(30_000);
-    assert!(world.count(PeerState::Suspect) > 100, "the network has lost too little");
+    assert!(world.count(PeerState::Suspect) > 100, "too few suspicions from packet loss");
     assert_eq!(world.count(PeerState::Dead), 0);
 
     let mut world = GossipWorld::new(30, LAN, 2);
@@ -180,6 +180,6 @@ fn slow_processes_and_a_bad_network_kill_nobody() {
         (0..15).for_each(|process| world.halt(process, Standstill::Offline, 2_000));
         world.run(3_000);
     }
-    assert!(world.count(PeerState::Suspect) > 100, "half of all were not slow enough");
+    assert!(world.count(PeerState::Suspect) > 100, "too few suspicions from slow processes");
     assert_eq!(world.count(PeerState::Dead), 0);
 }

@@ -32,11 +32,11 @@ fn benchmark() {
     let is_known =
         |w: &GossipWorld| w.processes[0].detector.state_of("n2") == Some(PeerState::Suspect);
     let taken_ms = world.run_until(1_000, "a suspicion", is_known);
-    report("killed process suspected at its member", "ms", taken_ms as f64, 350.0, 1);
+    report("crash to suspicion after a closed connection", "ms", taken_ms as f64, 350.0, 1);
 
     for (hosts, runs, target_ms) in [(5, 101, 7_000.0), (100, 21, 13_000.0), (1_000, 5, 16_000.0)] {
         let taken_ms = time_to_death(hosts, 1, runs);
-        let name = format!("killed process dead for all others of {hosts}");
+        let name = format!("crash detection by all of {hosts} processes");
         report(&name, "ms", taken_ms as f64, target_ms, runs);
     }
 
@@ -47,7 +47,7 @@ fn benchmark() {
         world.run(600_000);
         world.groups.fill(0);
         let taken_ms = world.run_until(60_000, "healing", GossipWorld::is_whole);
-        let name = format!("halves of {hosts} whole again after 10 min apart");
+        let name = format!("convergence of {hosts} processes after a 10 min partition");
         report(&name, "ms", taken_ms as f64, 10_000.0, 1);
     }
 
@@ -59,9 +59,9 @@ fn benchmark() {
         world.run(100_000);
         let each = seconds * hosts as f64;
         let bytes = ((sent(&world) - bytes) as f64 / each).round();
-        report(&format!("idle process of {hosts}, sent"), "B/s", bytes, 200.0, 1);
+        report(&format!("idle traffic per process, {hosts} processes"), "B/s", bytes, 200.0, 1);
         let share = (processor_ns() - start_ns) / 1e9 / each * 100.0;
         let share = (share * 1e5).round() / 1e5;
-        report(&format!("idle process of {hosts}, processor"), "% of a core", share, 0.01, 1);
+        report(&format!("idle CPU per process, {hosts} processes"), "% of a core", share, 0.01, 1);
     }
 }

@@ -384,7 +384,7 @@ impl GossipWorld {
         let start_ms = self.now_ms();
         while !condition(self) {
             let taken_ms = self.now_ms() - start_ms;
-            assert!(taken_ms < limit_ms, "{what}: not within {limit_ms} ms");
+            assert!(taken_ms < limit_ms, "{what}: timed out after {limit_ms} ms");
             self.run((limit_ms / 100).clamp(10, 250));
         }
         self.now_ms() - start_ms

@@ -49,7 +49,7 @@ fn a_process_that_is_silent_gets_one_call_after_each_pause() {
             assert_eq!(crowd(&peer).await, [Duration::ZERO; 100], "nothing is sent");
             sleep((SECOND + SECOND / 4) * (1 << pause)).await;
             let tried = crowd(&peer).await.into_iter().filter(|time| *time >= HALF).count();
-            assert_eq!(tried, 1, "after pause {pause}");
+            assert_eq!(tried, 1, "after cooldown {pause}");
         }
         // Raft traffic bypasses the breaker.
         let start = now();

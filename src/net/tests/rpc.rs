@@ -28,7 +28,7 @@ fn answers_come_back_under_their_own_id() {
             let (i, body) = call.await.unwrap().unwrap();
             assert_eq!(body, i.to_le_bytes()[..]);
         }
-        assert_eq!(b.net.status().established, 1, "one connection carried them all");
+        assert_eq!(b.net.status().established, 1, "all calls share one connection");
         let error = peer.call(ConnectionClass::Client, ask(FAIL), b"").await.unwrap_err();
         assert_eq!((error.status(), error.token(), error.message()), (Status::Busy, 9, "taken"));
         let error = peer.call(ConnectionClass::Client, ask(PANIC), b"").await.unwrap_err();
@@ -199,6 +199,6 @@ fn silent_connections_at_one_address_cost_nobody_a_place_at_another() {
         let peer = a.net.peer(Some(id("b")), vec![nodes]);
         assert_eq!(peer.call(ConnectionClass::Control, ask(ECHO), b"x").await.unwrap(), b"x"[..]);
         let ended = tokio::time::timeout(SECOND / 10, silent.readable()).await;
-        assert!(ended.is_err(), "the node has taken the place of the client");
+        assert!(ended.is_err(), "the node's handshake evicted the client's");
     });
 }

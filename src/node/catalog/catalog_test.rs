@@ -81,7 +81,7 @@ impl SchemaHost for SchemaStore {
         }
         if crash.is_some() {
             self.has_crashed.store(true, SeqCst);
-            return Err(Error::new(Status::Io, "the process has ended"));
+            return Err(Error::new(Status::Io, "the process crashed"));
         }
         Ok(())
     }
@@ -158,7 +158,7 @@ pub(super) fn stored(node: &Node) -> StoredSchema {
 
 fn follows(node: &Node, store: &SchemaStore) {
     let present = stored(node);
-    wait_until("the host has everything", || *lock(&store.data) == present);
+    wait_until("the host to catch up", || *lock(&store.data) == present);
 }
 
 #[test]
@@ -178,12 +178,16 @@ fn batch_is_whole_at_any_crash_point() {
         catalog.close(*LIMIT).unwrap();
         let data = lock(&store.data).clone();
         let is_whole = crash == CrashPoint::AfterCommit;
-        assert_eq!(data.objects.len(), 2 * (number + usize::from(is_whole)), "all or nothing");
+        assert_eq!(data.objects.len(), 2 * (number + usize::from(is_whole)), "a batch is atomic");
         store = Arc::new(SchemaStore { data: Mutex::new(data), ..SchemaStore::default() });
         let session = node.open_session("h", *LIMIT).unwrap();
         catalog = session.catalog(&options(store.position()), store.clone()).unwrap();
         follows(&node, &store);
-        assert_eq!(lock(&store.batches).len(), usize::from(!is_whole), "no batch comes twice");
+        assert_eq!(
+            lock(&store.batches).len(),
+            usize::from(!is_whole),
+            "no batch is delivered twice"
+        );
     }
 }
 
@@ -289,7 +293,7 @@ fn newcomer_leases_after_catching_up() {
     let catalog = node.catalog_open(&options(None), store.clone()).unwrap();
     assert_eq!(catalog.lease().unwrap_err().status(), Status::Unavailable);
     store.disk_is_full.store(false, SeqCst);
-    let mut lease = wait_until("the host has caught up", || catalog.lease().ok());
+    let mut lease = wait_until("the host to catch up", || catalog.lease().ok());
     assert_eq!(lease.get("collection", "a").unwrap().object().version, 1);
     assert_eq!(lease.get("collection", "b").unwrap_err().status(), Status::NotFound);
     lease.finish().unwrap();
@@ -304,19 +308,23 @@ fn commit_names_whom_it_waits_for() {
     lease.get("collection", "x").unwrap();
     let done = commit(a.change(), [alter("x", b"1")], Duration::from_millis(300)).unwrap();
     assert!(!done.settled && done.waits_for.contains(&"b".to_owned()), "{done:?}");
-    wait_until("the others have applied it", || {
+    wait_until("the other hosts to apply the change", || {
         node.catalog_changes(1).unwrap()[0].waits_for == ["b"]
     });
     let refused = commit(a.change(), [alter("x", b"2")], Duration::ZERO).unwrap_err();
     assert_eq!(refused.status(), Status::NotConverged);
-    assert!(refused.message().ends_with("it waits for b"), "{refused}");
-    wait_until("the host has applied it", || lease.is_replaced());
+    assert!(refused.message().ends_with("waiting for b"), "{refused}");
+    wait_until("the host to apply the change", || lease.is_replaced());
     assert_eq!(late.get("collection", "x").unwrap_err().status(), Status::Replaced);
-    wait_until("the old lease is shown", || {
+    wait_until("the old lease to be reported", || {
         let hosts = node.catalog_hosts().unwrap();
         hosts.iter().any(|host| host.node == "b" && host.old_leases == 1)
     });
-    assert_eq!(lease.get("collection", "x").unwrap().object().version, 1, "it keeps its version");
+    assert_eq!(
+        lease.get("collection", "x").unwrap().object().version,
+        1,
+        "the lease pins its version"
+    );
     let next = std::thread::spawn(move || commit(a.change(), [alter("x", b"2")], *LIMIT));
     lease.finish().unwrap();
     assert!(next.join().unwrap().unwrap().settled);
@@ -329,13 +337,13 @@ fn stalled_host_is_shown() {
     follows(&node, &store);
     store.disk_is_full.store(true, SeqCst);
     change(&node, [create("a", b"")]);
-    wait_until("the error is shown", || {
+    wait_until("the error to be reported", || {
         let hosts = node.catalog_hosts().unwrap();
         hosts[0].stalled.contains("the disk is full")
     });
     store.disk_is_full.store(false, SeqCst);
     follows(&node, &store);
-    wait_until("it is gone", || node.catalog_hosts().unwrap()[0].stalled.is_empty());
+    wait_until("the error to clear", || node.catalog_hosts().unwrap()[0].stalled.is_empty());
 }
 
 #[test]
@@ -395,7 +403,7 @@ fn change_under_load(catalogs: &[Catalog], changes: u32) {
     commit_surely(catalogs[0].change(), create("x", b"")).unwrap();
     let (in_use, stop) = (VersionsInUse::default(), AtomicBool::new(false));
     let is_everywhere = |catalog: &Catalog| {
-        wait_until("the object is everywhere", || {
+        wait_until("the object to be visible on every host", || {
             catalog.lease().ok()?.get("collection", "x").ok().map(|_| ())
         });
     };
@@ -457,7 +465,7 @@ impl CatalogCluster {
             node.wait_ready(*LIMIT).unwrap();
             let store = Arc::new(SchemaStore::default());
             let open = || node.catalog_open(&options(None), store.clone()).ok();
-            (wait_until("the catalog is open", open), store)
+            (wait_until("the catalog to open", open), store)
         };
         let (catalogs, stores) = nodes.iter().map(host).unzip();
         CatalogCluster { nodes, catalogs, stores, _places: places }

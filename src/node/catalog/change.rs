@@ -82,7 +82,8 @@ impl CatalogChange {
     /// change has already been sent.
     pub fn add(&mut self, step: CatalogStep) -> Result<()> {
         if self.stage != ChangeStage::Open {
-            let text = "the change was sent already, and may have happened: begin another one";
+            let text = "cannot add a step: the change was already sent and may have committed; \
+                 start a new change";
             return Err(Error::new(Status::Misuse, text));
         }
         self.request(vec![step.clone()]).check()?;
@@ -170,7 +171,10 @@ impl CatalogChange {
                     self.wait_for_family(family, news, &deadline)?;
                 }
                 other => {
-                    return Err(Error::new(Status::Internal, format!("no commit: {other:?}")));
+                    return Err(Error::new(
+                        Status::Internal,
+                        format!("unexpected response to a catalog commit: {other:?}"),
+                    ));
                 }
             }
         };
@@ -273,7 +277,10 @@ impl CatalogChange {
     fn refused(&self, step: u32, why: CatalogObjection) -> Error {
         let (engine, number) = (&self.session.context.engine, step as usize + 1);
         let Some(step) = self.steps.get(step as usize) else {
-            return Error::new(Status::Internal, format!("no step {number} of a change: {why:?}"));
+            return Error::new(
+                Status::Internal,
+                format!("the ledger rejected nonexistent step {number}: {why:?}"),
+            );
         };
         refused(engine, why, RefusedCall::Commit { step, number })
     }

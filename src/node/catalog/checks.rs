@@ -54,7 +54,7 @@ pub(super) struct HostChecks {
 /// The host's rejection; [`Status::ServiceFailed`] if the check panics.
 pub(super) fn call(host: &dyn SchemaHost, steps: &[CatalogStep]) -> Result<()> {
     run_callback(|| host.check_batch(steps)).unwrap_or_else(|_| {
-        Err(Error::new(Status::ServiceFailed, "the callback that checks changes panicked"))
+        Err(Error::new(Status::ServiceFailed, "the host's check callback panicked"))
     })
 }
 
@@ -88,7 +88,7 @@ impl HostChecks {
         let mut open = lock(&self.open);
         let same = open.iter().position(|check| check.is_of(change));
         if same.map_or(open.len(), |at| open[at].callers.len()) >= WAITING_MAX {
-            return refuse(format!("{WAITING_MAX} changes wait for its host's check: the limit"));
+            return refuse(format!("too many pending checks (limit {WAITING_MAX})"));
         }
         if let Some(at) = same {
             open[at].callers.push(done);
@@ -96,10 +96,12 @@ impl HostChecks {
         }
         let hanging = || open.iter().filter(|check| check.hangs());
         if hanging().count() >= THREADS {
-            return refuse(format!("{THREADS} checks of its host hang: end its process"));
+            return refuse(format!(
+                "all {THREADS} check threads are hung; restart the host process"
+            ));
         }
         if hanging().any(|check| check.steps == steps) {
-            return refuse("an earlier check of the same change hangs in its host".to_owned());
+            return refuse("an earlier check of the same change is hung in the host".to_owned());
         }
         open.push(OpenCheck { id, steps: steps.to_vec(), callers: vec![done], due: None });
         drop(open);

@@ -93,16 +93,16 @@ fn a_check_that_hangs_holds_up_nobody_else() {
     wait_until("another change", || {
         commit(node.catalog_change().unwrap(), [create("quick", b"")], *LIMIT).ok()
     });
-    wait_until("an objection", || {
+    wait_until("a rejection", || {
         let refused = commit(node.catalog_change().unwrap(), [create("bad", b"")], *LIMIT);
         refused.err().filter(|error| error.status() == Status::Conflict)
     });
     let is_reported = || node.report().hanging_checks == ["collection \"slow\""];
-    wait_until("only the slow check hangs", is_reported);
+    wait_until("only the slow check to be reported as hung", is_reported);
     // The hung change is not checked again, because that would occupy another thread.
     let checks = host.checks.load(SeqCst);
     let again = commit(node.catalog_change().unwrap(), [create("slow", b"")], *LIMIT).unwrap_err();
-    assert!(again.message().contains("an earlier check of the same change hangs"), "{again}");
+    assert!(again.message().contains("an earlier check of the same change is hung"), "{again}");
     assert_eq!(host.checks.load(SeqCst), checks);
     assert!(is_reported());
     catalog.close(Duration::from_millis(10)).unwrap();
@@ -115,5 +115,5 @@ fn change_fails_if_no_time_is_left_to_call_a_checker() {
     let op = CatalogOp::Commit { id: 5, steps: vec![create("c", b"")], seed: 1 };
     let change = Request { session: SessionId(0), seq: 0, op: op.into() };
     let error = validation::ask_member(&node.0.context, "b", &change, Duration::ZERO).unwrap_err();
-    assert!(error.message().contains("no time was left"), "{error}");
+    assert!(error.message().contains("timed out before"), "{error}");
 }

@@ -196,13 +196,14 @@ impl CatalogCore {
             let news = self.news();
             self.session.context.check()?;
             if self.is_closed.load(SeqCst) {
-                return Err(Error::new(Status::Closed, "the catalog has been closed"));
+                return Err(Error::new(Status::Closed, "the catalog is closed"));
             }
             if let Some(lease) = self.leases.open() {
                 return Ok(lease);
             }
             if deadline.left().is_zero() {
-                let text = "this host has not applied all changes that came before it yet";
+                let text =
+                    "cannot open a catalog lease: this host is still applying earlier changes";
                 return Err(Error::new(Status::Unavailable, text));
             }
             self.wait_for_news(news, deadline.left().min(LONGEST));
@@ -318,7 +319,10 @@ impl CatalogFollower {
             CatalogOutcome::Refused { why, .. } => {
                 Err(refused(core.engine(), why, RefusedCall::Open(&core.kinds)))
             }
-            other => Err(Error::new(Status::Internal, format!("no registration: {other:?}"))),
+            other => Err(Error::new(
+                Status::Internal,
+                format!("unexpected response to a host registration: {other:?}"),
+            )),
         }
     }
 
@@ -326,7 +330,11 @@ impl CatalogFollower {
     pub(super) fn round(&mut self, core: &CatalogCore) -> Duration {
         let result = self.follow(core);
         result.unwrap_or_else(|error| {
-            tracing::debug!(host = core.session.name(), %error, "following the catalog");
+            tracing::debug!(
+                host = core.session.name(),
+                %error,
+                "cannot sync the catalog; retrying"
+            );
             RETRY
         })
     }
@@ -339,7 +347,11 @@ impl CatalogFollower {
         if self.registered.is_none_or(|(known, _)| known != session) {
             self.register(core, session).inspect_err(|error| {
                 if matches!(error.status(), Status::DataForeign | Status::Unsupported) {
-                    tracing::error!(host = core.session.name(), %error, "no part in the catalog");
+                    tracing::error!(
+                        host = core.session.name(),
+                        %error,
+                        "cannot register as a catalog host"
+                    );
                 }
             })?;
         }
@@ -436,11 +448,11 @@ impl CatalogFollower {
         }
         let answer = run_callback(|| core.host.apply_batch(&pending.batch));
         let answer = answer.unwrap_or_else(|_| {
-            Err(Error::new(Status::ServiceFailed, "the callback for a batch panicked"))
+            Err(Error::new(Status::ServiceFailed, "the host's apply callback panicked"))
         });
         if let Err(error) = answer {
             let (host, version) = (core.session.name(), pending.batch.position.version);
-            tracing::warn!(host, version, %error, "the host has not applied a batch: tried again");
+            tracing::warn!(host, version, %error, "the host failed to apply a batch; retrying");
             self.trouble = truncated(&error.to_string(), TROUBLE_MAX).to_owned();
             let pause_us = self.again_us.1;
             self.again_us = (core.now_us() + pause_us, (2 * pause_us).min(AGAIN_US.1));
@@ -500,7 +512,10 @@ impl CatalogFollower {
         } else if !core.is_closed.swap(true, SeqCst) {
             // Changes no longer wait for this host, so its leases must fail.
             core.leases.close();
-            tracing::error!(host = core.session.name(), "the ledger does not know this host");
+            tracing::error!(
+                host = core.session.name(),
+                "this host is no longer registered; closing the catalog"
+            );
         }
         Ok(())
     }

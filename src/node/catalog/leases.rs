@@ -127,14 +127,14 @@ impl LeaseHost {
     fn check(&self, session: SessionId) -> Result<()> {
         self.session.context.check()?;
         if self.is_closed.load(SeqCst) {
-            return Err(Error::new(Status::Closed, "the catalog has been closed"));
+            return Err(Error::new(Status::Closed, "the catalog is closed"));
         }
         if self.lives(session) || mutant!("lease-outlives-session") {
             return Ok(());
         }
         Err(Error::new(
             Status::Expired,
-            "the session has ended, and changes of the catalog do not wait for this lease",
+            "the catalog lease expired with its session; restart the transaction",
         ))
     }
 
@@ -327,7 +327,7 @@ impl CatalogLease {
         };
         match self.catalog.table.upgrade().and_then(|table| table.look(&name)) {
             Some(_) => replaced(&name),
-            None => Error::new(Status::NotFound, format!("there is no {name}")),
+            None => Error::new(Status::NotFound, format!("{name} does not exist")),
         }
     }
 
@@ -363,7 +363,7 @@ impl Drop for CatalogLease {
 
 #[cold]
 fn replaced(name: &ObjectName) -> Error {
-    let text = format!("{name} has changed since the lease was opened: begin anew");
+    let text = format!("{name} has changed since the lease was opened; restart the transaction");
     Error::new(Status::Replaced, text)
 }
 

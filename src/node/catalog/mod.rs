@@ -134,7 +134,10 @@ impl Node {
         check_engine(&self.0.context)?;
         match query_catalog(&self.0.context.engine, CatalogQuery::Changes(limit as u64))? {
             CatalogQueryResult::Changes(changes) => Ok(changes),
-            other => Err(Error::new(Status::Internal, format!("no changes: {other:?}"))),
+            other => Err(Error::new(
+                Status::Internal,
+                format!("unexpected catalog query result: {other:?}"),
+            )),
         }
     }
 }
@@ -149,7 +152,8 @@ impl Session {
         check_engine(&self.context)?;
         let has_catalog = &self.state.has_catalog;
         if has_catalog.swap(true, SeqCst) {
-            let text = format!("{} is a host of the catalog already", self.name());
+            let text =
+                format!("cannot open the catalog: {} is already a catalog host", self.name());
             return Err(Error::new(Status::Misuse, text));
         }
         let core = Arc::new(CatalogCore::new(self, host, options));

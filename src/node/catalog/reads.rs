@@ -27,12 +27,14 @@ pub(super) fn query_catalog(
 ) -> Result<CatalogQueryResult> {
     match ledger.query(Query::Component(ComponentQuery::Catalog(query)))? {
         QueryResult::Component(ComponentResult::Catalog(result)) => Ok(result),
-        other => Err(Error::new(Status::Internal, format!("not the catalog: {other:?}"))),
+        other => {
+            Err(Error::new(Status::Internal, format!("unexpected catalog query result: {other:?}")))
+        }
     }
 }
 
 fn unexpected_result(result: &CatalogQueryResult) -> Error {
-    Error::new(Status::Internal, format!("another part of the catalog: {result:?}"))
+    Error::new(Status::Internal, format!("unexpected catalog query result: {result:?}"))
 }
 
 /// Returns the position of a fully up-to-date host.
@@ -146,7 +148,7 @@ pub(super) fn read_catalog(ledger: &impl LedgerReader) -> Result<(CatalogTable, 
         let CatalogQueryResult::Batches(later) =
             query_catalog(ledger, CatalogQuery::Batches(version))?
         else {
-            let text = "the catalog changes faster than it is read";
+            let text = "cannot read a catalog snapshot: the catalog is changing too quickly; retry";
             return Err(Error::new(Status::Unavailable, text));
         };
         for record in &later.records {
@@ -176,7 +178,7 @@ impl RefusedCall<'_> {
         };
         match step {
             CatalogStep::Alter { name, edit: ObjectEdit::Rename(to), .. } => {
-                format!("{name}, to be called {to:?}")
+                format!("{name} (renaming to {to:?})")
             }
             _ => step.name().to_string(),
         }
@@ -222,7 +224,7 @@ pub(super) fn with_troubles(engine: &Engine, late: &[String]) -> String {
     let trouble = |name: &String| {
         let stalled = hosts.iter().find(|row| row.node == *name && !row.stalled.is_empty());
         match stalled {
-            Some(row) => format!("{name} (it cannot apply a change: {})", row.stalled),
+            Some(row) => format!("{name} (cannot apply a change: {})", row.stalled),
             None => name.clone(),
         }
     };
@@ -244,32 +246,42 @@ pub(super) fn refused(engine: &Engine, why: CatalogObjection, call: RefusedCall<
         Error::new(status, text)
     };
     match why {
-        CatalogObjection::Exists => say(Status::Exists, format!("{name}: the name is in use")),
+        CatalogObjection::Exists => {
+            say(Status::Exists, format!("{name}: the name is already in use"))
+        }
         CatalogObjection::NotFound => {
-            say(Status::NotFound, format!("there is no {name}{}", similar(engine, &call)))
+            say(Status::NotFound, format!("{name} does not exist{}", similar(engine, &call)))
         }
         CatalogObjection::NoParent => {
-            say(Status::NotFound, format!("{name}: there is no {} to create it on", call.parent()))
+            say(Status::NotFound, format!("cannot create {name}: {} does not exist", call.parent()))
         }
         CatalogObjection::SeveralParents => {
-            let text = format!("{name}: several kinds have {}: name the kind", call.parent());
+            let text = format!(
+                "cannot create {name}: {} is ambiguous; specify the parent's kind",
+                call.parent()
+            );
             say(Status::InvalidArgument, text)
         }
-        CatalogObjection::ParentIsChild => {
-            say(Status::InvalidArgument, format!("{name}: {} has a parent itself", call.parent()))
-        }
+        CatalogObjection::ParentIsChild => say(
+            Status::InvalidArgument,
+            format!("cannot create {name}: {} is itself a child object", call.parent()),
+        ),
         CatalogObjection::Unsettled { family } => {
             let hosts = waits_for(family);
-            let text = format!("{name}: its last change has not settled, it waits for {hosts}");
+            let text = format!(
+                "cannot change {name}: the previous change has not converged; waiting for {hosts}"
+            );
             say(Status::NotConverged, text)
         }
         CatalogObjection::NameTaken { family } => {
             let hosts = waits_for(family);
-            let text = format!("{name}: {hosts} may still use a former object of this name");
+            let text =
+                format!("{name}: {hosts} may still be using a previous object with this name");
             say(Status::NotConverged, text)
         }
         CatalogObjection::Changed { version } => {
-            let text = format!("{name} has version {version}: read it again");
+            let text =
+                format!("cannot change {name}: it is now at version {version}; read it again");
             say(Status::Conflict, text).with_token(version)
         }
         CatalogObjection::HasChildren { count } => {
@@ -282,15 +294,18 @@ pub(super) fn refused(engine: &Engine, why: CatalogObjection, call: RefusedCall<
                 more => format!(" and {more} more"),
             };
             let names = names.join(", ");
-            let text = format!("{name} has children, which CASCADE drops too: {names}{more}");
+            let text =
+                format!("cannot drop {name} without CASCADE: it has children: {names}{more}");
             say(Status::Unsafe, text)
         }
         CatalogObjection::UnknownKind { host } => {
             let hosts = read_hosts(engine).unwrap_or_default();
             let host = hosts.into_iter().find(|row| row.session == host);
             let host = host.map_or("another node".to_owned(), |row| row.node);
-            let text =
-                format!("{name}: {host} does not know this kind: correct it, or upgrade that host");
+            let text = format!(
+                "{name}: {host} does not support this kind; correct the kind or \
+                     upgrade that host"
+            );
             say(Status::Unsupported, text)
         }
         CatalogObjection::MissingKind => {
@@ -306,27 +321,32 @@ pub(super) fn refused(engine: &Engine, why: CatalogObjection, call: RefusedCall<
                 _ => String::new(),
             };
             let text = format!(
-                "there are objects of kinds that this host does not know: {missing}. Name these \
-                 kinds, or drop the objects (SHOW OBJECTS)"
+                "cannot open the catalog: it contains kinds that this host does not support: \
+                 {missing}; add them to the host's kinds, or drop the objects (see SHOW \
+                 OBJECTS)"
             );
             say(Status::Unsupported, text)
         }
         CatalogObjection::Foreign => {
-            let text = "the position is that of another catalog, or of one that was restored from \
-                        an older copy: begin without data";
+            let text = "cannot open the catalog: the host's position belongs to another \
+                 catalog, or the catalog was restored from an older backup; start the host \
+                 without data";
             say(Status::DataForeign, text.to_owned())
         }
         CatalogObjection::NotOpen => {
-            say(Status::Unavailable, "the host is registered anew: try again".to_owned())
+            say(Status::Unavailable, "the catalog host is re-registering; retry".to_owned())
         }
         CatalogObjection::Full { max } => {
-            say(Status::Limit, format!("{name}: the limit of {max} is reached"))
+            say(Status::Limit, format!("{name}: limit of {max} reached"))
         }
         CatalogObjection::InvalidSchedule => {
-            say(Status::InvalidArgument, format!("{name} is not valid"))
+            say(Status::InvalidArgument, format!("{name} is invalid"))
         }
         CatalogObjection::TooManyEffects { max } => {
-            let text = format!("{name}: a batch drops at most {max} objects, drop some before");
+            let text = format!(
+                "cannot drop {name}: a batch can drop at most {max} objects; \
+                 drop some of them first"
+            );
             say(Status::Limit, text)
         }
     }

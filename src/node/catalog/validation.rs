@@ -124,7 +124,7 @@ fn ask_any_host(
         return Ok(CheckVerdict::NoChecker);
     }
     let failures = failures.join("; ");
-    Err(unavailable(format!("no host could check the change, and nothing was done ({failures})")))
+    Err(unavailable(format!("cannot commit the change: no host could check it ({failures})")))
 }
 
 pub(super) fn ask_member(
@@ -134,7 +134,7 @@ pub(super) fn ask_member(
     timeout: Duration,
 ) -> Result<CheckVerdict> {
     if timeout.is_zero() {
-        return Err(unavailable("no time was left to ask it".to_owned()));
+        return Err(unavailable("timed out before the request was sent".to_owned()));
     }
     match context.engine.call_members(Some(member), payload(change, timeout)?, timeout)?.pop() {
         Some(response) => calls::decode(&response.result?.0),
@@ -161,10 +161,8 @@ fn ask_own_host(
         Ok(Ok(())) => Ok(CheckVerdict::Accepted),
         Ok(Err(rejection)) => Ok(CheckVerdict::Rejected((&rejection).into())),
         Err(error) if error.status() == Status::Closed => {
-            Err(unavailable("its host has closed the catalog meanwhile".to_owned()))
+            Err(unavailable("the host closed the catalog during the check".to_owned()))
         }
-        Err(_) => {
-            Err(unavailable(format!("the check of its host has not ended within {timeout:?}")))
-        }
+        Err(_) => Err(unavailable(format!("the host's check did not finish within {timeout:?}"))),
     }
 }

@@ -41,7 +41,7 @@ impl GateRegistry {
             if gate.status().phase == GatePhase::Draining
                 && let Err(error) = gate.step(|p, now, events| p.cancel_drain(now, events))
             {
-                tracing::debug!(gate = gate.name(), %error, "a drain that has ended");
+                tracing::debug!(gate = gate.name(), %error, "cannot cancel the drain");
             }
         }
     }
@@ -54,7 +54,7 @@ impl Gate {
         if self.status().phase == GatePhase::Closed && self.office().is_none() {
             self.state.leave_offices();
             if self.state.is_leaving() {
-                let text = "writes from before its reset are still in flight";
+                let text = "writes admitted before the gate was reset are still in flight";
                 return Err(Error::new(Status::Timeout, text));
             }
             return Ok(());

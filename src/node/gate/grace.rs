@@ -48,7 +48,7 @@ impl GracePeriods {
             }
             drop(self.ended.wait_timeout(count, deadline.left().min(LOOK)));
             if expired() {
-                return Err(Error::new(Status::Timeout, "another caller waits for earlier writes"));
+                return Err(Error::new(Status::Timeout, "timed out waiting for another caller's grace period"));
             }
         };
         let result = cell.grace(expired);

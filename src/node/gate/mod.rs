@@ -82,7 +82,7 @@ impl Gate {
             name,
             publisher,
             &options,
-            over_all.get("gate.watchdog")?,
+            over_all.get("gate.watchdog_device")?,
             session,
             registry,
         ));
@@ -157,7 +157,7 @@ impl Gate {
     /// [`Status::Fenced`], with the highest epoch seen as the error's token.
     pub fn check_epoch(&self, epoch: u64) -> Result<()> {
         let seen = |seen| {
-            Error::new(Status::Fenced, format!("epoch {epoch} is below {seen}")).with_token(seen)
+            Error::new(Status::Fenced, format!("epoch {epoch} is stale: the highest epoch seen is {seen}")).with_token(seen)
         };
         self.state.cell.check_epoch(epoch).map_err(seen)
     }
@@ -303,13 +303,14 @@ impl Gate {
         if service.is_some_and(|capabilities| !capabilities.fencing)
             && !self.context.config.flag("service_unfenced_gates")?
         {
-            let why = "gate.hold: the lock service gives no fencing tokens to be the gate's epochs (service_unfenced_gates allows it)";
+            let why = "cannot campaign for a gate lease: the lock service has no fencing tokens to \
+                     use as epochs; set service_unfenced_gates to allow this";
             return Err(Error::new(Status::Unsupported, why));
         }
         if service.is_some() && !metadata.is_empty() {
             return Err(Error::new(
                 Status::Unsupported,
-                "gate.hold: the lock service keeps no metadata",
+                "cannot attach metadata to a gate lease: the lock service does not store metadata",
             ));
         }
         // Callers that pass `on_elected` track the lease holder themselves.
@@ -325,7 +326,7 @@ impl Gate {
             if slot.is_some() {
                 return Err(Error::new(
                     Status::Misuse,
-                    format!("gate {} already campaigns for an office", self.state.name()),
+                    format!("gate {} is already campaigning for a lease", self.state.name()),
                 ));
             }
             *slot = Some(office);
@@ -408,7 +409,7 @@ impl Gate {
         if lock(&self.state.office).is_none() {
             return Err(Error::new(
                 Status::Misuse,
-                format!("gate {} holds no office of its own", self.state.name()),
+                format!("cannot resign: gate {} holds no lease acquired with `hold`", self.state.name()),
             ));
         }
         match self.drain_then(timeout, Option::take)? {
@@ -445,7 +446,7 @@ impl Gate {
             _ => {
                 return Err(Error::new(
                     Status::Misuse,
-                    format!("gate {} holds no office of its own", self.state.name()),
+                    format!("cannot resign: gate {} holds no lease acquired with `hold`", self.state.name()),
                 ));
             }
         };
@@ -453,7 +454,7 @@ impl Gate {
         if !contenders.waiters.iter().any(|w| w.node == to) {
             return Err(Error::new(
                 Status::Unavailable,
-                format!("{to} does not wait for the office: nothing was done"),
+                format!("cannot transfer the lease: {to} is not a candidate; nothing was changed"),
             ));
         }
         Ok(())
@@ -471,7 +472,8 @@ impl Gate {
         }
         Err(Error::new(
             Status::Unavailable,
-            format!("{to} waits for the office no longer: it was given back"),
+            format!("cannot transfer the lease: {to} is no longer a candidate; the lease was \
+                     released instead"),
         ))
     }
 

@@ -81,7 +81,7 @@ fn an_office_opens_its_gate_only_when_it_is_assumed() {
     let (gate, elected) = rig.gate();
     let token = elected.try_recv().unwrap();
     rig.pass(5_000);
-    assert!(gate.enter().is_err(), "no renewal opens it");
+    assert!(gate.enter().is_err(), "renewals do not open the gate");
     assert_eq!((gate.office(), elected.try_recv().ok()), (Some(token), None));
     let other = gate.assume_office(Token(token.0 + 1)).unwrap_err();
     assert_eq!(other.status(), Status::NotHolder);
@@ -90,7 +90,7 @@ fn an_office_opens_its_gate_only_when_it_is_assumed() {
     let permit = gate.enter().unwrap();
     assert_eq!((permit.epoch(), permit.finish()), (token.0, Verdict::Held));
     gate.decline_office(token, SOON);
-    assert_eq!(gate.office(), Some(token), "an assumed office is not declined");
+    assert_eq!(gate.office(), Some(token), "an active lease cannot be declined");
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn a_withdrawn_office_stays_until_the_last_write_has_finished() {
     rig.pass(20);
     let theirs = theirs.try_recv().unwrap();
     rig.pass(5_000);
-    assert!(elected.try_recv().is_err(), "it campaigns no more");
+    assert!(elected.try_recv().is_err(), "the campaign has stopped");
     let again = campaign(&gate);
     rig.pass(10);
     rig.node.session().force_release(key(&gate).as_bytes(), Duration::ZERO).unwrap();
@@ -158,7 +158,7 @@ fn whoever_hands_its_office_over_can_be_elected_again() {
     let first = elected.try_recv().unwrap();
     gate.assume_office(first).unwrap();
     assert_eq!(gate.hand_office_to("peer", SOON).unwrap_err().status(), Status::Unavailable);
-    assert!(gate.enter().is_ok(), "nothing was done");
+    assert!(gate.enter().is_ok(), "the gate was not drained");
     let peer = rig.peer();
     let theirs = asks(&peer, &gate);
     gate.hand_office_to("peer", SOON).unwrap();

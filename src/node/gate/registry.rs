@@ -46,7 +46,7 @@ impl GateRegistry {
         if open.contains_key(gate.name()) {
             return Err(Error::new(
                 Status::Misuse,
-                format!("a gate called {} is open", gate.name()),
+                format!("cannot open gate {}: a gate with this name is already open", gate.name()),
             ));
         }
         open.insert(gate.name().to_owned(), gate.clone());

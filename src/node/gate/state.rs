@@ -158,7 +158,7 @@ impl GateState {
     fn abort(&self, event: &GateEvent) -> ! {
         tracing::error!(
             gate = self.name,
-            "{event}: the process is aborted, as gate.on_expiry asks"
+            "{event}: aborting the process as configured by gate.on_expiry"
         );
         std::process::abort()
     }
@@ -173,7 +173,7 @@ impl GateState {
     pub(in crate::node) fn beat(&self) {
         self.beat_ns.store(self.context.clock.boottime_ns(), SeqCst);
         if self.silent.swap(false, SeqCst) {
-            tracing::info!(gate = self.name, "the host is heard of again");
+            tracing::info!(gate = self.name, "watchdog pings have resumed");
             self.session.state.hurry();
         }
     }
@@ -195,7 +195,7 @@ impl GateState {
             self.doubted_ns.store(self.context.clock.boottime_ns(), SeqCst);
         }
         if let Err(error) = self.step(|p, _, events| p.distrust(reason, events)) {
-            tracing::debug!(gate = self.name, %error, "a gate that has ended");
+            tracing::debug!(gate = self.name, %error, "cannot invalidate the lease");
         }
         let doubted =
             office.as_mut().and_then(|office| office.as_mut()).and_then(|office| office.give_up(0));
@@ -209,13 +209,13 @@ impl GateState {
     fn listen(&self) {
         let silence = self.context.clock.boottime_ns().saturating_sub(self.beat_ns.load(SeqCst));
         if self.beat_timeout_ns != 0
-            && !mutant!("silent-host-renewed")
+            && !mutant!("hung-host-renewed")
             && silence > self.beat_timeout_ns
             && !self.silent.swap(true, SeqCst)
         {
             tracing::warn!(
                 gate = self.name,
-                "the host has not been heard of for {} ms: nothing is renewed",
+                "no watchdog ping for {} ms; closing the gate and suspending renewals",
                 silence / 1_000_000
             );
             self.distrust(DenialReason::HostSilent);
@@ -286,7 +286,7 @@ impl GateState {
                     *lock(&gate.unannounced) = Some(office);
                 }
                 answer => {
-                    tracing::debug!(gate = gate.name, ?answer, "operators do not see the lease")
+                    tracing::debug!(gate = gate.name, ?answer, "cannot register the lease")
                 }
             }
         };
@@ -338,7 +338,7 @@ impl GateState {
                 } else {
                     office.failed(self.context.now());
                 }
-                tracing::warn!(gate = self.name, %error, "the campaign for the office failed");
+                tracing::warn!(gate = self.name, %error, "cannot acquire the gate's lease");
                 return true;
             }
         };
@@ -424,7 +424,7 @@ impl GateState {
         }
         let granted = self.step(|p, now, events| p.grant(token.0, ttl_ns, sent, now, events));
         if let Err(error) = &granted {
-            tracing::warn!(gate = self.name, %error, "the office's epoch was refused");
+            tracing::warn!(gate = self.name, %error, "the gate rejected the lease's epoch");
         }
         granted.is_ok()
     }
@@ -440,7 +440,7 @@ impl GateState {
     /// Opens the gate under a lease that it holds but has not yet activated.
     pub(super) fn assume(&self, token: Token) -> Result<()> {
         let not_held = || {
-            let text = format!("gate {} does not hold its office under token {token}", self.name);
+            let text = format!("cannot open gate {}: it holds no lease with token {token}", self.name);
             Error::new(Status::NotHolder, text)
         };
         // Hold the mutex while opening, so that the lease cannot be released concurrently.
@@ -448,17 +448,17 @@ impl GateState {
         let office = slot.as_mut().filter(|o| o.held() == Some(token)).ok_or_else(not_held)?;
         let (ttl_ns, sent) = self.lease_of(token).ok_or_else(not_held)?;
         let doubts = [
-            (self.is_silent(), "its host has missed its beat"),
-            (!self.session.state.clock_trusted(), "the clocks are in doubt"),
-            (sent.boottime_ns < self.doubted_ns.load(SeqCst), "the clocks were in doubt"),
+            (self.is_silent(), "the host has missed its watchdog ping"),
+            (!self.session.state.clock_trusted(), "the local clock is unreliable"),
+            (sent.boottime_ns < self.doubted_ns.load(SeqCst), "the lease predates a clock anomaly"),
         ];
         if let Some((_, why)) = doubts.into_iter().find(|(holds, _)| *holds) {
-            let text = format!("gate {} stays closed: {why}", self.name);
+            let text = format!("cannot open gate {}: {why}", self.name);
             return Err(Error::new(Status::Denied, text));
         }
         let reply = self.step(|p, now, events| p.grant(token.0, ttl_ns, sent, now, events))?;
         if let Some(refusal) = reply.refusal {
-            let text = format!("gate {} stays closed: {}", self.name, refusal.name());
+            let text = format!("cannot open gate {}: {}", self.name, refusal.name());
             return Err(Error::new(Status::Denied, text));
         }
         office.assume();
@@ -503,7 +503,7 @@ impl GateState {
         if mine
             && let Err(error) = self.step(|p, _, events| p.revoke(DenialReason::Expired, events))
         {
-            tracing::debug!(gate = self.name, %error, "the office of a gate that has ended");
+            tracing::debug!(gate = self.name, %error, "cannot drop the gate's lease");
         }
     }
 
@@ -514,7 +514,7 @@ impl GateState {
         let until_ns = self.step(|p, now, events| {
             let left_ns = p.remaining_ns(now.moment);
             if let Err(error) = p.revoke(DenialReason::Expired, events) {
-                tracing::debug!(gate = self.name, %error, "the revoked gate was closed already");
+                tracing::debug!(gate = self.name, %error, "the revoked gate was already closed");
             }
             now.moment.boottime_ns.saturating_add(left_ns)
         });
@@ -545,7 +545,7 @@ impl GateState {
     pub(super) fn withdraw(&self) {
         self.end_office(|p, events| {
             if let Err(error) = p.reset(events) {
-                tracing::debug!(gate = self.name, %error, "the office of a gate that has ended");
+                tracing::debug!(gate = self.name, %error, "cannot drop the gate's lease");
             }
         });
     }
@@ -626,6 +626,6 @@ mod tests {
         gate.hold(b"second", Duration::from_secs(9)).unwrap();
         let token = session.try_acquire_token(b"first", &LockOptions::default()).unwrap();
         assert!(!state.elected(&first, &Ok(token)));
-        assert!(gate.check().is_err(), "whoever has the second office may have its gate open");
+        assert!(gate.check().is_err(), "another node may hold the second lease");
     }
 }

@@ -56,7 +56,7 @@ impl GateRegistry {
         }
         let (registry, node) = (self.clone(), context.clone());
         if let Err(error) = context.workers.submit(Box::new(move || registry.read_orders(&node))) {
-            tracing::warn!(%error, "an order to hand an office over is not read");
+            tracing::warn!(%error, "cannot start the switchover worker");
             self.orders.is_busy.store(false, SeqCst);
         }
     }
@@ -82,7 +82,7 @@ impl GateRegistry {
     fn read_orders(self: &Arc<Self>, context: &Arc<NodeContext>) {
         while self.orders.is_unread.swap(false, SeqCst) {
             if let Err(error) = self.carry_out_orders(context) {
-                tracing::warn!(%error, "orders to hand over an office of this node");
+                tracing::warn!(%error, "cannot process switchover commands");
             }
         }
         self.orders.is_busy.store(false, SeqCst);
@@ -101,7 +101,7 @@ impl GateRegistry {
             let sent = context.now();
             let accept = GateOp::Accept { office: office.clone(), order: number };
             let GateOutcome::Accepted { remaining_ms } = ask_of_gates(&session, accept)? else {
-                tracing::info!(%office, "an order to hand the office over is void");
+                tracing::info!(%office, "skipping an expired switchover command");
                 continue;
             };
             // The process may have been paused since it sent the request.
@@ -116,7 +116,7 @@ impl GateRegistry {
                     truncated(error.message(), SWITCHOVER_FAILURE_MAX).to_owned(),
                 ),
             };
-            tracing::info!(%office, ?end, "an operator has ordered to hand the office over");
+            tracing::info!(%office, ?end, "executed a switchover command");
             ask_of_gates(&session, GateOp::Report { office, order: number, end })?;
         }
         Ok(())
@@ -130,10 +130,10 @@ impl GateRegistry {
         timeout: Duration,
     ) -> Result<(String, Duration)> {
         if timeout.is_zero() {
-            return Err(Error::new(Status::Timeout, "the order was read too late"));
+            return Err(Error::new(Status::Timeout, "the command expired before it could start"));
         }
         let state = self.offices.holder(order.token);
-        let state = state.ok_or_else(|| Error::new(Status::Closed, "its gate was closed"))?;
+        let state = state.ok_or_else(|| Error::new(Status::Closed, "the gate was closed"))?;
         let gate = Gate { context: context.clone(), registry: self.clone(), state };
         let to = match order.to.as_str() {
             "" => next_candidate(&gate.state.session, &order.office)?,
@@ -144,7 +144,7 @@ impl GateRegistry {
         if handed.as_ref().is_err_and(|error| error.status() == Status::Timeout)
             && let Err(error) = gate.cancel_drain()
         {
-            tracing::debug!(gate = gate.name(), %error, "a drain that has ended");
+            tracing::debug!(gate = gate.name(), %error, "cannot cancel the drain");
         }
         Ok((to, handed?))
     }
@@ -154,7 +154,7 @@ impl GateRegistry {
 fn next_candidate(session: &Session, office: &Key) -> Result<String> {
     let waiters = session.contenders(office.as_bytes())?.waiters.into_iter();
     let next = waiters.map(|waiter| waiter.node).find(|node| node != session.name());
-    next.ok_or_else(|| Error::new(Status::Unsafe, "nobody waits for the office"))
+    next.ok_or_else(|| Error::new(Status::Unsafe, "the lease has no candidate"))
 }
 
 /// Queries the ledger for switchover commands.
@@ -166,7 +166,7 @@ pub(in crate::node) fn orders(engine: &Engine, query: GateQuery) -> Result<Vec<S
         QueryResult::Component(ComponentResult::Gates(GateQueryResult::Orders(orders))) => {
             Ok(orders)
         }
-        other => Err(Error::new(Status::Internal, format!("no orders: {other:?}"))),
+        other => Err(Error::new(Status::Internal, format!("unexpected query result: {other:?}"))),
     }
 }
 

@@ -41,7 +41,7 @@ impl Watchdog {
         match fed {
             Ok(()) => self.failed = false,
             Err(error) if !std::mem::replace(&mut self.failed, true) => {
-                tracing::error!(path = self.path, %error, "the watchdog cannot be fed");
+                tracing::error!(path = self.path, %error, "cannot feed the watchdog device");
             }
             Err(_) => {}
         }
@@ -52,7 +52,7 @@ impl Watchdog {
         if let Some(device) = self.device.take()
             && let Err(error) = device.get().and_then(|mut device| device.write_all(b"V"))
         {
-            tracing::error!(path = self.path, %error, "the watchdog cannot be disarmed");
+            tracing::error!(path = self.path, %error, "cannot disarm the watchdog device");
         }
     }
 }

@@ -174,10 +174,14 @@ impl OrchestratorCore {
             Ok(other) => tracing::debug!(
                 node = self.session.name(),
                 ?other,
-                "the ledger does not take this node's time"
+                "the ledger rejected this node's clock report"
             ),
             Err(error) => {
-                tracing::debug!(node = self.session.name(), %error, "the ledger has not heard this node's time")
+                tracing::debug!(
+                    node = self.session.name(),
+                    %error,
+                    "cannot report this node's clock"
+                )
             }
         }
     }

@@ -255,7 +255,7 @@ impl ThrottleBucket {
 
 impl Drop for TaskTry {
     fn drop(&mut self) {
-        self.end(Err("the handler went away without a result".to_owned()));
+        self.end(Err("the handler dropped its task context without a result".to_owned()));
     }
 }
 
@@ -308,7 +308,7 @@ impl TaskContext {
         self.0
             .shared
             .upgrade()
-            .ok_or_else(|| Error::new(Status::Closed, "the orchestrator has been closed"))
+            .ok_or_else(|| Error::new(Status::Closed, "the orchestrator is closed"))
     }
 
     /// Returns the run ID.
@@ -389,7 +389,7 @@ impl TaskContext {
         if data.len() > CHECKPOINT_MAX {
             return Err(Error::invalid(
                 "checkpoint",
-                format_args!("{} bytes are above {CHECKPOINT_MAX}", data.len()),
+                format_args!("{} bytes exceeds the limit of {CHECKPOINT_MAX}", data.len()),
             ));
         }
         let (run, token, task) = (self.run(), self.token(), self.0.task as u16);
@@ -444,8 +444,11 @@ impl TaskContext {
     /// [`Status::Expired`] if the attempt has finished or its lease may have expired.
     pub fn check(&self) -> Result<()> {
         if self.remaining().is_zero() {
-            return Err(Error::new(Status::Expired, "the attempt is over, or its lease may be")
-                .with_token(self.token().0));
+            return Err(Error::new(
+                Status::Expired,
+                "the attempt has finished or its lease may have expired",
+            )
+            .with_token(self.token().0));
         }
         Ok(())
     }

@@ -131,7 +131,12 @@ impl ElectedPlanner for ScheduleDriver {
             }
         }
         if let Some(error) = why {
-            tracing::warn!(node = core.session.name(), lost, %error, "proposals had no answer");
+            tracing::warn!(
+                node = core.session.name(),
+                lost,
+                %error,
+                "no response to schedule proposals"
+            );
         }
         follow
     }
@@ -181,7 +186,7 @@ fn word(answer: OrchAnswer) -> &'static str {
         OrchAnswer::NoEligibleNode => "no_eligible_node",
         OrchAnswer::StaleRevision { .. } => "stale_revision",
         OrchAnswer::Halted => "halted",
-        OrchAnswer::Done => "left_out",
+        OrchAnswer::Done => "skipped",
         _ => "other",
     }
 }

@@ -15,8 +15,12 @@ pub(super) fn group_targets(engine: &Engine) -> Result<ShardList, String> {
     loop {
         let page = match query_table(engine, RouteQuery::Page(after)) {
             Ok(RouteQueryResult::Rows(page)) => page,
-            Ok(other) => return Err(format!("no page of the table of shards: {other:?}")),
-            Err(error) => return Err(format!("this node has no topology: {error}")),
+            Ok(other) => return Err(format!("unexpected routing table query result: {other:?}")),
+            Err(error) => {
+                return Err(format!(
+                    "no topology callback is set, and the routing table is unreadable: {error}"
+                ));
+            }
         };
         for row in page.rows {
             let RouteRow::Group(group) = row else { continue };
@@ -30,7 +34,9 @@ pub(super) fn group_targets(engine: &Engine) -> Result<ShardList, String> {
     }
     groups.retain(|(_, members)| !members.is_empty());
     if groups.is_empty() {
-        return Err("this node has no topology, and the table of shards no groups".to_owned());
+        return Err("no topology callback is set, and the routing table has no groups with \
+             in-sync replicas"
+            .to_owned());
     }
     Ok(groups)
 }

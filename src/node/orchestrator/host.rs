@@ -63,7 +63,7 @@ impl ShardDirectory {
         match known.asked_ns {
             Some(since) if now_ns.saturating_sub(since) < GATE_LIMIT_NS => None,
             Some(_) => {
-                known.failure = Some("the topology has not answered in time".to_owned());
+                known.failure = Some("the topology callback timed out".to_owned());
                 known.shards.clone()
             }
             None => {
@@ -88,7 +88,7 @@ impl ShardDirectory {
                 tracing::warn!(
                     schedule = id,
                     why,
-                    "the topology failed; the shards are taken to be what they were"
+                    "the topology lookup failed; using the last known shards"
                 );
                 known.failure = Some(why);
             }
@@ -116,18 +116,22 @@ pub(super) struct TopologyStatus {
 /// Validates the shard count, and that shard names are unique and of valid length.
 fn checked(shards: ShardList) -> std::result::Result<ShardList, String> {
     if shards.len() > SHARDS_MAX {
-        return Err(format!("the topology named {} shards, above {SHARDS_MAX}", shards.len()));
+        return Err(format!(
+            "the topology callback returned {} shards; the limit is {SHARDS_MAX}",
+            shards.len()
+        ));
     }
     let mut names = BTreeSet::new();
     for (name, _) in &shards {
         if name.is_empty() || name.len() > NAME_MAX {
             return Err(format!(
-                "the topology named a shard with {} bytes, not 1 to {NAME_MAX}",
+                "the topology callback returned a shard name of {} bytes; expected 1 to \
+                 {NAME_MAX}",
                 name.len()
             ));
         }
         if !names.insert(name.as_str()) {
-            return Err(format!("the topology named the shard {name:?} twice"));
+            return Err(format!("the topology callback returned shard {name:?} twice"));
         }
     }
     Ok(shards)
@@ -137,7 +141,7 @@ fn checked(shards: ShardList) -> std::result::Result<ShardList, String> {
 fn refusal(gates: &[Arc<HostGate>], schedule: &Schedule, target: &str) -> Option<String> {
     gates.iter().find_map(|gate| {
         let said = catch_unwind(AssertUnwindSafe(|| gate(schedule, target)));
-        said.unwrap_or(Some("a gate panicked".to_owned()))
+        said.unwrap_or(Some("a precondition panicked".to_owned()))
     })
 }
 
@@ -165,7 +169,7 @@ impl OrchestratorCore {
         };
         if self.gate_calls.fetch_add(1, SeqCst) >= CALLS_MAX {
             self.gate_calls.fetch_sub(1, SeqCst);
-            let answer = postponed(format!("{CALLS_MAX} calls of gates have not returned"));
+            let answer = postponed(format!("{CALLS_MAX} precondition checks are still running"));
             lock(&self.lock_ends).push((key, answer));
             return self.wake.raise();
         }
@@ -177,7 +181,12 @@ impl OrchestratorCore {
             match said {
                 None => HostAnswer::GatesOpen,
                 Some(why) => {
-                    tracing::info!(schedule = schedule.id, target, why, "a gate holds a run back");
+                    tracing::info!(
+                        schedule = schedule.id,
+                        target,
+                        why,
+                        "a precondition postponed the run"
+                    );
                     postponed(why)
                 }
             }
@@ -205,7 +214,7 @@ impl OrchestratorCore {
                     ),
                 }));
                 let answer = said
-                    .unwrap_or_else(|_| Err("the topology panicked".to_owned()))
+                    .unwrap_or_else(|_| Err("the topology callback panicked".to_owned()))
                     .and_then(checked);
                 let Some(shared) = shared.upgrade() else { return };
                 let now_ns = shared.now().boottime_ns;
@@ -227,7 +236,7 @@ impl OrchestratorCore {
             return true;
         }
         if let Err(error) = self.session.context.workers.submit(Box::new(ask)) {
-            tracing::warn!(%error, "no thread to ask for shards");
+            tracing::warn!(%error, "cannot start a thread for the topology lookup");
             lock(&self.shards).known.values_mut().for_each(|known| known.asked_ns = None);
         }
         false

@@ -50,7 +50,7 @@ impl RunNow {
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`] for malformed JSON or an invalid field.
     pub fn from_json(text: &str) -> Result<RunNow> {
-        parse_options("how", text)
+        parse_options("options", text)
     }
 }
 
@@ -87,7 +87,7 @@ impl Orchestrator {
             "status" => return self.status(),
             "health" => return self.health(),
             "handlers" => return Ok(json!(self.handlers())),
-            other => return Err(Error::invalid("what", format_args!("{other:?} is no question"))),
+            other => return Err(Error::invalid("what", format_args!("unknown query {other:?}"))),
         };
         Ok(json!(self.ask(query)?))
     }
@@ -127,10 +127,10 @@ impl Orchestrator {
             status[format!("{name}_p50_ms")] = json!(times.share_ms(0.5));
             status[format!("{name}_p99_ms")] = json!(times.share_ms(0.99));
         }
-        status["figures"] = json!(figures);
+        status["metrics"] = json!(figures);
         status["zone_data"] = json!(crate::orchestrator::calendar::zone_data());
         status["shards"] = json!(lock(&shared.shards).status());
-        status["weaker_modes"] = json!(shared.weaker_modes());
+        status["unsafe_options"] = json!(shared.weaker_modes());
         status["warnings"] = json!(self.short_locks());
         status["closed"] = json!(shared.closed.load(SeqCst));
         Ok(status)
@@ -149,9 +149,9 @@ impl Orchestrator {
         let shared = self.shared()?;
         let status = shared.engine().orchestrator_status()?;
         let no_workers = status.schedules > 0 && status.workers.is_empty();
-        let mut reasons = Vec::from_iter(no_workers.then(|| "no worker has joined".to_owned()));
+        let mut reasons = Vec::from_iter(no_workers.then(|| "no worker is registered".to_owned()));
         let failures = [
-            (status.counts.stuck, "runs did not stop when told"),
+            (status.counts.stuck, "runs did not stop within the grace period"),
             (status.counts.lost, "attempts were lost with their worker"),
         ];
         reasons
@@ -164,16 +164,15 @@ impl Orchestrator {
         for (node, ahead_ms) in status.clocks.into_iter().filter(|(_, ms)| ms.abs() > STEP_MS) {
             let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
             reasons.push(format!(
-                "the clock of {node} is {} s {direction} the time that the nodes agree on: set it \
-                 right",
+                "the clock of {node} is {} s {direction} cluster time; synchronize it",
                 ahead_ms.abs() / 1_000
             ));
         }
         for (id, upto_ms) in status.judged_ahead {
             let ahead_s = upto_ms.saturating_sub(shared.present_ms()) / 1_000;
             reasons.push(format!(
-                "schedule {id} rests for {ahead_s} s: a clock was ahead, and its ticks up to then \
-                 were started or judged; reset it to have them started when they come"
+                "schedule {id} is idle for {ahead_s} s: a fast clock already started or \
+                 skipped its ticks until then; reset the schedule to run them on time"
             ));
         }
         reasons.extend(shared.weaker_modes());

@@ -270,7 +270,7 @@ impl Session {
         if manual {
             return Err(Error::invalid(
                 "lock_only",
-                "a lock is taken by threads, and there are none",
+                "cannot be used in manual mode, because run locks need threads",
             ));
         }
         let mut config = Config::new();
@@ -294,7 +294,7 @@ impl Session {
         if works && self.state.orchestrated.swap(true, SeqCst) {
             return Err(Error::new(
                 Status::Misuse,
-                format!("{} has an orchestrator already", self.name()),
+                format!("cannot open an orchestrator: {} already has one", self.name()),
             ));
         }
         let session = self.id();
@@ -407,7 +407,7 @@ impl OrchestratorCore {
     fn check(&self) -> Result<()> {
         self.session.context.check()?;
         if self.is_closed() {
-            return Err(Error::new(Status::Closed, "the orchestrator has been closed"));
+            return Err(Error::new(Status::Closed, "the orchestrator is closed"));
         }
         Ok(())
     }
@@ -500,10 +500,10 @@ impl OrchestratorCore {
             Ok(other) => tracing::warn!(
                 node = self.session.name(),
                 ?other,
-                "the ledger does not take this worker"
+                "the ledger rejected the worker registration"
             ),
             Err(error) => {
-                tracing::warn!(node = self.session.name(), %error, "joining as a worker failed")
+                tracing::warn!(node = self.session.name(), %error, "cannot register as a worker")
             }
         }
     }
@@ -563,7 +563,8 @@ impl Orchestrator {
         let shared = &self.0.shared;
         super::delivery::check_may_block()?;
         if runner::is_inside(shared) {
-            let why = "a handler that closes its orchestrator would wait for itself: return, and close it from another thread";
+            let why = "cannot close the orchestrator from one of its handlers: it would \
+                 deadlock; close it from another thread";
             return Err(Error::new(Status::WouldDeadlock, why));
         }
         if shared.closed.swap(true, SeqCst) {

@@ -258,9 +258,9 @@ fn stopping(
         schedule = facts.schedule.id,
         run = facts.run,
         why,
-        "a handler does not stop; what it still does is fenced off"
+        "a handler did not stop within the grace period; its token will be fenced"
     );
-    let message = format!("told to stop ({why}), and did not within the grace");
+    let message = format!("did not stop within the grace period ({why})");
     ended(RunEnd { end: AttemptEnd::Stuck, message }, lock, facts.stop)
 }
 
@@ -278,7 +278,7 @@ fn ended(end: RunEnd, lock: Option<RunLockGuard>, stop: Stop) -> (RunPhase, RunA
 fn late_gate() -> RunEnd {
     RunEnd {
         end: AttemptEnd::Postponed { retry_ms: POSTPONE_MS },
-        message: "a gate has not answered in time".to_owned(),
+        message: "a precondition timed out".to_owned(),
     }
 }
 
@@ -417,7 +417,7 @@ mod tests {
         let taken = HostAnswer::LockTaken(walk.lock());
         assert!(matches!(walk.answer(taken), RunAction::LookAgain));
         let RunAction::StartTasks { tasks, .. } = walk.step(None, going(&[0, 2])) else {
-            panic!("nothing is started");
+            panic!("no task was started");
         };
         assert_eq!(tasks, [0, 2]);
         assert!(matches!(walk.look(), RunAction::Wait(next) if next == 5 * S));
@@ -425,13 +425,13 @@ mod tests {
 
         let done = walk.step(None, over(AttemptEnd::Succeeded));
         assert!(matches!(done, RunAction::ReleaseLock(_)) && walk.phase.has_ended());
-        assert!(matches!(walk.look(), RunAction::Wait(_)), "the lock is given back first");
+        assert!(matches!(walk.look(), RunAction::Wait(_)), "the lock is released first");
         assert!(matches!(walk.answer(HostAnswer::LockReleased), RunAction::LookAgain));
         assert!(matches!(walk.look(), RunAction::Report { again: false, .. }));
         assert!(matches!(walk.look(), RunAction::Wait(RESEND_NS)));
         walk.now_ns += RESEND_NS;
         let RunAction::Report { end: sent, again: true } = walk.look() else {
-            panic!("the end is not sent again");
+            panic!("the outcome was not resent");
         };
         assert_eq!(sent, end(AttemptEnd::Succeeded));
         // Another attempt may own the run by now.
@@ -484,7 +484,7 @@ mod tests {
         assert!(matches!(walk.step(None, over(AttemptEnd::Cancelled)), RunAction::LookAgain));
         // The late precondition result is ignored.
         let RunAction::Report { end: sent, .. } = walk.answer(HostAnswer::GatesOpen) else {
-            panic!("the end is not reported");
+            panic!("the outcome was not reported");
         };
         assert_eq!(sent, end(AttemptEnd::Cancelled));
     }
@@ -514,9 +514,11 @@ mod tests {
         assert!(matches!(walk.look(), RunAction::Wait(1)) && !walk.phase.has_ended());
         walk.now_ns += 1;
         assert!(matches!(walk.look(), RunAction::ReleaseLock(_)));
-        let RunPhase::ReleasingLock { end } = &walk.phase else { panic!("the lock is kept") };
+        let RunPhase::ReleasingLock { end } = &walk.phase else {
+            panic!("the lock was not released")
+        };
         assert_eq!(end.end, AttemptEnd::Stuck);
-        assert_eq!(end.message, "told to stop (timed_out), and did not within the grace");
+        assert_eq!(end.message, "did not stop within the grace period (timed_out)");
     }
 
     // Regression test: the main thread used to spin until the handler returned.

@@ -112,9 +112,9 @@ impl RunLockService {
         lock(&self.held).remove(key);
         match self.service.release(key.as_bytes(), token, LIMIT) {
             Ok(true) => {}
-            Ok(false) => tracing::debug!(key, "the lock of a run had ended before the run did"),
+            Ok(false) => tracing::debug!(key, "the run lock expired before the run finished"),
             Err(error) => {
-                tracing::warn!(key, %error, "the lock of a run was not given back: it runs out")
+                tracing::warn!(key, %error, "cannot release the run lock; it will expire")
             }
         }
     }
@@ -152,14 +152,14 @@ impl RunLockGuard {
             let _one = lock(&turn);
             match locks.service.renew(key.as_bytes(), token, locks.caps.ttl(ttl), LIMIT) {
                 Ok(true) => {}
-                Ok(false) => tracing::warn!(key, "the lock of a run has ended before the run has"),
-                Err(error) => tracing::warn!(key, %error, "the lock of a run was not prolonged"),
+                Ok(false) => tracing::warn!(key, "the run lock expired during the run"),
+                Err(error) => tracing::warn!(key, %error, "cannot renew the run lock"),
             }
         };
         if manual {
             renew();
         } else if let Err(error) = self.locks.workers.submit(Box::new(renew)) {
-            tracing::warn!(key = self.key, %error, "the lock of a run was not prolonged");
+            tracing::warn!(key = self.key, %error, "cannot renew the run lock");
         }
     }
 
@@ -183,7 +183,7 @@ impl Drop for RunLockGuard {
         let held =
             move || RunLockGuard { locks, key, token, given: false, wanted_ns: 0, taken_ns: 0 };
         if let Err(error) = self.locks.workers.submit(Box::new(move || held().give())) {
-            tracing::warn!(key = self.key, %error, "the lock of a run was not given back: it runs out");
+            tracing::warn!(key = self.key, %error, "cannot release the run lock; it will expire");
         }
     }
 }
@@ -220,7 +220,7 @@ impl OrchestratorCore {
         if let Err(error) = self.session.context.workers.submit(Box::new(body)) {
             let answer = refused(
                 AttemptEnd::Postponed { retry_ms: RETRY_MS },
-                format!("no thread to ask whether it may begin: {error}"),
+                format!("cannot start a thread for the pre-run checks: {error}"),
             );
             lock(&self.lock_ends).push((key, answer));
             self.wake.raise();
@@ -250,10 +250,14 @@ impl OrchestratorCore {
                     )
                 }
                 RunLockOutcome::Unknown(error) => {
-                    tracing::warn!(schedule = id, %error, "nobody can tell who holds the lock; the run waits");
+                    tracing::warn!(
+                        schedule = id,
+                        %error,
+                        "cannot acquire the run lock; postponing the run"
+                    );
                     refused(
                         AttemptEnd::Postponed { retry_ms: RETRY_MS },
-                        format!("the lock: {error}"),
+                        format!("cannot acquire the run lock: {error}"),
                     )
                 }
             }
@@ -282,7 +286,7 @@ impl Orchestrator {
         Err(Error::invalid(
             "lock_ttl_ms",
             format_args!(
-                "its runs ask for a lock of {ttl} ms, and the lock service grants {most} ms at most"
+                "runs need a lock TTL of {ttl} ms, but the lock service's maximum is {most} ms"
             ),
         ))
     }

@@ -270,7 +270,7 @@ impl OrchestratorCore {
                         task = definition.tasks[task].name(),
                         tries,
                         message,
-                        "a task is tried again"
+                        "retrying a failed task"
                     );
                 }
                 result => {
@@ -423,7 +423,11 @@ impl OrchestratorCore {
                 Ok(_) => attempt.tell(Stop::Lost),
                 Err(error) => {
                     attempt.renewing.store(false, SeqCst);
-                    tracing::warn!(run = attempt.run, %error, "a run cannot be begun yet");
+                    tracing::warn!(
+                        run = attempt.run,
+                        %error,
+                        "cannot confirm the run's lease; retrying"
+                    );
                 }
             }
             shared.wake.raise();
@@ -473,7 +477,7 @@ impl OrchestratorCore {
                 let own = context.clone();
                 if let Err(error) = self.session.context.workers.submit(Box::new(move || body(own)))
                 {
-                    context.finish(Err(format!("no thread for the handler: {error}")));
+                    context.finish(Err(format!("cannot start a thread for the handler: {error}")));
                 }
             }
         }
@@ -565,7 +569,9 @@ impl OrchestratorCore {
                         own.tell(Stop::Lost);
                         shared.wake.raise();
                     }
-                    Err(error) => tracing::warn!(run = own.run, %error, "a renewal had no answer"),
+                    Err(error) => {
+                        tracing::warn!(run = own.run, %error, "cannot renew the run's lease");
+                    }
                 }
             });
             self.engine().submit_op(crate::base::SessionId(0), op, done);

@@ -32,7 +32,8 @@ impl ChangeRateLimiter {
             return Err(Error::new(
                 Status::Limit,
                 format!(
-                    "schedule {id}: {count} changes within a minute, max_schedule_changes_per_interval is {most}"
+                    "cannot change schedule {id}: {count} changes within a minute; \
+                     max_schedule_changes_per_interval is {most}"
                 ),
             ));
         }

@@ -39,13 +39,15 @@ impl OrchestratorCore {
         let mut modes = Vec::new();
         if self.options.lock_only {
             modes.push(match &*lock(&self.locks) {
-                Some(_) => "lock_only: nodes are coordinated by a lock, and a tick can run on several of them".to_owned(),
+                Some(_) => "lock_only: nodes coordinate only through a lock, so a tick can run \
+                     on several nodes"
+                    .to_owned(),
                 None => "lock_only without a lock: every node runs every tick".to_owned(),
             });
         }
         if self.options.wall_offset_ms != 0 {
             modes.push(format!(
-                "wall_offset_ms={}: its wall clock is set wrong on purpose",
+                "wall_offset_ms={}: the wall clock is deliberately skewed",
                 self.options.wall_offset_ms
             ));
         }
@@ -62,7 +64,7 @@ impl Orchestrator {
     /// Returns the error for a schedule that does not exist.
     fn unknown(&self, id: &str) -> Error {
         let hint = self.0.shared.engine().similar_schedule(id);
-        Error::invalid("schedule", format_args!("there is none called {id:?}{hint}"))
+        Error::invalid("schedule", format_args!("{id:?} does not exist{hint}"))
     }
 
     /// Poisons the orchestrator's node. Language bindings call this after catching a panic.
@@ -84,12 +86,15 @@ impl Orchestrator {
     pub fn register(&self, kind: &str, handler: Handler) -> Result<()> {
         let shared = self.shared()?;
         if !shared.works {
-            return Err(Error::new(Status::Misuse, "a client runs no tasks: a member does"));
+            return Err(Error::new(
+                Status::Misuse,
+                "cannot register a handler on a client: only cluster members run tasks",
+            ));
         }
         if !is_name(kind) {
             return Err(Error::invalid(
                 "kind",
-                format_args!("{kind:?} is not 1 to 128 printable ASCII characters without space"),
+                format_args!("{kind:?} must be 1 to 128 printable ASCII characters without spaces"),
             ));
         }
 
@@ -130,7 +135,7 @@ impl Orchestrator {
             return;
         }
         if let Ok(Some(why)) = self.0.shared.engine().orch(move |state, _| state.unable(&wanted)) {
-            tracing::warn!(schedule = schedule.id, "{why}: its ticks wait until one can");
+            tracing::warn!(schedule = schedule.id, "{why}; ticks will wait for an eligible worker");
         }
     }
 
@@ -217,7 +222,7 @@ impl Orchestrator {
         if !how.target.is_empty()
             && matches!(self.schedule(id)?.definition.scope, None | Some(RunScope::Singleton))
         {
-            let text = format_args!("the schedule {id:?} runs on any node, so it has no targets");
+            let text = format_args!("schedule {id:?} is a singleton and has no targets");
             return Err(Error::invalid("target", text));
         }
         let op = OrchOp::Trigger {
@@ -274,10 +279,9 @@ impl Orchestrator {
             now_ms: shared.present_ms(),
         })? {
             OrchAnswer::Done => Ok(()),
-            OrchAnswer::NotFound => Err(Error::invalid(
-                "run",
-                format_args!("{run}: there is none of this number that goes on"),
-            )),
+            OrchAnswer::NotFound => {
+                Err(Error::invalid("run", format_args!("no active run with ID {run}")))
+            }
             other => Err(other.into()),
         }
     }

@@ -226,7 +226,7 @@ impl NodePeers {
 }
 
 fn gossip_is_off() -> Error {
-    Error::new(Status::Misuse, "gossip is off: open the node with the setting gossip_listen")
+    Error::new(Status::Misuse, "gossip is disabled; set gossip_listen to enable it")
 }
 
 /// Gossip: the cluster's other participating processes and their health. Health is only a hint. A

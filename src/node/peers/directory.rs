@@ -250,7 +250,7 @@ impl DirectoryFollower {
             false => Ok(()),
         });
         if let Err(error) = result {
-            tracing::debug!(%error, "the list of peers: tried again");
+            tracing::debug!(%error, "cannot refresh the gossip directory; retrying");
         }
     }
 
@@ -304,14 +304,14 @@ impl DirectoryFollower {
                 return Ok(());
             }
             Ok(Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Refused(_)))) => {
-                let text = format!("{GOSSIP_HOSTS_MAX} processes take part in gossip already");
+                let text = format!("the limit of {GOSSIP_HOSTS_MAX} gossip participants is reached");
                 Error::new(Status::Limit, text)
             }
             Ok(other) => unexpected(other),
             Err(error) => error,
         };
         if matches!(error.status(), Status::Limit | Status::Forbidden) {
-            tracing::warn!(node = self.session.name(), %error, "this process has no part in gossip");
+            tracing::warn!(node = self.session.name(), %error, "cannot join gossip");
             state.retry_us = self.now_us() + REFUSED_US;
         }
         Err(error)

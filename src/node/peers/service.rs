@@ -185,7 +185,7 @@ impl PeerService {
     pub fn renew_key(&self) {
         match SystemRng::new() {
             Ok(mut rng) => lock(&self.core.state).sealer.renew(rng.next_u64()),
-            Err(error) => tracing::error!(%error, "the key of datagrams was not renewed"),
+            Err(error) => tracing::error!(%error, "cannot rekey gossip datagrams"),
         }
     }
 

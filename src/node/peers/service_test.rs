@@ -172,23 +172,23 @@ fn processes_notice_who_crashes_leaves_and_returns() {
         peers.push(peer);
     }
     list.publish(&peers);
-    wait_until("all answer", || peers.iter().all(|peer| peer.number("received") > 5));
+    wait_until("all peers receive datagrams", || peers.iter().all(|peer| peer.number("received") > 5));
     let sees = |peer: &TestPeer, name, state| peer.state_of(name) == Some(state);
-    wait_until("all are alive", || sees(&peers[0], "b", PeerState::Alive));
+    wait_until("b is alive", || sees(&peers[0], "b", PeerState::Alive));
 
     peers[1].kill();
-    wait_until("a crash", || [0, 2, 3].iter().all(|i| sees(&peers[*i], "b", PeerState::Dead)));
+    wait_until("b is declared dead", || [0, 2, 3].iter().all(|i| sees(&peers[*i], "b", PeerState::Dead)));
 
     peers[2].service.close();
-    wait_until("a farewell", || [0, 3].iter().all(|i| sees(&peers[*i], "c", PeerState::Left)));
+    wait_until("c has left", || [0, 3].iter().all(|i| sees(&peers[*i], "c", PeerState::Left)));
 
     // The port is free again.
     let address = peers[1].address.clone();
     peers[1] = TestPeer::start("b", &address, 9 << 24);
     list.list("b", &address, 9 << 24);
     list.publish(&peers);
-    wait_until("a return", || [0, 3].iter().all(|i| sees(&peers[*i], "b", PeerState::Alive)));
-    wait_until("the returned one answers", || peers[1].number("received") > 5);
+    wait_until("b is alive again", || [0, 3].iter().all(|i| sees(&peers[*i], "b", PeerState::Alive)));
+    wait_until("the restarted b receives datagrams", || peers[1].number("received") > 5);
     assert_eq!(peers[0].dropped("mac"), 0);
 }
 
@@ -203,7 +203,7 @@ fn what_no_peer_has_sent_is_counted_and_has_no_effect() {
     list.list("a", &address, 3 << 24);
     list.list("b", &b.address, 7 << 24);
     list.publish([&b]);
-    wait_until("the list", || b.service.status()["listing"] == "listed");
+    wait_until("b is registered", || b.service.status()["listing"] == "listed");
 
     let mut a = DatagramSealer::new("c", "a", 1);
     a.set_keys(&[(1, KEY)], 1);
@@ -214,7 +214,7 @@ fn what_no_peer_has_sent_is_counted_and_has_no_effect() {
     send(&good);
     let mut buffer = [0; 1_500];
     let (length, _) = socket.recv_from(&mut buffer).unwrap();
-    assert!(a.open(&mut buffer[..length]).is_ok(), "it is answered");
+    assert!(a.open(&mut buffer[..length]).is_ok(), "the ping is acknowledged");
     let before = b.service.peers();
 
     let expect = |reason: &str, datagram: &[u8]| {
@@ -239,16 +239,16 @@ fn what_no_peer_has_sent_is_counted_and_has_no_effect() {
     other.set_keys(&[(2, KEY)], 2);
     let asked = b.asked.load(SeqCst);
     expect("key", &other.seal("b", &ping).unwrap());
-    wait_until("asking for the keys", || b.asked.load(SeqCst) > asked);
+    wait_until("a directory refresh is requested", || b.asked.load(SeqCst) > asked);
 
     let late = a.seal("b", &ping).unwrap();
     list.list("a", &address, 4 << 24);
     list.publish([&b]);
-    wait_until("the new life", || b.service.peers()[0].incarnation >= 4 << 20);
-    expect("former", &late);
+    wait_until("a has a new incarnation", || b.service.peers()[0].incarnation >= 4 << 20);
+    expect("old_session", &late);
     list.hosts.remove("a");
     list.publish([&b]);
-    wait_until("the end", || b.state_of("a") == Some(PeerState::Dead));
+    wait_until("a is declared dead", || b.state_of("a") == Some(PeerState::Dead));
     expect("unlisted", &a.seal("b", &ping).unwrap());
     assert_eq!(before.len(), b.service.peers().len());
 }
@@ -266,20 +266,20 @@ fn who_misses_a_change_of_keys_under_losses_asks_for_them_and_returns() {
         list.list(name, &peer.address, 1 << 24);
     }
     list.publish(&peers);
-    wait_until("all answer", || peers.iter().all(|peer| peer.number("received") > 5));
+    wait_until("all peers receive datagrams", || peers.iter().all(|peer| peer.number("received") > 5));
 
     // `c` misses both directory updates: the switch to a new key, then the removal of the old one.
     list.keys = KeyRing { keys: vec![(1, KEY), (2, [6; 32])], in_use: 2 };
     list.publish(&peers[..2]);
-    wait_until("asking for the keys", || peers[2].asked.load(SeqCst) > 0);
+    wait_until("a directory refresh is requested", || peers[2].asked.load(SeqCst) > 0);
     list.keys.keys.remove(0);
     list.publish(&peers[..2]);
     let sees = |name, state| peers[..2].iter().all(|peer| peer.state_of(name) == Some(state));
-    wait_until("its silence", || sees("c", PeerState::Dead));
+    wait_until("c is declared dead", || sees("c", PeerState::Dead));
 
     list.publish(&peers);
-    wait_until("its return", || sees("c", PeerState::Alive));
-    wait_until("the others", || peers[0].state_of("b") == Some(PeerState::Alive));
+    wait_until("c is alive again", || sees("c", PeerState::Alive));
+    wait_until("b is alive", || peers[0].state_of("b") == Some(PeerState::Alive));
 }
 
 #[test]

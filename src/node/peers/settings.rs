@@ -23,26 +23,26 @@ impl GossipSettings {
         let (listen, advertise) = (config.get("gossip_listen")?, config.get("gossip_advertise")?);
         if listen.is_empty() {
             if !advertise.is_empty() {
-                return Err(Error::invalid("gossip_advertise", "needs gossip_listen"));
+                return Err(Error::invalid("gossip_advertise", "requires gossip_listen"));
             }
             return Ok(None);
         }
         let (host, _) = split("gossip_listen", listen)?;
         if config.get("listen")?.is_empty() && config.get("connect")?.is_empty() {
-            let why = "needs listen or connect: only processes of a cluster have peers";
+            let why = "requires listen or connect: only cluster members and clients can gossip";
             return Err(Error::invalid("gossip_listen", why));
         }
         if !advertise.is_empty() {
             dialled("gossip_advertise", advertise)?;
         } else if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
-            let why = format_args!("is missing: nobody can reach {listen}");
+            let why = format_args!("is required, because {listen} is a wildcard address");
             return Err(Error::invalid("gossip_advertise", why));
         }
         let detector = DetectorOptions {
             interval_ms: config.number("gossip_interval_ms")?,
             direct_ms: config.number("gossip_direct_ms")?,
             indirect_ms: config.number("gossip_indirect_ms")?,
-            helpers: usize::try_from(config.number("gossip_helpers")?).unwrap_or(usize::MAX),
+            helpers: usize::try_from(config.number("gossip_indirect_probes")?).unwrap_or(usize::MAX),
             suspicion: u32::try_from(config.number("gossip_suspicion")?).unwrap_or(u32::MAX),
             suspicion_min_ms: config.number("gossip_suspicion_min_ms")?,
         };
@@ -53,8 +53,8 @@ impl GossipSettings {
         ];
         for (name, ms, least) in bounds {
             if ms < least {
-                let sum = format_args!("gossip_direct_ms and gossip_indirect_ms are {answer_ms}");
-                return Err(Error::invalid(name, format_args!("{ms} is below {least}: {sum}")));
+                let sum = format_args!("gossip_direct_ms + gossip_indirect_ms = {answer_ms}");
+                return Err(Error::invalid(name, format_args!("{ms} must be at least {least}: {sum}")));
             }
         }
         Ok(Some(GossipSettings {
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn contradictions_are_named() {
-        assert!(read(&[("connect", "h:1")]).unwrap().is_none(), "gossip is off");
+        assert!(read(&[("connect", "h:1")]).unwrap().is_none(), "gossip is disabled");
         let good = [("connect", "h:1"), ("gossip_listen", "127.0.0.1:0")];
         assert_eq!(read(&good).unwrap().unwrap().detector.interval_ms, 1_000);
         let cases: &[(&str, &[(&str, &str)])] = &[

@@ -81,7 +81,7 @@ struct LateGrantRenewal {
 fn lost_early() -> Error {
     Error::new(
         Status::Unavailable,
-        "the lock was granted, and was lost before its caller could be told",
+        "the lock was granted, but was lost before the grant could be returned",
     )
 }
 
@@ -465,7 +465,8 @@ impl Session {
         let ttl_ms = asked.options.ttl.as_millis() as u32;
         if asked.renewals == RENEWALS {
             let why = format!(
-                "the lock was granted, but answers take too long for a ttl of {ttl_ms} ms: it was given back"
+                "the lock was granted and released again: responses are too slow for a TTL of \
+                 {ttl_ms} ms; use a longer TTL"
             );
             return self.end(asked, Err(Error::new(Status::Unavailable, why)));
         }

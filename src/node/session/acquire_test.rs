@@ -57,7 +57,7 @@ fn a_grant_that_was_taken_away_before_its_answer_came_is_not_believed_in() {
         assert_eq!(answer.unwrap_err().status(), Status::Unavailable);
         for key in keys {
             let theirs = other.try_acquire(key, &LockOptions::default()).unwrap();
-            assert!(theirs.is_some(), "nobody holds any of them");
+            assert!(theirs.is_some(), "all keys were released");
         }
     }
 }

@@ -124,7 +124,7 @@ impl Election {
 }
 
 /// Guard held by the elected leader. Dropping it resigns without blocking.
-#[must_use = "dropping a leadership resigns"]
+#[must_use = "dropping a Leadership resigns"]
 pub struct Leadership {
     grant: Grant,
 }
@@ -151,7 +151,7 @@ impl Leadership {
         if value.len() > METADATA_MAX {
             return Err(Error::invalid(
                 "value",
-                format_args!("{} bytes are above {METADATA_MAX}", value.len()),
+                format_args!("{} bytes exceed the limit of {METADATA_MAX}", value.len()),
             ));
         }
         self.grant.annotate(value)

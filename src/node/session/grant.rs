@@ -8,7 +8,7 @@ use crate::node::event::LossReason;
 
 /// A held lock. Dropping it releases the lock without blocking; [`Grant::release`] waits for the
 /// response. The lock is not tied to a thread, so any thread may use or drop the guard.
-#[must_use = "dropping a grant gives the lock back"]
+#[must_use = "dropping a Grant releases the lock"]
 pub struct Grant {
     session: Session,
     key: Key,

@@ -431,7 +431,8 @@ impl Grants {
     /// Restarts the lease at `sent`, the send time of a request whose response confirmed the grant.
     pub(super) fn confirmed(&self, token: Token, sent: Moment) {
         if let Some(g) = self.part(token).grants.get_mut(&token)
-            && matches!(g.from, LeaseStart::Session { asked } if sent.boottime_ns > asked.boottime_ns)
+            && let LeaseStart::Session { asked } = g.from
+            && sent.boottime_ns > asked.boottime_ns
         {
             g.from = LeaseStart::Session { asked: sent };
         }

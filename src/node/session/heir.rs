@@ -46,7 +46,7 @@ impl Session {
         if in_callback() && self.context.engine.needs_quorum() {
             return Err(Error::new(
                 Status::Busy,
-                "the lock came with the session that was taken over: see inherited()",
+                "cannot acquire an inherited lock inside a callback; collect it with inherited()",
             ));
         }
         let (tell, told) = mpsc::sync_channel(1);

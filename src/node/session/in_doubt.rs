@@ -144,7 +144,7 @@ impl SessionState {
 
     /// Cancels request `req`, which releases any locks that it was granted.
     pub(super) fn cancel_in_doubt(self: &Arc<SessionState>, keys: Vec<Key>, req: u64) {
-        if mutant!("doubt-forgotten") {
+        if mutant!("in-doubt-acquire-not-cancelled") {
             return;
         }
         let (state, session) = (self.clone(), self.id());
@@ -156,7 +156,7 @@ impl SessionState {
             Ok(Outcome::Cancelled { was_granted: true }) => {
                 tracing::info!(
                     session = state.name(),
-                    "a lock was granted without an answer; it was given back"
+                    "released a lock whose grant response was lost"
                 );
             }
             Ok(_) | Err(_) => {}

@@ -21,18 +21,18 @@ impl Session {
         let is_taken = |lock: &LockView| !lock.holders.is_empty() || lock.delay_ms > 0;
         let Some(lock) = keys.iter().filter_map(look).find(is_taken) else {
             let names = match keys {
-                [key] => format!("the lock {key} was"),
-                [key, ..] => format!("the lock {key} or one of {} others was", keys.len() - 1),
-                [] => "the lock was".to_owned(),
+                [key] => format!("lock {key}"),
+                [key, ..] => format!("lock {key} and {} more", keys.len() - 1),
+                [] => "a lock".to_owned(),
             };
-            let text = "not free in time. Wait longer, or see who has it with `holder`";
-            return Error::new(Status::Timeout, format!("{names} {text}"));
+            let text = "increase the timeout, or look up the holder with `holder`";
+            return Error::new(Status::Timeout, format!("timed out waiting for {names}; {text}"));
         };
         let key = &lock.key;
         let Some(holder) = lock.holders.first() else {
             let text = format!(
-                "the lock {key} was not free in time: its last holder lost it, and nobody gets it for \
-                 another {} ms. Try again then",
+                "timed out waiting for lock {key}: its last holder lost it, and the lock-delay \
+                 lasts another {} ms; retry after that",
                 lock.delay_ms
             );
             return Error::new(Status::Timeout, text).with_retry_after(lock.delay_ms);
@@ -40,13 +40,13 @@ impl Session {
         let (name, token) = (&holder.name, holder.token.0);
         let text = if holder.session == self.id() {
             format!(
-                "the lock {key} was not free in time: this session holds it itself, under token \
-                 {token}. Release it first, or take it with `reentrant`"
+                "timed out waiting for lock {key}: this session already holds it with token \
+                 {token}; release it first, or increase the timeout if another thread holds it"
             )
         } else {
             format!(
-                "the lock {key} was not free in time: {name} holds it under token {token}. Wait \
-                 longer, or ask for it with `revoke`"
+                "timed out waiting for lock {key}: {name} holds it with token {token}; increase \
+                 the timeout, or request its release with `revoke`"
             )
         };
         Error::new(Status::Timeout, text).with_token(token)

@@ -403,7 +403,8 @@ impl SessionState {
     fn log_lost(&self, nth: usize, key: &Key, token: Token, reason: LossReason) {
         match nth {
             _ if reason == LossReason::Closed => {
-                tracing::debug!(session = self.name, %key, token = token.0, "a lock ended with its session");
+                let (session, token) = (self.name.as_str(), token.0);
+                tracing::debug!(session, %key, token, "a lock was released with its session");
             }
             0..LOSSES_NAMED => {
                 let renewal_error = lock(&self.renewal_error).as_ref().map(Error::to_string);
@@ -413,7 +414,7 @@ impl SessionState {
             LOSSES_NAMED => tracing::warn!(
                 session = self.name,
                 reason = reason.as_str(),
-                "more locks were lost with these"
+                "further locks were lost at the same time"
             ),
             _ => {}
         }
@@ -639,18 +640,18 @@ impl SessionState {
                 GrantAlert::Lost {
                     key,
                     token,
-                    clocks_disagree: clock,
-                    session_renews: renewed,
+                    clocks_disagree,
+                    session_renews,
                 } => {
                     self.tell(|node| node.grant_lost(token));
-                    let reason = match (clock, self.unanswered.load(SeqCst)) {
+                    let reason = match (clocks_disagree, self.unanswered.load(SeqCst)) {
                         (true, _) => LossReason::Clock,
                         (false, true) => LossReason::NodeLost,
                         (false, false) => LossReason::Expired,
                     };
                     self.log_lost(nth, &key, token, reason);
                     self.note_lost(id, key.clone(), token, reason);
-                    if renewed || self.context.engine.counts_each_grant() {
+                    if session_renews || self.context.engine.counts_each_grant() {
                         // The grant may still be alive in the ledger, where further renewals would
                         // keep it indefinitely although the host no longer uses it.
                         self.release_lost(key, token);
@@ -726,7 +727,7 @@ impl SessionState {
                 if self.cross().renewed(sent, self.context.now(), clock_ms) {
                     tracing::warn!(
                         session = self.name,
-                        "this machine's clock is slow, or stood still: gates close"
+                        "the local clock is slow or was stopped; closing gates"
                     );
                     self.tell(|node| node.clock_is_slow(id));
                 } else {

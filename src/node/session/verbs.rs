@@ -39,7 +39,7 @@ impl Session {
             Some(t) if t > TTL_MAX => {
                 return Err(Error::invalid(
                     "force_after",
-                    format_args!("{t:?} is above {TTL_MAX:?}"),
+                    format_args!("{t:?} exceeds the limit of {TTL_MAX:?}"),
                 ));
             }
             Some(t) => Some(t.as_millis() as u32),
@@ -144,12 +144,12 @@ impl Session {
         Key::new(key)?;
         match self.remaining(key, token) {
             Duration::ZERO => {
-                Err(Error::new(Status::Expired, "the grant is not held any more")
+                Err(Error::new(Status::Expired, "the lock is no longer held")
                     .with_token(token.0))
             }
             have if have < left => {
                 let text = format!(
-                    "{} ms of the grant are left, {} are wanted",
+                    "the grant expires in {} ms, but {} ms are required",
                     have.as_millis(),
                     left.as_millis()
                 );

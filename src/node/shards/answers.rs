@@ -18,8 +18,8 @@ pub(super) struct TableView<'a> {
     pub(super) hints: &'a LeaderHints,
 }
 
-/// The valid query subjects, for error messages.
-const SUBJECTS: &str = "ranges, route, groups, nodes, moves, why, plan";
+/// The valid queries, for error messages.
+const SUBJECTS: &str = "ranges, route, groups, nodes, migrations, explain, plan";
 
 impl TableView<'_> {
     /// Returns the JSON result of the query `kind`.
@@ -40,7 +40,7 @@ impl TableView<'_> {
             }
             "groups" => self.table.groups.values().map(|group| self.group(group)).collect(),
             "nodes" => self.table.nodes.values().map(|node| self.node(node)).collect(),
-            "moves" => json!({
+            "migrations" => json!({
                 "open": self.table.moves.values().map(|row| self.moved(row)).collect::<Vec<_>>(),
                 "ended": self.table.history.iter().map(|ended| {
                     let mut row = self.moved(&ended.row);
@@ -49,12 +49,12 @@ impl TableView<'_> {
                     row
                 }).collect::<Vec<_>>(),
             }),
-            "why" => reasons(self.table, self.leaders, name, number)
+            "explain" => reasons(self.table, self.leaders, name, number)
                 .into_iter()
-                .map(|(about, reason)| json!({"about": about, "reason": reason}))
+                .map(|(about, reason)| json!({"subject": about, "reason": reason}))
                 .collect(),
             other => {
-                let text = format_args!("{other:?} is none of {SUBJECTS}");
+                let text = format_args!("unknown query {other:?}; expected one of {SUBJECTS}");
                 return Err(Error::invalid("what", text));
             }
         })
@@ -74,10 +74,10 @@ impl TableView<'_> {
         let (leader, epoch, address) = self.leader(group.unwrap_or_default());
         let mut range = json!({
             "first": run.first, "last": run.last, "group": group,
-            "leader": leader, "epoch": epoch, "address": address,
+            "primary": leader, "epoch": epoch, "address": address,
         });
         if let Some(row) = self.table.move_of(&[run]) {
-            range["move"] = json!(row.id);
+            range["migration"] = json!(row.id);
         }
         range
     }
@@ -88,15 +88,16 @@ impl TableView<'_> {
             let mut member =
                 json!({"node": m.node, "in_sync": m.in_sync, "alive": m.session.0 != 0});
             if self.hints.masks(&m.node) {
-                member["silent"] = json!(true);
+                member["unreachable"] = json!(true);
             }
             member
         };
         json!({
-            "name": group.name, "leader": leader, "epoch": epoch,
+            "name": group.name, "primary": leader, "epoch": epoch,
             "shards": self.table.owned(group.number),
-            "rev": group.rev, "size": group.size, "min_in_sync": group.min_in_sync, "durable": group.durable,
-            "members": group.members.iter().map(member).collect::<Vec<_>>(),
+            "rev": group.rev, "size": group.size, "min_in_sync": group.min_in_sync,
+            "durable": group.durable,
+            "replicas": group.members.iter().map(member).collect::<Vec<_>>(),
         })
     }
 
@@ -105,9 +106,9 @@ impl TableView<'_> {
         let leads = self.leaders.iter().filter(|(_, leader)| leader.node == node.name);
         json!({
             "name": node.name, "rev": node.rev, "address": node.address, "state": node.state,
-            "alive": node.session.0 != 0, "weight": node.weight, "room": node.room,
+            "alive": node.session.0 != 0, "weight": node.weight, "max_groups": node.room,
             "labels": node.labels, "groups": groups,
-            "leads": leads.map(|(group, _)| group).collect::<Vec<_>>(),
+            "primary_of": leads.map(|(group, _)| group).collect::<Vec<_>>(),
         })
     }
 
@@ -115,7 +116,7 @@ impl TableView<'_> {
         let mut moved = json!({
             "id": row.id, "rev": row.rev, "step": row.step, "attempt": row.attempt,
             "bytes": row.bytes,
-            "total": row.total, "pause_us": row.pause_us, "began_ms": row.began_ms,
+            "total": row.total, "pause_us": row.pause_us, "started_ms": row.began_ms,
             "progress_ms": row.progress_ms, "note": row.note,
         });
         match &row.kind {
@@ -126,7 +127,7 @@ impl TableView<'_> {
             }
             MoveKind::Member { group, node, replaces } => {
                 moved["group"] = json!(self.table.group_name(*group));
-                moved["member"] = json!(node);
+                moved["replica"] = json!(node);
                 moved["replaces"] = json!(replaces);
             }
         }

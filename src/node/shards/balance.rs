@@ -114,7 +114,7 @@ impl BalanceTurn {
         let core = self.0.clone();
         let worked = catch_unwind(AssertUnwindSafe(|| core.balance.work(&core)));
         if worked.is_err() {
-            tracing::error!(node = core.session.name(), "a turn of the balancer panicked");
+            tracing::error!(node = core.session.name(), "the rebalancer panicked");
         }
         drop(self);
         core.wake.raise();
@@ -185,7 +185,7 @@ impl BalanceDuty {
             (reports, times.plan_us <= now_us)
         };
         if reports && let Err(error) = self.report(core) {
-            tracing::debug!(node = core.session.name(), %error, "reporting the load");
+            tracing::debug!(node = core.session.name(), %error, "cannot publish the load report");
         }
         if !plans {
             return;
@@ -266,7 +266,9 @@ fn read_loads(core: &ShardsCore) -> Result<BTreeMap<String, LoadReport>> {
         for holder in found.into_iter().filter_map(|lock| lock.holders.into_iter().next()) {
             match LoadReport::decode(&holder.metadata) {
                 Ok(report) => drop(loads.insert(holder.name, report)),
-                Err(error) => tracing::debug!(node = holder.name, %error, "the load of a node"),
+                Err(error) => {
+                    tracing::debug!(node = holder.name, %error, "cannot decode a load report");
+                }
             }
         }
     }
@@ -308,7 +310,7 @@ impl ElectedPlanner for ElectedBalancer {
         let plan = balancer.plan(&state.table, &state.leaders, &loads, state.clock_ms);
         if !plan.orders.is_empty() || !plan.notes.is_empty() {
             let (orders, notes) = (plan.orders.len(), plan.notes.join("; "));
-            tracing::info!(node = core.session.name(), orders, notes, "balance of the shards");
+            tracing::info!(node = core.session.name(), orders, notes, "rebalancing plan");
         }
         let mut times = lock(&core.balance.times);
         times.plan_us = now_us + core.options.balance_ms.saturating_mul(1_000);
@@ -335,8 +337,8 @@ impl ElectedPlanner for ElectedBalancer {
 fn log_refusal(op: &RouteOp, answer: &Result<RouteOutcome>) {
     match answer {
         Ok(RouteOutcome::Done { .. } | RouteOutcome::Moving { .. }) => {}
-        Ok(RouteOutcome::Refused(why)) => tracing::info!(?op, ?why, "an order of the balancer"),
-        Err(error) => tracing::info!(?op, %error, "an order of the balancer"),
+        Ok(RouteOutcome::Refused(why)) => tracing::info!(?op, ?why, "a rebalancer command failed"),
+        Err(error) => tracing::info!(?op, %error, "a rebalancer command failed"),
     }
 }
 

@@ -43,19 +43,19 @@ impl From<RouteOrder> for ShardCommand {
 const COMMANDS: [(&str, &[&str]); 15] = [
     ("define", &[]),
     ("dissolve", &[]),
-    ("move", &["to", "pause_ms"]),
-    ("member", &["group", "replaces"]),
+    ("migrate", &["to", "pause_ms"]),
+    ("replica", &["group", "replaces"]),
     ("replaces", &["group"]),
-    ("lead", &["group"]),
-    ("drain", &[]),
-    ("undrain", &[]),
-    ("leave", &[]),
+    ("primary", &["group"]),
+    ("evacuate", &[]),
+    ("restore", &[]),
+    ("decommission", &[]),
     ("abort", &[]),
     ("accept_loss", &["node"]),
     ("balance", &[]),
     ("assign", &["to"]),
     ("confirm", &[]),
-    ("group", &["members", "size", "min_in_sync", "durable", "shards"]),
+    ("group", &["replicas", "size", "min_in_sync", "durable", "shards"]),
 ];
 
 impl ShardCommand {
@@ -65,7 +65,7 @@ impl ShardCommand {
     /// [`crate::base::Status::InvalidArgument`] naming the field that is missing, mistyped,
     /// duplicated, or not part of the command.
     pub fn from_json(text: &str) -> Result<ShardCommand> {
-        let object = &json::parse_object("order", text)?;
+        let object = &json::parse_object("command", text)?;
         let name = command_name(object)?;
         let revision = field(object, "rev")?;
         let string = |name: &str| field::<String>(object, name);
@@ -74,20 +74,20 @@ impl ShardCommand {
         let change = match name {
             "define" => RouteOrder::Define(field(object, name)?),
             "dissolve" => RouteOrder::Dissolve(string(name)?),
-            "move" => RouteOrder::Move {
+            "migrate" => RouteOrder::Move {
                 runs: parse_runs(&string(name)?)?,
                 to: string("to")?,
                 budget_ms: number("pause_ms")?,
             },
-            "member" | "replaces" => RouteOrder::Member {
+            "replica" | "replaces" => RouteOrder::Member {
                 group: string("group")?,
-                node: optional("member")?.unwrap_or_default(),
+                node: optional("replica")?.unwrap_or_default(),
                 replaces: optional("replaces")?.unwrap_or_default(),
             },
-            "lead" => RouteOrder::Lead { group: string("group")?, node: string(name)? },
-            "drain" => RouteOrder::Drain(string(name)?),
-            "undrain" => RouteOrder::Undrain(string(name)?),
-            "leave" => RouteOrder::Leave(field(object, name)?),
+            "primary" => RouteOrder::Lead { group: string("group")?, node: string(name)? },
+            "evacuate" => RouteOrder::Drain(string(name)?),
+            "restore" => RouteOrder::Undrain(string(name)?),
+            "decommission" => RouteOrder::Leave(field(object, name)?),
             "abort" => RouteOrder::Abort(field(object, name)?),
             "accept_loss" => RouteOrder::AcceptLoss { group: string(name)?, node: string("node")? },
             "balance" => match (string(name)?.as_str(), revision) {
@@ -102,7 +102,7 @@ impl ShardCommand {
             "confirm" => return Err(Error::invalid(name, "expected true")),
             _ => RouteOrder::Group(GroupOrder {
                 name: string(name)?,
-                members: field(object, "members")?,
+                members: field(object, "replicas")?,
                 size: number("size")?,
                 min_in_sync: number("min_in_sync")?,
                 durable: field::<Option<bool>>(object, "durable")?.unwrap_or(true),
@@ -120,7 +120,7 @@ fn command_name(object: &JsonObject) -> Result<&'static str> {
     else {
         let (found, expected) = (Vec::from_iter(fields), COMMANDS.map(|(name, _)| name).join(", "));
         let cause = format_args!("no command among {found:?}; expected one of {expected}");
-        return Err(Error::invalid("order", cause));
+        return Err(Error::invalid("command", cause));
     };
     let accepted = [&[name][..], arguments, &["rev"]].concat();
     if let Some(extra) = fields.find(|field| !accepted.contains(field)) {
@@ -141,19 +141,19 @@ fn field<T: DeserializeOwned>(object: &JsonObject, name: &str) -> Result<T> {
 impl ShardPlan {
     pub(super) fn to_json(&self) -> Value {
         let changes: Vec<Value> = self.changes.iter().map(change_to_json).collect();
-        json!({"forbidden": self.rejections, "orders": changes, "notes": self.notes})
+        json!({"rejections": self.rejections, "commands": changes, "notes": self.notes})
     }
 }
 
 /// Returns a change that the rebalancer makes, in the form that [`ShardCommand::from_json`] reads.
 fn change_to_json(change: &RouteOrder) -> Value {
     match change {
-        RouteOrder::Move { runs, to, .. } => json!({"move": format_runs(runs), "to": to}),
+        RouteOrder::Move { runs, to, .. } => json!({"migrate": format_runs(runs), "to": to}),
         RouteOrder::Member { group, node, replaces } => {
-            let fields = [("group", group), ("member", node), ("replaces", replaces)].into_iter();
+            let fields = [("group", group), ("replica", node), ("replaces", replaces)].into_iter();
             fields.filter(|(_, name)| !name.is_empty()).map(|(key, name)| (key, &**name)).collect()
         }
-        RouteOrder::Lead { group, node } => json!({"lead": node, "group": group}),
+        RouteOrder::Lead { group, node } => json!({"primary": node, "group": group}),
         RouteOrder::Abort(id) => json!({"abort": id}),
         other => json!(format!("{other:?}")),
     }
@@ -171,7 +171,7 @@ pub(crate) fn format_runs(runs: &[ShardRun]) -> String {
 /// Parses shard ranges such as `0-4095,5000`, in any order. Returns them sorted and merged.
 pub(crate) fn parse_runs(text: &str) -> Result<Vec<ShardRun>> {
     let number = |part: &str| -> Result<u32> {
-        let wrong = |_| Error::invalid("shards", format_args!("{part:?} is no number"));
+        let wrong = |_| Error::invalid("shards", format_args!("{part:?} is not a number"));
         part.trim().parse().map_err(wrong)
     };
     let mut runs = Vec::new();
@@ -179,13 +179,13 @@ pub(crate) fn parse_runs(text: &str) -> Result<Vec<ShardRun>> {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         let run = ShardRun { first: number(first)?, last: number(last)? };
         if run.first > run.last {
-            return Err(Error::invalid("shards", format_args!("{part:?} ends before it begins")));
+            return Err(Error::invalid("shards", format_args!("range {part:?} is reversed")));
         }
         runs.push(run);
     }
     runs.sort_unstable();
     if runs.is_empty() {
-        return Err(Error::invalid("shards", "none given, such as 0-4095,5000"));
+        return Err(Error::invalid("shards", "expected at least one shard, as in 0-4095,5000"));
     }
     let mut joined: Vec<ShardRun> = Vec::new();
     for run in runs {
@@ -208,19 +208,19 @@ mod tests {
     const EXAMPLES: [&str; COMMANDS.len()] = [
         r#"{"define":16}"#,
         r#"{"dissolve":"g1"}"#,
-        r#"{"move":"0-4,7","to":"g2","pause_ms":5}"#,
-        r#"{"member":"n4","group":"g1","replaces":"n2"}"#,
+        r#"{"migrate":"0-4,7","to":"g2","pause_ms":5}"#,
+        r#"{"replica":"n4","group":"g1","replaces":"n2"}"#,
         r#"{"replaces":"n2","group":"g1"}"#,
-        r#"{"lead":"n2","group":"g1"}"#,
-        r#"{"drain":"n1"}"#,
-        r#"{"undrain":"n1"}"#,
-        r#"{"leave":["n1"]}"#,
+        r#"{"primary":"n2","group":"g1"}"#,
+        r#"{"evacuate":"n1"}"#,
+        r#"{"restore":"n1"}"#,
+        r#"{"decommission":["n1"]}"#,
         r#"{"abort":17}"#,
         r#"{"accept_loss":"g1","node":"n1"}"#,
         r#"{"balance":"on"}"#,
         r#"{"assign":"1","to":"g1"}"#,
         r#"{"confirm":true}"#,
-        r#"{"group":"g1","members":["n1"],"size":2,"min_in_sync":1,"durable":false,"shards":"1"}"#,
+        r#"{"group":"g1","replicas":["n1"],"size":2,"min_in_sync":1,"durable":false,"shards":"1"}"#,
     ];
 
     #[test]
@@ -233,10 +233,10 @@ mod tests {
     #[test]
     fn planned_changes_round_trip() {
         for text in [
-            r#"{"move":"0-4,7","to":"g2"}"#,
-            r#"{"group":"g1","member":"n4","replaces":"n2"}"#,
+            r#"{"migrate":"0-4,7","to":"g2"}"#,
+            r#"{"group":"g1","replaces":"n2","replica":"n4"}"#,
             r#"{"group":"g1","replaces":"n2"}"#,
-            r#"{"group":"g1","lead":"n2"}"#,
+            r#"{"group":"g1","primary":"n2"}"#,
             r#"{"abort":17}"#,
         ] {
             let Ok(ShardCommand::Change { change, .. }) = ShardCommand::from_json(text) else {
@@ -248,7 +248,7 @@ mod tests {
 
     #[test]
     fn adding_a_field_of_another_command_is_never_ignored() {
-        let examples = EXAMPLES.map(|text| json::parse_object("order", text).unwrap());
+        let examples = EXAMPLES.map(|text| json::parse_object("command", text).unwrap());
         let parse = |object: &JsonObject| ShardCommand::from_json(&json!(object).to_string());
         for example in &examples {
             let command = parse(example).unwrap();
@@ -257,7 +257,7 @@ mod tests {
                 let mut extended = example.clone();
                 extended.insert(key.clone(), value.clone());
                 match parse(&extended) {
-                    Ok(other) => assert!(key == "member" && other != command, "{extended:?}"),
+                    Ok(other) => assert!(key == "replica" && other != command, "{extended:?}"),
                     Err(error) => assert!(error.message().contains(key), "{key}: {error}"),
                 }
             }
@@ -275,9 +275,9 @@ mod tests {
     #[test]
     fn errors_name_the_field() {
         for (text, expected) in [
-            (r#"{"moove":"1","to":"g"}"#, "moove"),
-            (r#"{"group":"g","leed":"n"}"#, "leed: "),
-            (r#"{"move":"1"}"#, "to: is required"),
+            (r#"{"migrat":"1","to":"g"}"#, "\"migrat\""),
+            (r#"{"group":"g","primry":"n"}"#, "primry: "),
+            (r#"{"migrate":"1"}"#, "to: is required"),
             (r#"{"define":"16"}"#, "define: invalid type"),
             (r#"{"balance":"now","rev":7}"#, "rev: "),
             (r#"{"confirm":false}"#, "confirm: "),

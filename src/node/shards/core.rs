@@ -213,7 +213,7 @@ impl ShardsCore {
             }
             let left = deadline.left();
             if left.is_zero() {
-                let why = "the table of shards was not read in time";
+                let why = "timed out reading the routing table";
                 let late = || Error::new(Status::Unavailable, why);
                 return Err(state.trouble.clone().unwrap_or_else(late));
             }
@@ -327,7 +327,7 @@ impl ShardsCore {
         if let Some(turn) = turn
             && let Err(error) = self.pool.submit(Box::new(|| turn.run()))
         {
-            tracing::warn!(node = self.session.name(), %error, "the balance of the shards waits");
+            tracing::warn!(node = self.session.name(), %error, "cannot start the rebalancer task");
         }
         next_us.saturating_sub(now_us).div_ceil(1_000)
     }
@@ -399,8 +399,8 @@ impl ShardsCore {
             tracing::error!(
                 node = name,
                 group,
-                "the host has data of a group that belongs to others, and the cluster does not \
-                 know this node: connect to the right cluster, or delete the data"
+                "cannot register the node: it has data for a group that this cluster assigns \
+                 to other nodes; connect to the right cluster, or delete the data"
             );
             state.is_apart = true;
             return;
@@ -533,7 +533,11 @@ impl ShardsCore {
                 },
                 DriverCommand::Decline { group, epoch } => {
                     if let Some(gate) = self.gate(&group) {
-                        tracing::warn!(group, epoch = epoch.0, "the host is not ready to lead");
+                        tracing::warn!(
+                            group,
+                            epoch = epoch.0,
+                            "not ready to become primary; releasing the lease"
+                        );
                         gate.decline_office(epoch, DECLINED);
                     }
                 }
@@ -574,7 +578,7 @@ impl ShardsCore {
     /// on failure.
     fn campaign(self: &Arc<Self>, group: &str) {
         if let Err(error) = self.try_campaign(group) {
-            tracing::error!(group, %error, "the gate of a group cannot be opened: tried again");
+            tracing::error!(group, %error, "cannot campaign for the group's lease; retrying");
             let retry_us = self.now_us() + 1_000 * LONGEST_MS;
             lock(&self.state).unopened.insert(group.to_owned(), retry_us);
         }
@@ -617,7 +621,7 @@ impl ShardsCore {
             }
         };
         let key = routes::office_of(group)
-            .ok_or_else(|| Error::invalid("group", "no lock can have its name"))?;
+            .ok_or_else(|| Error::invalid("group", "the name is not valid in a lease key"))?;
         let (core, name): (Weak<ShardsCore>, _) = (Arc::downgrade(self), group.to_owned());
         let elected = move |epoch| {
             let Some(core) = core.upgrade() else { return };
@@ -637,7 +641,7 @@ impl ShardsCore {
         let stored = self.session.context.epochs.persist_all(&epochs);
         for (gate, epoch, node) in observed {
             if let Err(error) = stored.clone().and_then(|()| gate.observe(epoch.0, node)) {
-                tracing::warn!(gate = gate.name(), %error, "the office of another node");
+                tracing::warn!(gate = gate.name(), %error, "cannot record the new primary's epoch");
             }
         }
     }
@@ -674,7 +678,7 @@ impl ShardsCore {
         let submitted = self.pool.submit(Box::new(move || {
             let answer = catch_unwind(AssertUnwindSafe(|| job(&core)));
             let answer = answer.unwrap_or_else(|_| {
-                Err(Error::new(Status::ServiceFailed, "a callback of the host panicked"))
+                Err(Error::new(Status::ServiceFailed, "a host callback panicked"))
             });
             core.answer(call, answer.unwrap_or_else(CallAnswer::Failed));
             core.wake.raise();
@@ -718,7 +722,7 @@ impl ShardsCore {
                     let state = lock(&core.state);
                     let error = super::orders::refused(*why, None, state.driver.table(), &[]);
                     let node = core.session.name();
-                    tracing::error!(node, %error, "the node cannot keep shards");
+                    tracing::error!(node, %error, "cannot register the node to store shards");
                 }
                 core.answer(call, answer.map_or_else(CallAnswer::Failed, CallAnswer::Proposed));
                 core.wake.raise();
@@ -730,12 +734,12 @@ impl ShardsCore {
         let (event, detail) = match news.event {
             MoveEvent::Resumed(step) => ("resumed", step.as_str().to_owned()),
             MoveEvent::CleanedUp => ("cleaned_up", String::new()),
-            MoveEvent::Aborted(reason) => ("aborted", format!("{reason:?}").to_lowercase()),
+            MoveEvent::Aborted(reason) => ("aborted", super::orders::abort_reason_name(reason)),
         };
         let parts = [detail, news.note];
         let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();
         let (id, note) = (news.id, parts.join(": "));
-        tracing::info!(move_id = id, event, note, "a move of shards");
+        tracing::info!(move_id = id, event, note, "shard migration event");
         self.session.context.tell(Event::ShardMove { id, event, note });
     }
 
@@ -747,7 +751,7 @@ impl ShardsCore {
         };
         for gate in gates {
             if let Err(error) = gate.close() {
-                tracing::debug!(gate = gate.name(), %error, "closing the gate of a group");
+                tracing::debug!(gate = gate.name(), %error, "cannot close a group's gate");
             }
         }
         self.balance.close(&self.session);
@@ -797,7 +801,7 @@ fn publish(state: &mut ShardsState, name: &str) {
         if !stays {
             state.free_numbers.push(gate.number);
             if let Err(error) = gate.gate.close() {
-                tracing::debug!(group, %error, "closing the gate of a former group");
+                tracing::debug!(group, %error, "cannot close a removed replica's gate");
             }
         }
         stays

@@ -102,12 +102,12 @@ impl SmallCluster {
         wait_until("the group", || {
             router
                 .execute(
-                    ShardCommand::from_json(r#"{"group":"g","members":["s"],"shards":"0-15"}"#)
+                    ShardCommand::from_json(r#"{"group":"g","replicas":["s"],"shards":"0-15"}"#)
                         .unwrap(),
                 )
                 .ok()
         });
-        wait_until("its leader", || router.location(0).ok());
+        wait_until("the group's primary", || router.location(0).ok());
         let cluster = SmallCluster { nodes, server, router, address, gossip, _place: place };
         wait_until("gossip", || cluster.nodes.values().all(|n| n.peers().unwrap().len() == 2));
         cluster
@@ -169,7 +169,7 @@ impl Liar {
     fn new(cluster: &SmallCluster) -> Liar {
         let node = open("liar", &[("connect", &cluster.address)], cluster.gossip);
         let all = ["m", "s", "r"];
-        wait_until("the liar is listed", || {
+        wait_until("the malicious peer to be listed", || {
             all.iter().all(|name| cluster.state_of(name, "liar").0 == "alive")
         });
         // Stop the node's own gossip, so that only the test sends messages in its name.
@@ -200,7 +200,7 @@ fn a_leader_that_answers_keeps_its_hint_whoever_suspects_it() {
     let mut liar = Liar::new(&cluster);
     for _ in 0..3 {
         let (_, before) = cluster.state_of("r", "s");
-        wait_until("the accused refutes it", || {
+        wait_until("the suspected node to refute the claim", || {
             assert_eq!(cluster.router.location(0).unwrap().node, "s");
             let (state, incarnation) = cluster.state_of("r", "s");
             if incarnation == before && state == "alive" {
@@ -214,22 +214,22 @@ fn a_leader_that_answers_keeps_its_hint_whoever_suspects_it() {
 #[test]
 fn a_leader_that_is_gone_for_its_peers_is_masked_until_it_is_elected_again() {
     let cluster = SmallCluster::new(7_202, QUICK);
-    let before = wait_until("the leader", || cluster.router.location(0).ok());
+    let before = wait_until("the primary", || cluster.router.location(0).ok());
     cluster.nodes["s"].0.core.peers.get().unwrap().close();
-    wait_until("the mask", || cluster.router.location(0).err());
+    wait_until("the primary to be masked", || cluster.router.location(0).err());
     assert_eq!(cluster.router.location(0).unwrap_err().status(), Status::Unavailable);
-    assert!(cluster.router.ask("route", "", 0).unwrap().contains(r#""leader":null"#));
+    assert!(cluster.router.ask("route", "", 0).unwrap().contains(r#""primary":null"#));
     let routes = cluster.server.routes().unwrap();
-    drop(wait_until("its office, which is not concerned", || routes.enter(0).ok()));
+    drop(wait_until("the primary's gate, which masking does not close", || routes.enter(0).ok()));
 
     // Winning the election of another group proves that the node can reach the ledger.
-    wait_until("the order", || {
+    wait_until("the command", || {
         cluster
             .router
-            .execute(ShardCommand::from_json(r#"{"group":"h","members":["s"]}"#).unwrap())
+            .execute(ShardCommand::from_json(r#"{"group":"h","replicas":["s"]}"#).unwrap())
             .ok()
     });
-    let after = wait_until("the end of the mask", || cluster.router.location(0).ok());
+    let after = wait_until("the primary to be unmasked", || cluster.router.location(0).ok());
     assert_eq!(after, before);
 }
 
@@ -244,7 +244,7 @@ fn a_peer_that_lies_about_everybody_changes_nothing_in_the_ledger() {
     let permit = wait_until("the gate", || routes.enter(0).ok());
     let (before, names) = (cluster.facts(), ["m", "s", "r"]);
     let mut believed = BTreeSet::new();
-    wait_until("everybody believes that all others are dead", || {
+    wait_until("every node to mark all others dead", || {
         for (to, peer) in names.iter().flat_map(|to| names.map(|peer| (*to, peer))) {
             let (_, incarnation) = cluster.state_of(if to == peer { "m" } else { to }, peer);
             for state in [PeerState::Suspect, PeerState::Left, PeerState::Dead] {
@@ -259,7 +259,7 @@ fn a_peer_that_lies_about_everybody_changes_nothing_in_the_ledger() {
     assert_eq!(cluster.facts(), before);
     assert!(cluster.nodes["r"].session().believes(lock.token()));
     assert_eq!(permit.finish(), crate::gate::Verdict::Held);
-    wait_until("the truth", || cluster.router.location(0).ok());
+    wait_until("the false claims to be refuted", || cluster.router.location(0).ok());
     drop(liar.node);
 }
 
@@ -270,8 +270,8 @@ fn rows_arrive_although_their_news_are_lost_and_a_drain_stays() {
     cluster.server.0.core.lose_news().unwrap();
     peers.lose_news().unwrap();
     let known = || cluster.server.0.core.look(|state| state.view().table.rev).unwrap();
-    wait_until("the order", || {
-        cluster.router.execute(ShardCommand::from_json(r#"{"drain":"s"}"#).unwrap()).ok()
+    wait_until("the command", || {
+        cluster.router.execute(ShardCommand::from_json(r#"{"evacuate":"s"}"#).unwrap()).ok()
     });
     let rev = cluster.router.0.core.look(|state| state.view().table.rev).unwrap();
     wait_until("the peers' revision", || peers.rev() >= rev);

@@ -124,17 +124,17 @@ impl ShardOptions {
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`], naming the invalid field.
     pub(super) fn check(&self) -> Result<()> {
-        ttl_ms(self.office_ttl()).map_err(|e| Error::invalid("office_ttl_ms", e.message()))?;
+        ttl_ms(self.office_ttl()).map_err(|e| Error::invalid("lease_ttl_ms", e.message()))?;
         let zero = [
             ("copies", self.copies as u64),
             ("pause_ms", self.pause_ms),
             ("lag_ms", self.lag_ms),
             ("lead_ms", self.lead_ms),
             ("balance_ms", self.balance_ms),
-            ("balance_moves", u64::from(self.balance_moves)),
+            ("balance_max_migrations", u64::from(self.balance_moves)),
         ];
         if let Some((name, _)) = zero.into_iter().find(|(_, value)| *value == 0) {
-            return Err(Error::invalid(name, "has to be above 0"));
+            return Err(Error::invalid(name, "must be greater than 0"));
         }
         // The shard driver converts these to microseconds and adds them to timestamps.
         let durations = [
@@ -149,12 +149,15 @@ impl ShardOptions {
             return Err(Error::invalid(name, format_args!("must be at most {}", u32::MAX)));
         }
         if !(0.0 < self.balance_end && self.balance_end <= self.balance_begin) {
-            return Err(Error::invalid("balance_end", "has to be above 0, up to balance_begin"));
+            return Err(Error::invalid(
+                "balance_stop",
+                "must be greater than 0 and at most balance_start",
+            ));
         }
         let LoadWeights { bytes, requests, cpu, count } = self.balance_weights;
         let weights = [bytes, requests, cpu, count];
         if !weights.iter().all(|w| *w >= 0.0) || !weights.iter().sum::<f32>().is_normal() {
-            return Err(Error::invalid("balance_weights", "need numbers from 0, not all 0"));
+            return Err(Error::invalid("balance_weights", "must be non-negative and not all 0"));
         }
         Ok(())
     }

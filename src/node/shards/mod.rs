@@ -96,7 +96,10 @@ impl Node {
         context.engine.check_stores("shards")?;
         let has_host = host.is_some();
         if has_host && context.keeps_shards.swap(true, SeqCst) {
-            return Err(Error::new(Status::Misuse, "the node keeps shards for a host already"));
+            return Err(Error::new(
+                Status::Misuse,
+                "cannot open shards: the node already has a shard host",
+            ));
         }
         let peers = self.0.core.peers.get().cloned();
         let opened =
@@ -248,16 +251,16 @@ impl Shards {
         };
         match self.0.core.wait_for(timeout, ended)? {
             Some(None) => {
-                let text = format_args!("there is no move {id}, or it ended long ago");
-                Err(Error::invalid("move", text))
+                let text = format_args!("no active or recent migration with ID {id}");
+                Err(Error::invalid("migration", text))
             }
             Some(Some((MoveEnd::Done, _))) => Ok(()),
             Some(Some((MoveEnd::Aborted(reason), note))) => {
-                let reason = format!("{reason:?}").to_lowercase();
-                let text = format!("move {id} was undone ({reason}): {note}");
+                let reason = orders::abort_reason_name(reason);
+                let text = format!("migration {id} was aborted ({reason}): {note}");
                 Err(Error::new(Status::Cancelled, text))
             }
-            None => Err(self.late(&format!("move {id}"), "", id)?),
+            None => Err(self.late(&format!("migration {id}"), "", id)?),
         }
     }
 
@@ -282,7 +285,10 @@ impl Shards {
             crate::shards::reasons(view.table, view.leaders, name, id)
         })?;
         let reasons: Vec<String> = reasons.into_iter().map(|(_, why)| why).collect();
-        Ok(Error::new(Status::Timeout, format!("{what} is not done: {}", reasons.join("; "))))
+        Ok(Error::new(
+            Status::Timeout,
+            format!("timed out waiting for {what}: {}", reasons.join("; ")),
+        ))
     }
 
     /// Runs a query and returns JSON. `kind` is one of:
@@ -315,15 +321,18 @@ impl Shards {
                 Error::invalid("shard", format_args!("{shard} is not in 0..{shards}"))
             })?;
             let Some(group) = view.table.groups.get(&owner) else {
-                return Err(Error::new(Status::Unavailable, format!("no group has shard {shard}")));
+                return Err(Error::new(
+                    Status::Unavailable,
+                    format!("shard {shard} is not assigned to a group"),
+                ));
             };
             let Some(leader) = view.leaders.get(&group.name) else {
-                let text = format!("group {} has no leader", group.name);
+                let text = format!("group {} has no primary", group.name);
                 return Err(Error::new(Status::Unavailable, text));
             };
             if view.hints.masks(&leader.node) {
                 let text =
-                    format!("{}, the leader of group {}, does not answer", leader.node, group.name);
+                    format!("{}, the primary of group {}, is unreachable", leader.node, group.name);
                 return Err(Error::new(Status::Unavailable, text));
             }
             let address = view.table.nodes.get(&leader.node).map(|node| node.address.clone());
@@ -346,7 +355,9 @@ impl Shards {
     /// group. The write must not be acknowledged then.
     pub fn acks(&self, group: &str) -> Result<Arc<Vec<String>>> {
         let none = || {
-            let text = format!("too few members of group {group} are in sync here");
+            let text = format!(
+                "too few replicas of group {group} are in sync, or this node has no replica"
+            );
             Error::new(Status::Unavailable, text)
         };
         self.0.core.ack_set(group).ok_or_else(none)
@@ -393,7 +404,7 @@ impl Shards {
 }
 
 fn no_member(group: &str) -> Error {
-    Error::invalid("group", format_args!("this node is no member of {group:?}"))
+    Error::invalid("group", format_args!("this node has no replica of {group:?}"))
 }
 
 impl OpenShards {

@@ -2,12 +2,17 @@
 
 use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Status};
-use crate::ledger::routes::{RouteObjection, RouteOrder, RouteTable};
+use crate::ledger::routes::{AbortReason, RouteObjection, RouteOrder, RouteTable};
+
+/// Returns the name of an abort reason, as it appears in JSON.
+pub(super) fn abort_reason_name(reason: AbortReason) -> String {
+    serde_json::json!(reason).as_str().unwrap_or_default().to_owned()
+}
 
 /// Returns the error for a group that does not exist.
 pub(super) fn no_group(name: &str, table: &RouteTable) -> Error {
     let hint = did_you_mean(name, table.groups.values().map(|group| group.name.as_str()));
-    Error::invalid("group", format_args!("there is none called {name:?}{hint}"))
+    Error::invalid("group", format_args!("{name:?} does not exist{hint}"))
 }
 
 /// Lists the command's nodes that are not registered, or all its nodes if none is missing.
@@ -54,71 +59,79 @@ pub(super) fn refused(
     let invalid = |text: &str| Error::new(Status::InvalidArgument, text.to_owned());
     match why {
         RouteObjection::Changed { rev } => {
-            let text = format!("a row has changed at revision {rev}: read the table again");
+            let text = format!("the routing table changed at revision {rev}; read it again");
             say(Status::Conflict, text).with_token(rev)
         }
         RouteObjection::Stale => {
-            let text = "there is no such move, or it has ended or gone on meanwhile".to_owned();
+            let text = "the migration does not exist, has finished, or has moved to another step"
+                .to_owned();
             say(Status::Conflict, text)
         }
         RouteObjection::NotLeader { current } => {
-            let text = "another node leads the group by now".to_owned();
+            let text = "another node is now the group's primary".to_owned();
             say(Status::Fenced, text).with_token(current.0)
         }
         RouteObjection::Busy { id } => {
             let text = format!(
-                "move {id} has the same shards or the same group: wait for it, or abort it"
+                "migration {id} involves the same shards or group; wait for it, or abort it"
             );
             say(Status::Busy, text).with_token(id)
         }
         RouteObjection::SeveralGroups => {
-            invalid("shards: they belong to several groups, so they need an order for each")
+            invalid("shards: the shards belong to several groups; use one command per group")
         }
         RouteObjection::Defined { shards: 0 } => {
-            invalid("define: the number of shards is in 1..=1048576")
+            invalid("define: the number of shards must be between 1 and 1048576")
         }
         RouteObjection::Defined { shards } => say(
             Status::Misuse,
-            format!("define: there are {shards} shards, which cannot be changed"),
+            format!(
+                "define: {shards} shards are already defined, and the number cannot be changed"
+            ),
         ),
         RouteObjection::NoShard => {
             let shards = table.settings.shards;
-            say(Status::InvalidArgument, format!("shards: there are {shards}, numbered from 0"))
+            say(
+                Status::InvalidArgument,
+                format!("shards: out of range; there are {shards} shards, numbered from 0"),
+            )
         }
         RouteObjection::NoGroup => match order.and_then(named_group) {
             Some(name) => no_group(name, table),
-            None => invalid("group: there is none of this name"),
+            None => invalid("group: does not exist"),
         },
         RouteObjection::NoNode => invalid(&format!(
-            "node: a server registers soon after it has opened its shards, and there is none called {}",
+            "node: {} is not registered; a node registers shortly after it opens its shards",
             order.map_or_else(String::new, |order| missing_nodes(order, table))
         )),
         RouteObjection::NotActive => say(
             Status::Unsafe,
-            "the node is draining or leaving: undrain it, or choose another one".to_owned(),
+            "the node is evacuated or being decommissioned; restore it, or choose another node"
+                .to_owned(),
         ),
         RouteObjection::NoRoom => {
-            say(Status::Limit, "the node has no room for another group (option `room`)".to_owned())
+            say(Status::Limit, "the node has reached its `max_groups` limit".to_owned())
         }
         RouteObjection::NodeGone => say(
             Status::Refused,
-            "the node has left the cluster: undrain it to let it come back".to_owned(),
+            "the node has been decommissioned; restore it to let it rejoin".to_owned(),
         ),
         RouteObjection::NoMember => {
-            invalid("member: not one of the group's, or not in sync; or no valid name was given")
+            invalid("replica: the node is not in the group, is not in sync, or has no valid name")
         }
         RouteObjection::Exists => {
-            say(Status::Misuse, "it exists already, with other members".to_owned())
+            say(Status::Misuse, "the group already exists with different replicas".to_owned())
         }
         RouteObjection::NoLeader => {
-            say(Status::Unsafe, "the target group has no leader".to_owned())
+            say(Status::Unsafe, "the target group has no primary".to_owned())
         }
         RouteObjection::TooFewInSync => {
-            say(Status::Unsafe, "too few members of the group would be in sync".to_owned())
+            say(Status::Unsafe, "too few replicas of the group would be in sync".to_owned())
         }
         RouteObjection::TooFewNodes { group, count } => {
             let first = table.group_name(group);
-            let mut text = format!("{count} groups, the first one {first}, would lack members");
+            let mut text =
+                format!("{count} groups, including {first}, would have too few replicas");
             if !texts.is_empty() {
                 text = texts.join("; ");
             }
@@ -126,36 +139,46 @@ pub(super) fn refused(
         }
         RouteObjection::OthersLeave => say(
             Status::Unsafe,
-            "other nodes are leaving: wait for them, or order all of them together".to_owned(),
+            "other nodes are being decommissioned; wait for them, or decommission all nodes in \
+             one command"
+                .to_owned(),
         ),
         RouteObjection::InUse => {
             let text = match order {
                 Some(RouteOrder::AcceptLoss { .. }) => {
-                    "a member with every write is there, and will lead: nothing has to be lost"
+                    "cannot accept data loss: a live replica has every write and will become \
+                     primary"
                 }
                 Some(RouteOrder::Group(_)) => {
-                    "the shards belong to a group: make this one without shards, and move them"
+                    "the shards belong to another group; create the group without shards, then \
+                     migrate them"
                 }
-                _ => "it has shards, a member in sync, or a move: move them first",
+                _ => {
+                    "the group still has shards, an in-sync replica or a migration; migrate \
+                     its shards first"
+                }
             };
             say(Status::Unsafe, text.to_owned())
         }
         RouteObjection::PastCut => say(
             Status::Misuse,
-            "the target owns the shards already: move them back instead".to_owned(),
+            "the migration has already cut over; migrate the shards back instead".to_owned(),
         ),
-        RouteObjection::Leads => say(Status::Unsafe, "the member leads the group".to_owned()),
-        RouteObjection::Full => {
-            say(Status::Limit, "the table of groups, nodes and moves is full".to_owned())
+        RouteObjection::Leads => {
+            say(Status::Unsafe, "the replica is the group's primary".to_owned())
         }
+        RouteObjection::Full => say(
+            Status::Limit,
+            "the routing table has reached its limit of groups, nodes or migrations".to_owned(),
+        ),
         RouteObjection::Frozen => say(
             Status::Unsafe,
-            "the table of shards is frozen since the cluster was recovered: compare it with what \
-             the servers have, then confirm it (`tenure shards confirm`)"
+            "the routing table is frozen after a cluster recovery; compare it with the data on \
+             the servers, then run `tenure shards confirm`"
                 .to_owned(),
         ),
         RouteObjection::NotFrozen => {
-            say(Status::Misuse, "the table of shards is in use, and not frozen".to_owned())
+            say(Status::Misuse, "the routing table is not frozen".to_owned())
         }
     }
 }

@@ -129,7 +129,9 @@ impl Shards {
     pub fn answer_reads(&self, question: &[u8]) -> Result<Vec<u8>> {
         let ReadQuestion { asked_us, groups } = read(question)?;
         let core = &self.0.core;
-        let host = core.host().ok_or_else(|| Error::new(Status::Misuse, "there is no host"))?;
+        let host = core
+            .host()
+            .ok_or_else(|| Error::new(Status::Misuse, "these shards were opened without a host"))?;
         let names: Vec<(u32, String)> = core.look(|state| {
             let table = state.view().table;
             let name = |n: &u32| table.groups.get(n).map(|group| (*n, group.name.clone()));

@@ -11,12 +11,12 @@ export const card = (id, title, note, content) => html`<section class="card" id=
     note ? html` <small>${note}</small>` : nothing
   }</h2>${content}</section>`;
 
-export const words = (text) => html`<div class="empty">${text}</div>`;
+export const placeholder = (text) => html`<div class="empty">${text}</div>`;
 
 /** Renders a table, or a placeholder if the list is missing, empty or filtered out. */
 export function table({ all, shown, unknown, empty, head, row }) {
-  if (!Array.isArray(all)) return words(unknown ?? "Not known.");
-  if (!all.length) return words(empty);
-  if (!shown.length) return words(html`Nothing here has “${ui.find}” in it.`);
+  if (!Array.isArray(all)) return placeholder(unknown ?? "Unknown.");
+  if (!all.length) return placeholder(empty);
+  if (!shown.length) return placeholder(html`No matches for “${ui.find}”.`);
   return html`<table><thead><tr>${head}</tr></thead><tbody>${row}</tbody></table>`;
 }

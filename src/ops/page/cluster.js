@@ -1,88 +1,89 @@
 /** Cluster sections: health summary, alerts, members and events. */
 
 import { html, nothing } from "./lit-html/lit-html.js";
-import { card, list, table, words } from "./card.js";
+import { card, list, placeholder, table } from "./card.js";
 import { command, matches } from "./controls.js";
-import { shape, state } from "./pictures.js";
-import { clock, count, plural, SECOND, span, took } from "./words.js";
+import { shape, state } from "./graphics.js";
+import { clock, count, plural, SECOND, duration, latency } from "./format.js";
 
 const SLOW_SYNC_US = 50_000;
 const CERTIFICATE_SOON_S = 14 * 86_400;
 
-const FIGURES = [
+const COUNTERS = [
   ["locks held", "locks"],
   ["waiting", "waiting"],
-  ["runs going on", "runs"],
+  ["active runs", "runs"],
   ["last token", "last_token"],
 ];
 
-/** The answer that people come for. */
-export function verdict(health, counts) {
-  const figures = FIGURES.filter(([, field]) => counts?.[field] != null);
-  return html`<section class="verdict" aria-label="In short">${shape(health?.level, 46)}
-    <div><div role="status"><h1>${health?.headline ?? "It answers, but not how it is."}</h1></div>
+export function summary(health, counts) {
+  const counters = COUNTERS.filter(([, field]) => counts?.[field] != null);
+  return html`<section class="summary" aria-label="Summary">${shape(health?.level, 46)}
+    <div><div role="status"><h1>${health?.headline ?? "Health unknown."}</h1></div>
       <p>${health?.text}</p></div>${
-      figures.length
-        ? html`<dl class="figures">${figures.map(([words, field]) =>
-            html`<div><dt>${words}</dt><dd>${count(counts[field])}</dd></div>`)}</dl>`
+      counters.length
+        ? html`<dl class="counters">${counters.map(([label, field]) =>
+            html`<div><dt>${label}</dt><dd>${count(counts[field])}</dd></div>`)}</dl>`
         : nothing
     }</section>`;
 }
 
-export function attention(items, now) {
+export function alerts(items, now) {
   if (!list(items).length) return nothing;
-  return html`<ul class="attention" aria-label="Needs attention">${list(items).map((item) =>
-    html`<li class=${item.level ?? "off"}>${shape(item.level, 16)}<div>
+  return html`<ul class="alerts" aria-label="Alerts">${list(items).map((item) =>
+    html`<li class=${item.level ?? "info"}>${shape(item.level, 16)}<div>
       <h2>${item.title ?? item.id}${
-        item.since ? html` <small>for ${span(now - item.since)}</small>` : nothing
+        item.since ? html` <small>for ${duration(now - item.since)}</small>` : nothing
       }</h2><p>${item.text}</p></div>${item.fix ? command(item.fix) : nothing}</li>`)}</ul>`;
 }
 
-/** Number of members that may still fail, in words; none if the state of one is not known. */
-function spare(members) {
+/** Describes the remaining fault tolerance. Empty if a voter's state is unknown. */
+function faultTolerance(members) {
   const voters = members.filter((m) => m.role !== "learner");
-  if (voters.some((m) => m.state !== "answers" && m.state !== "silent")) return "";
-  const up = voters.filter((m) => m.state === "answers").length;
-  const more = up - Math.floor(voters.length / 2) - 1;
-  if (more < 0) return ", no majority";
+  if (voters.some((m) => m.state !== "healthy" && m.state !== "unreachable")) return "";
+  const up = voters.filter((m) => m.state === "healthy").length;
+  const spare = up - Math.floor(voters.length / 2) - 1;
+  if (spare < 0) return ", no quorum";
   if (voters.length === 1) return "";
-  return more ? `, ${more} more may fail` : ", none more may fail";
+  return `, tolerates ${plural(spare, "failure", "failures")}`;
 }
 
 function memberState(m) {
-  if (m.state === "silent") return state("bad", `silent ${m.silent_ms ? span(m.silent_ms) : ""}`);
-  if (m.state !== "answers") return state("off", m.state ?? "not known");
+  if (m.state === "unreachable") {
+    return state("critical", `unreachable ${m.unreachable_ms ? duration(m.unreachable_ms) : ""}`);
+  }
+  if (m.state !== "healthy") return state("info", m.state ?? "unknown");
   if (m.rtt_us === 0) return state("ok", "this server");
-  return state("ok", m.rtt_us ? `answers in ${took(m.rtt_us)}` : "answers");
+  return state("ok", m.rtt_us ? `healthy, ${latency(m.rtt_us)}` : "healthy");
 }
 
 function certificate(seconds) {
   if (seconds == null) return "–";
-  const left = seconds > 0 ? span(seconds * SECOND) : "expired";
-  return seconds < CERTIFICATE_SOON_S ? state("warn", left) : left;
+  const left = seconds > 0 ? duration(seconds * SECOND) : "expired";
+  return seconds < CERTIFICATE_SOON_S ? state("warning", left) : left;
 }
 
 const memberRow = (m) => html`<tr>
-  <td><b>${m.name ?? m.address}</b>${m.role === "leader" ? html` <span class="soft">leads</span>`
-    : m.role === "learner" ? html` <span class="soft">learns</span>` : nothing}
+  <td><b>${m.name ?? m.address}</b>${m.role === "leader" ? html` <span class="soft">leader</span>`
+    : m.role === "learner" ? html` <span class="soft">learner</span>` : nothing}
     <span class="sub">${m.address}</span></td>
   <td>${memberState(m)}</td>
   <td class="right nowrap">${m.behind === 0 ? html`<span class="soft">up to date</span>`
     : m.behind ? plural(m.behind, "entry", "entries") : "–"}</td>
-  <td class="right nowrap mid">${m.fsync_p99_us > SLOW_SYNC_US ? state("warn", took(m.fsync_p99_us))
-    : took(m.fsync_p99_us)}</td>
+  <td class="right nowrap mid">${m.fsync_p99_us > SLOW_SYNC_US
+    ? state("warning", latency(m.fsync_p99_us)) : latency(m.fsync_p99_us)}</td>
   <td class="right nowrap mid">${certificate(m.certificate_expires_s)}</td></tr>`;
 
 export function members(all) {
   const rows = list(all);
-  const answer = rows.filter((m) => m.state === "answers").length;
-  const heard = rows.some((m) => m.state === "answers" || m.state === "silent");
+  const up = rows.filter((m) => m.state === "healthy").length;
+  const queried = rows.some((m) => m.state === "healthy" || m.state === "unreachable");
   const shown = rows.filter((m) => matches(m.name, m.address));
-  const note = heard ? `${answer} of ${rows.length} answer${spare(rows)}` : "as last heard";
+  const note = queried ? `${up} of ${rows.length} healthy${faultTolerance(rows)}` : "last known";
   return card("members", "Members", rows.length ? note : "", table({
-    all, shown, empty: "No member is known.",
-    head: html`<th>Member</th><th>State</th><th class="right">Behind</th>
-      <th class="right mid">Disk sync, p99</th><th class="right mid">Certificate</th>`,
+    all, shown, empty: "No known members.",
+    head: html`<th>Member</th><th>State</th><th class="right">Lag</th>
+      <th class="right mid">Fsync p99</th><th class="right mid">Certificate</th>`,
     row: shown.map(memberRow),
   }));
 }
@@ -92,5 +93,5 @@ export function events(all, now) {
   return card("events", "Recent events", "", latest.length
     ? html`<ul class="events">${latest.map(([at, level, text]) =>
         html`<li><time>${clock(at, now)}</time>${shape(level, 13)}<span>${text}</span></li>`)}</ul>`
-    : words(Array.isArray(all) ? "Nothing has happened yet." : "Not known."));
+    : placeholder(Array.isArray(all) ? "No events yet." : "Unknown."));
 }

@@ -22,9 +22,9 @@ export const onChange = (draw) => {
   redraw = draw;
 };
 
-/** Changes some of the choices, and draws the page anew. */
-export function change(choices) {
-  Object.assign(ui, choices);
+/** Updates the UI state and renders the page. */
+export function change(updates) {
+  Object.assign(ui, updates);
   redraw();
 }
 
@@ -34,20 +34,20 @@ export function matches(...texts) {
   return texts.some((text) => String(text ?? "").toLowerCase().includes(wanted));
 }
 
-/** Opens or closes a row that was clicked, unless the click has selected some of its text. */
-export function flip(event, id) {
+/** Expands or collapses a row, unless the click selected text in it. */
+export function toggle(event, id) {
   const selection = getSelection();
   if (!selection.isCollapsed && selection.containsNode(event.currentTarget, true)) return;
   if (!ui.open.delete(id)) ui.open.add(id);
   redraw();
 }
 
-/** Name of a row that opens. The whole row takes the click; the button is for the keyboard. */
-export const opener = (id, text) =>
-  html`<button class="opener" aria-expanded=${ui.open.has(id)}><b>${text}</b></button>`;
+/** Label of an expandable row. The row handles clicks; the button is for keyboard users. */
+export const expander = (id, text) =>
+  html`<button class="expander" aria-expanded=${ui.open.has(id)}><b>${text}</b></button>`;
 
-/** Row below one that opens. */
-export const more = (id, columns, inside) =>
+/** Detail row, shown below an expanded row. */
+export const detailRow = (id, columns, inside) =>
   ui.open.has(id)
     ? html`<tr class="more"><td colspan=${columns}><div class="inside">${inside()}</div></td></tr>`
     : nothing;

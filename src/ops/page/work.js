@@ -1,18 +1,18 @@
 /** Schedule and shard sections. */
 
 import { html, nothing } from "./lit-html/lit-html.js";
-import { card, list, table, words } from "./card.js";
-import { command, flip, matches, more, opener } from "./controls.js";
-import { day, dayScale, runs, shardKey, shardRow, shardScale, state } from "./pictures.js";
-import { count, quoted, span } from "./words.js";
+import { card, list, placeholder, table } from "./card.js";
+import { command, detailRow, toggle, matches, expander } from "./controls.js";
+import { day, dayScale, runs, shardLegend, shardRow, shardScale, state } from "./graphics.js";
+import { count, quoted, duration } from "./format.js";
 
-function scheduleState({ paused, run, trouble }) {
+function scheduleState({ paused, run, error }) {
   if (paused) return state("paused", "paused");
   if (run) {
-    const part = run.progress == null ? "runs" : `${Math.floor(run.progress * 100)} %`;
+    const part = run.progress == null ? "running" : `${Math.floor(run.progress * 100)} %`;
     return state("busy", run.node ? `${part} on ${run.node}` : part);
   }
-  return trouble ? state("bad", "failed") : state("off", "waits");
+  return error ? state("critical", "failed") : state("info", "idle");
 }
 
 /** Returns the time until the next tick, in ms. */
@@ -22,69 +22,69 @@ function untilNext({ next, far_ms }, now) {
   return time ? time - now : far_ms;
 }
 
-const scheduleInside = (s) => html`<div><h3>Tasks</h3><p>${s.tasks ?? "Not known"}${
-    s.scope ? `, on ${s.scope}` : ""}.${s.last ? ` The last run took ${s.last}.` : ""}</p>${
-    s.paused ? html`<p>Paused by ${s.paused}.</p>` : nothing}${
-    s.trouble ? html`<p class="bad">Last run ${s.trouble}</p>` : nothing}</div>
-  <div><h3>${s.paused ? "To go on" : "To run it now"}</h3>${command(
+const scheduleDetails = (s) => html`<div><h3>Tasks</h3><p>${s.tasks ?? "Unknown"}${
+    s.scope ? `, on ${s.scope}` : ""}.${s.last ? ` Last duration: ${s.last}.` : ""}</p>${
+    s.paused ? html`<p>Paused: ${s.paused}.</p>` : nothing}${
+    s.error ? html`<p class="critical">Last run ${s.error}</p>` : nothing}</div>
+  <div><h3>${s.paused ? "Resume" : "Run now"}</h3>${command(
     `tenure schedules ${s.paused ? "resume" : "run --wait"} ${quoted(String(s.id))}`)}</div>`;
 
 function scheduleRow(s, now) {
   const id = `schedule ${s.id}`;
   const wait = s.paused ? null : untilNext(s, now);
-  return html`<tr class="opens" @click=${(event) => flip(event, id)}>
-    <td>${opener(id, s.id)}<span class="sub">${s.fires}</span></td><td>${scheduleState(s)}</td>
+  return html`<tr class="opens" @click=${(event) => toggle(event, id)}>
+    <td>${expander(id, s.id)}<span class="sub">${s.fires}</span></td><td>${scheduleState(s)}</td>
     <td class="mid">${runs(list(s.history))}</td><td class="time mid">${day(s, now)}</td>
-    <td class="right nowrap">${wait == null ? "–" : `in ${span(wait)}`}</td></tr>
-    ${more(id, 5, () => scheduleInside(s))}`;
+    <td class="right nowrap">${wait == null ? "–" : `in ${duration(wait)}`}</td></tr>
+    ${detailRow(id, 5, () => scheduleDetails(s))}`;
 }
 
 export function schedules(all, now) {
   const shown = list(all).filter((s) => matches(s.id, s.tasks));
-  return card("schedules", "Schedules", "each tick is started once in the cluster", table({
+  return card("schedules", "Schedules", "each tick starts once per cluster", table({
     all, shown,
-    empty: html`No schedule yet. ${
+    empty: html`No schedules. ${
       command('orch.schedule("nightly", "compaction", cron="0 3 * * *", scope="singleton")')}`,
-    head: html`<th>Schedule</th><th>Now</th><th class="mid">Last runs</th>
+    head: html`<th>Schedule</th><th>State</th><th class="mid">Last runs</th>
       <th class="time mid"><span class="off-screen">Next 24 hours</span>${dayScale(now)}</th>
       <th class="right">Next</th>`,
     row: shown.map((s) => scheduleRow(s, now)),
   }));
 }
 
-const STEPS = ["Plan", "Add learner", "Copy", "Promote", "Fence old owner", "Cut over", "Clean up"];
+const STEPS = ["Plan", "Add learner", "Copy", "Promote", "Fence source", "Cut over", "Clean up"];
 const POINT_OF_NO_RETURN = 5;
 
 const step = (move, name, i) => {
   const now = i === move.step;
   const last = i === POINT_OF_NO_RETURN;
-  const progress = move.stuck ? ", waits"
+  const progress = move.stuck ? ", stalled"
     : move.progress == null ? "" : `, ${Math.floor(move.progress * 100)} %`;
   return html`${last ? html`<li class="edge" aria-hidden="true"></li>` : nothing}<li
     class=${i < move.step ? "done" : now ? "now" : ""} aria-current=${now ? "step" : nothing}>${
       name}${now ? progress : ""}${
-      last ? html`<span class="sub">from here on only forward</span>` : nothing}</li>`;
+      last ? html`<span class="sub">point of no return</span>` : nothing}</li>`;
 };
 
-const moveRow = (move) => html`<div class="move"><div class="head">
-    <h3>Shard ${move.shard} moves from <bdi>${move.from}</bdi> to <bdi>${move.to}</bdi></h3>
+const migrationRow = (move) => html`<div class="move"><div class="head">
+    <h3>Shard ${move.shard} migrating from <bdi>${move.from}</bdi> to <bdi>${move.to}</bdi></h3>
     <span class="soft grow">${move.text}</span>
-    <span class="soft nowrap">for ${span(move.for_ms)}</span></div>
+    <span class="soft nowrap">for ${duration(move.for_ms)}</span></div>
   <ol class="steps">${STEPS.map((name, i) => step(move, name, i))}</ol></div>`;
 
-/** Row of the map: what a member has of each shard, as a picture and in words. */
-function memberOfShards(map, m, silent) {
+/** Renders one node's row of the shard map. */
+function nodeRow(map, m, down) {
   const name = map.members[m];
   const cells = map.owner.map((owner, i) =>
     owner === m ? "own"
     : map.moving?.[i] === m ? "coming"
     : !list(map.replicas?.[i]).includes(m) ? null
-    : silent ? "lost" : "copy");
+    : down ? "lost" : "copy");
   const total = (kind) => cells.filter((cell) => cell === kind).length;
   const copies = total("copy") + total("lost");
   return html`<tr><th scope="row"><bdi>${name}</bdi></th>
-    <td class="soft nowrap">owns ${total("own")}</td>
-    <td>${shardRow(cells, map.load ?? [], `${copies} copies`)}</td></tr>`;
+    <td class="soft nowrap">primary: ${total("own")}</td>
+    <td>${shardRow(cells, map.load ?? [], `${copies} replicas`)}</td></tr>`;
 }
 
 /** Renders the shard map, if any. Above 64 shards, each column is a group. */
@@ -92,15 +92,15 @@ export function shards(map, moves, all) {
   if (!map) return nothing;
   const names = Array.isArray(map.members) ? map.members : [];
   const columns = map.owner?.length;
-  const silent = new Set(list(all).filter((m) => m.state === "silent").map((m) => m.name));
+  const down = new Set(list(all).filter((m) => m.state === "unreachable").map((m) => m.name));
   const groups = map.groups ? ` in ${columns} groups` : "";
-  const copies = map.copies > 1 ? `, ${map.copies} copies each` : "";
-  const note = `${count(map.count ?? columns)}${groups} on ${names.length} members${copies}`;
+  const copies = map.copies > 1 ? `, ${map.copies} replicas each` : "";
+  const note = `${count(map.count ?? columns)}${groups} on ${names.length} nodes${copies}`;
   return card("shards", "Shards", columns ? note : "", columns
     ? html`<table class="map"><thead><tr><td colspan="2"></td><td>${
         shardScale(map.groups ?? map.owner.map((_, i) => i))}</td></tr></thead><tbody>${
-        names.map((name, m) => memberOfShards(map, m, silent.has(name)))}</tbody></table>
-      ${shardKey(silent.size > 0, Boolean(map.load))}${list(moves).map(moveRow)}`
-    : words(map.owner
-      ? html`No shards yet. ${command("tenure shards define 16384")}` : "Not known."));
+        names.map((name, m) => nodeRow(map, m, down.has(name)))}</tbody></table>
+      ${shardLegend(down.size > 0, Boolean(map.load))}${list(moves).map(migrationRow)}`
+    : placeholder(map.owner
+      ? html`No shards yet. ${command("tenure shards define 16384")}` : "Unknown."));
 }

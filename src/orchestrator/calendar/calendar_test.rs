@@ -164,12 +164,24 @@ proptest! {
         day in 0i64..365,
     ) {
         let name = ["UTC", "Europe/Berlin", "America/New_York", "Australia/Lord_Howe"][place];
-        let schedule = Schedule { windows: windows.clone(), blackouts: blackouts.clone(), zone: name.to_owned(), ..Schedule::default() };
+        let schedule = Schedule {
+            windows: windows.clone(),
+            blackouts: blackouts.clone(),
+            zone: name.to_owned(),
+            ..Schedule::default()
+        };
         let calendar = Calendar::new(&schedule).unwrap();
         let zone = super::zone(name).unwrap();
         // Half of the cases start near a DST transition.
-        let changes = [1_774_742_400, 1_792_886_400, 1_772_928_000, 1_793_491_200, 1_775_347_200, 1_791_072_000];
-        let start = if day % 2 == 0 { changes[(day as usize / 2) % changes.len()] - 43_200 } else { 1_767_225_600 + day * 86_400 };
+        let changes = [
+            1_774_742_400, 1_792_886_400, 1_772_928_000,
+            1_793_491_200, 1_775_347_200, 1_791_072_000,
+        ];
+        let start = if day % 2 == 0 {
+            changes[(day as usize / 2) % changes.len()] - 43_200
+        } else {
+            1_767_225_600 + day * 86_400
+        };
         let wide: Vec<_> = windows.iter().map(|w| minutes(w, start)).collect();
         let shut: Vec<_> = blackouts.iter().map(|w| minutes(w, start)).collect();
         let mut promised: Option<(WindowStatus, i64)> = None;
@@ -179,13 +191,25 @@ proptest! {
             let open = windows.is_empty() || wide.iter().any(|w| w.contains(&local));
             let view = calendar.view(at * 1000);
             let until = match view {
-                WindowStatus::Blackout { until_ms } => { prop_assert!(closed, "{at}"); until_ms }
-                WindowStatus::Open { until_ms } => { prop_assert!(open && !closed, "{at}"); until_ms }
-                WindowStatus::Outside { until_ms } => { prop_assert!(!open && !closed, "{at}"); until_ms }
+                WindowStatus::Blackout { until_ms } => {
+                    prop_assert!(closed, "{at}");
+                    until_ms
+                }
+                WindowStatus::Open { until_ms } => {
+                    prop_assert!(open && !closed, "{at}");
+                    until_ms
+                }
+                WindowStatus::Outside { until_ms } => {
+                    prop_assert!(!open && !closed, "{at}");
+                    until_ms
+                }
             };
             if let Some((before, until_before)) = promised {
                 let same = std::mem::discriminant(&before) == std::mem::discriminant(&view);
-                prop_assert_eq!(same, at * 1000 < until_before, "what was promised until {} changed at {}", until_before, at);
+                prop_assert_eq!(
+                    same, at * 1000 < until_before,
+                    "the status predicted until {} changed at {}", until_before, at
+                );
                 prop_assert!(!same || until == until_before);
             }
             promised = Some((view, until));
@@ -243,7 +267,7 @@ fn a_step_that_is_larger_than_its_field_is_refused() {
     ] {
         let error = of(bad).unwrap_err();
         assert!(
-            error.message().contains("steps over all") && error.message().contains("every_ms"),
+            error.message().contains("exceeds the range") && error.message().contains("every_ms"),
             "{bad}: {error}"
         );
     }

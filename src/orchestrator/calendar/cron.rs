@@ -84,7 +84,8 @@ pub(super) fn check_steps(expression: &str) -> Result<()> {
                 return Err(Error::invalid(
                     "cron",
                     format_args!(
-                        "{expression:?}: {part} steps over all {size} {name}; for a period of {step} use every_ms"
+                        "{expression:?}: the step in {part} exceeds the range of {size} \
+                         {name}; use every_ms for a period of {step}"
                     ),
                 ));
             }
@@ -129,7 +130,7 @@ impl ZonedCron {
         let cron = ZonedCron { pattern, zone, gap, fold };
         // Reject expressions that never match, such as 30 February.
         if cron.civil_from(0).is_none() {
-            return Err(Error::invalid("cron", format_args!("{expression:?} never comes")));
+            return Err(Error::invalid("cron", format_args!("{expression:?} never matches")));
         }
         Ok(cron)
     }

@@ -56,7 +56,7 @@ fn zone(name: &str) -> Result<TimeZone> {
     // Ignore the system's time zone database, whose version may differ between nodes. Parsing the
     // bundled data needs a large stack.
     process::with_enough_stack(|| jiff::tz::TimeZoneDatabase::bundled().get(name))?
-        .map_err(|_| Error::invalid("zone", format_args!("there is no time zone {name:?}")))
+        .map_err(|_| Error::invalid("zone", format_args!("unknown time zone {name:?}")))
 }
 
 impl Calendar {

@@ -53,7 +53,7 @@ impl Checks {
         let run = ShardRun { first: shard, last: shard };
         let row = table.move_of(&[run]).filter(|row| row.step == MoveStep::Fence);
         let is_sealed = row.is_some_and(|row| self.sealed.contains(&(row.id, row.attempt)));
-        assert!(!is_sealed, "a write to shard {shard} was let in behind the fence: {row:?}");
+        assert!(!is_sealed, "admitted a write to fenced shard {shard}: {row:?}");
     }
 
     /// Checks that a group's primary is an in-sync replica. `session` holds the group's lock, and
@@ -75,7 +75,7 @@ impl Checks {
             Some(member) => member.in_sync,
             None => !is_new || old.is_some_and(is_replaced),
         };
-        assert!(in_sync, "{session} leads {group:?}");
+        assert!(in_sync, "primary {session} is not an in-sync replica of {group:?}");
     }
 
     /// Checks that a cutover happens only while the target primary that received the copy still
@@ -85,7 +85,10 @@ impl Checks {
             let MoveKind::Shards { to, .. } = row.kind else { continue };
             let leader = leaders.get(now.group_name(to)).map(|leader| leader.epoch);
             let is_new = before.moves.get(&row.id).is_some_and(|row| row.step == MoveStep::Fence);
-            assert!(!is_new || leader == Some(row.target_epoch), "{leader:?} leads: {row:?}");
+            assert!(
+                !is_new || leader == Some(row.target_epoch),
+                "cutover while the target's epoch is {leader:?}: {row:?}"
+            );
         }
     }
 
@@ -97,7 +100,7 @@ impl Checks {
             let enough = group.in_sync() >= group.min_in_sync as usize;
             assert!(enough || !group.durable || self.lossy.contains(&group.name), "{group:?}");
             let known = group.members.iter().all(|member| table.nodes.contains_key(&member.node));
-            assert!(known, "a member of {group:?} is not registered");
+            assert!(known, "a replica of {group:?} is not registered");
         }
         let lost =
             table.runs(0).find(|(_, owner)| *owner != 0 && !table.groups.contains_key(owner));
@@ -109,7 +112,7 @@ impl Checks {
                 let meet = row.runs().iter().any(|a| other.runs().iter().any(|b| a.meets(*b)));
                 let members = row.runs().is_empty() && other.runs().is_empty();
                 let same_group = members && row.group() == other.group();
-                assert!(!meet && !same_group, "two moves at once: {row:?}, {other:?}");
+                assert!(!meet && !same_group, "conflicting migrations: {row:?}, {other:?}");
             }
         }
     }
@@ -118,8 +121,8 @@ impl Checks {
     fn members_of(&self, group: u32, table: &RouteTable) -> BTreeSet<String> {
         let mut members = self.members[&group].clone();
         for ended in table.history.iter().filter(|ended| ended.end == MoveEnd::Done) {
-            if let MoveKind::Member { group: of, node, replaces } = &ended.row.kind
-                && *of == group
+            if let MoveKind::Member { group: migrated, node, replaces } = &ended.row.kind
+                && *migrated == group
             {
                 members.remove(replaces);
                 members.extend((!node.is_empty()).then(|| node.clone()));
@@ -179,7 +182,7 @@ impl Cluster {
         let complete = data.writes.iter().zip(promised).all(|(has, promised)| *has >= promised);
         assert!(
             complete,
-            "{} in {group} lacks writes to shard {shard}: {data:?}, promised {promised:?}\n{}",
+            "{} in {group} lacks writes to shard {shard}: {data:?}, need {promised:?}\n{}",
             machine.name,
             self.state()
         );
@@ -192,7 +195,7 @@ impl Cluster {
         }
         for group in self.table.groups.values() {
             if self.leader_of(&group.name).is_none() {
-                return Some(format!("no leader: {group:?}"));
+                return Some(format!("no primary: {group:?}"));
             }
             if let Some(member) = group.members.iter().find(|member| !member.in_sync) {
                 return Some(format!("{member:?} in {}", group.name));
@@ -202,7 +205,7 @@ impl Cluster {
             let expected = self.checks.members_of(group.number, &self.table);
             assert_eq!(
                 members, expected,
-                "members of {} after {:?}",
+                "replicas of {} after {:?}",
                 group.name, self.table.history
             );
         }
@@ -212,7 +215,7 @@ impl Cluster {
             };
             if process.driver.table().rev != self.table.rev {
                 // Updates delayed by a fault are still in flight.
-                return Some(format!("{} has an old table", machine.name));
+                return Some(format!("{} has a stale table", machine.name));
             }
             if let Some(write) = process.parked.first() {
                 return Some(format!("{write:?} is parked at {}", machine.name));

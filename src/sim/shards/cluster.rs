@@ -160,7 +160,7 @@ impl Cluster {
         if self.second.0 != at_us / 1_000_000 {
             self.second = (at_us / 1_000_000, self.events);
         }
-        assert!(self.events - self.second.1 < BUSY, "something turns in circles");
+        assert!(self.events - self.second.1 < BUSY, "livelock detected");
         act(self);
         self.check();
         true
@@ -178,7 +178,7 @@ impl Cluster {
         let began_us = self.now_us;
         while !is_so(self) {
             let in_time = self.step(began_us + most_us);
-            assert!(in_time, "not within {} ms: {what}\n{}", most_us / 1_000, self.state());
+            assert!(in_time, "timed out after {} ms waiting for: {what}\n{}", most_us / 1_000, self.state());
         }
         self.now_us - began_us
     }
@@ -362,7 +362,7 @@ impl Cluster {
             text += &format!("{row:?}\n");
         }
         for group in self.table.groups.values() {
-            text += &format!("{group:?}\n  led by {:?}\n", self.leaders.get(&group.name));
+            text += &format!("{group:?}\n  primary {:?}\n", self.leaders.get(&group.name));
         }
         for node in self.table.nodes.values() {
             text += &format!("{node:?}\n");

@@ -412,7 +412,7 @@ impl Cluster {
             return;
         }
         let former = known.is_some_and(|(latest, ..)| latest > copy.epoch);
-        assert!(!former, "a former leader of {} still copies", copy.from);
+        assert!(!former, "a deposed primary of {} is still copying", copy.from);
         process.batches.insert(copy.id, (copy.epoch, from, number));
         let (id, runs): (u64, Vec<ShardRun>) = (copy.id, copy.runs.clone());
         let position = self.append(pid, &copy.to, move |own| {

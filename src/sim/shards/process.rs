@@ -580,7 +580,7 @@ impl Cluster {
         let Some(process) = self.process_mut(pid) else { return };
         let token = process.offices.get(&group).and_then(|office| office.token);
         let (Some(token), true) = (token, waits) else {
-            let error = Error::new(Status::Unavailable, "nobody of that name waits");
+            let error = Error::new(Status::Unavailable, "the successor is not waiting");
             return self.on(pid, 500, move |c| c.answer(pid, call, CallAnswer::Failed(error)));
         };
         if let Some(gate) = process.gates.get_mut(&group) {

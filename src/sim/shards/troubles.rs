@@ -66,7 +66,7 @@ impl Cluster {
         self.run(2_000_000);
         for shard in 0..SHARDS {
             let written = self.checks.latest_us[shard as usize] > rest_us;
-            assert!(written, "nobody can write to shard {shard}\n{}", self.state());
+            assert!(written, "shard {shard} accepts no writes\n{}", self.state());
         }
     }
 
@@ -76,7 +76,7 @@ impl Cluster {
         let is_lost = |group: &&GroupRow| !group.members.iter().any(|m| m.in_sync);
         let lost: Vec<GroupRow> = self.table.groups.values().filter(is_lost).cloned().collect();
         for group in lost {
-            assert!(!group.durable, "{group:?} has lost its members\n{}", self.state());
+            assert!(!group.durable, "{group:?} has no in-sync replica\n{}", self.state());
             let log = |node: &str| {
                 let machine = self.machines.iter().find(|machine| machine.name == node)?;
                 Some(machine.disks.get(&group.name)?.log)

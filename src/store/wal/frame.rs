@@ -108,7 +108,7 @@ impl SegmentHeader {
         if u32_at(bytes, 8) != VERSION {
             return Err(Error::new(
                 Status::DataVersion,
-                format!("log version {}, this library reads {VERSION}", u32_at(bytes, 8)),
+                format!("unsupported log version {}; this release reads version {VERSION}", u32_at(bytes, 8)),
             ));
         }
         let disk = u128::from(u64_at(bytes, 32)) | u128::from(u64_at(bytes, 40)) << 64;
@@ -225,7 +225,7 @@ mod tests {
             1, 0, 0, 0, 8, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0,
         ]);
         expected.extend_from_slice(b"abc\0\0\0\0\0");
-        assert_eq!(out, expected, "the stored form must never change under version 1");
+        assert_eq!(out, expected, "the on-disk format of version 1 must never change");
         assert_eq!(crc, 0xe80f_5ccbu32.to_le_bytes());
     }
 

@@ -136,7 +136,7 @@ impl Wal {
         match &self.dead {
             None => Ok(()),
             Some(cause) => {
-                Err(Error::new(Status::Poisoned, format!("the log ended: {}", cause.message()))
+                Err(Error::new(Status::Poisoned, format!("the log is unusable: {}", cause.message()))
                     .with_errno(cause.os_errno()))
             }
         }
@@ -192,7 +192,7 @@ impl Wal {
             }
             Err(e) => {
                 let name = self.factory.disk.path().join(active.name());
-                Err(self.die(Error::io(format_args!("writing {}", name.display()), &e)))
+                Err(self.die(Error::io(format_args!("cannot write {}", name.display()), &e)))
             }
         }
     }
@@ -214,7 +214,7 @@ impl Wal {
         let number = self.base + u64::from(start.segment);
         let segment = self.segments.iter().find(|s| s.number == number);
         let segment =
-            segment.ok_or_else(|| Error::new(Status::Internal, "an entry without a segment"))?;
+            segment.ok_or_else(|| Error::new(Status::Internal, "entry has no segment"))?;
         let mut last = *range.start();
         while last < *range.end() {
             let next = self.place(last + 1)?;
@@ -228,7 +228,7 @@ impl Wal {
             last += 1;
         }
         let name = || self.factory.disk.path().join(segment.name());
-        let io = |e: &std::io::Error| Error::io(format_args!("reading {}", name().display()), e);
+        let io = |e: &std::io::Error| Error::io(format_args!("cannot read {}", name().display()), e);
         let (from, tail) = (u64::from(start.at), u64::from(self.place(last)?.at));
         // The length of the last entry is in its frame header.
         bytes.resize(frame::FRAME_HEADER, 0);
@@ -237,7 +237,7 @@ impl Wal {
         if end > segment.size {
             return Err(Error::new(
                 Status::DataCorrupt,
-                format!("{}: entry {last} is damaged", name().display()),
+                format!("{}: entry {last} is corrupt", name().display()),
             ));
         }
         bytes.resize((end - from) as usize, 0);
@@ -257,7 +257,7 @@ impl Wal {
         self.sync_frames()?;
         let mut slot = lock(&self.factory.slot);
         let ready =
-            slot.ready.take().ok_or_else(|| Error::new(Status::Internal, "no segment was made"))?;
+            slot.ready.take().ok_or_else(|| Error::new(Status::Internal, "the next segment was not preallocated"))?;
         slot.taken = ready.number;
         drop(slot);
         self.segments.push_back(ready);
@@ -288,7 +288,7 @@ impl Wal {
         let active = self.active()?;
         if let Err(e) = self.sync_times.time(|| active.file.sync()) {
             let name = self.factory.disk.path().join(active.name());
-            return Err(self.die(Error::io(format_args!("syncing {}", name.display()), &e)));
+            return Err(self.die(Error::io(format_args!("cannot sync {}", name.display()), &e)));
         }
         self.round += 1;
         (self.group, self.unsynced, self.unmarked) = (None, false, true);
@@ -330,7 +330,7 @@ impl Wal {
         if longest > RECORD_MAX {
             return Err(Error::new(
                 Status::Limit,
-                format!("a record of {longest} bytes; the log takes {RECORD_MAX}"),
+                format!("cannot append a record of {longest} bytes: the limit is {RECORD_MAX}"),
             ));
         }
         // Reserve the next segment up front, so that a full disk fails before anything is written.
@@ -368,7 +368,7 @@ impl Wal {
         if index + 1 < self.first || index > self.last_index() {
             return Err(Error::new(
                 Status::Internal,
-                format!("truncation to {index} of {}..={}", self.first, self.last_index()),
+                format!("cannot truncate after {index}: the log has {}..={}", self.first, self.last_index()),
             ));
         }
         self.write(WalFrameKind::Truncate, index, &[&[]])?;
@@ -383,7 +383,7 @@ impl LogStore for Wal {
         if first_index != self.last_index() + 1 {
             return Err(Error::new(
                 Status::Internal,
-                format!("append at {first_index} to a log that ends at {}", self.last_index()),
+                format!("cannot append at {first_index}: the log ends at {}", self.last_index()),
             ));
         }
         let before = self.places.len();
@@ -437,7 +437,7 @@ impl LogStore for Wal {
             let have = self.first..=self.last_index();
             return Err(Error::new(
                 Status::Internal,
-                format!("reading {range:?} of a log with {have:?}"),
+                format!("cannot read {range:?}: the log has {have:?}"),
             ));
         }
         let mut bytes = Vec::new();
@@ -454,7 +454,7 @@ impl LogStore for Wal {
                         let name = self.factory.disk.path().join(segment.name());
                         return Err(Error::new(
                             Status::DataCorrupt,
-                            format!("{}: entry {index} is damaged", name.display()),
+                            format!("{}: entry {index} is corrupt", name.display()),
                         ));
                     }
                 }
@@ -492,7 +492,7 @@ impl LogStore for Wal {
         let last = self.last_index();
         self.write(WalFrameKind::Close, last, &[&[]])?;
         self.sync_frames()?;
-        self.dead = Some(Error::new(Status::Closed, "it was closed"));
+        self.dead = Some(Error::new(Status::Closed, "already closed"));
         Ok(())
     }
 }

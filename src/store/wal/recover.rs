@@ -148,7 +148,7 @@ fn scan(
             let (kind, index, due) = (frame.kind, frame.index, replay.next());
             return Err(Error::new(
                 Status::DataCorrupt,
-                format!("{kind:?} {index} at byte {at}, where entry {due} is due"),
+                format!("unexpected {kind:?} frame {index} at byte {at}; the next entry is {due}"),
             ));
         }
         if frame.kind == WalFrameKind::Entry {
@@ -177,7 +177,7 @@ fn scan(
         {
             return Err(Error::new(
                 Status::DataCorrupt,
-                format!("damaged at byte {end}, before what was written later at byte {at}"),
+                format!("corrupt frame at byte {end}, followed by a valid frame at byte {at}"),
             ));
         }
         found.round = found.round.max(frame.round);
@@ -203,10 +203,10 @@ impl Wal {
             |number: u64, why: &str| Error::new(Status::DataLost, format!("{}: {why}", at(number)));
         let names = disk
             .list()
-            .map_err(|e| Error::io(format_args!("listing {}", disk.path().display()), &e))?;
+            .map_err(|e| Error::io(format_args!("cannot list {}", disk.path().display()), &e))?;
         if names.iter().any(|n| n == UNFINISHED) {
             disk.remove(UNFINISHED)
-                .map_err(|e| Error::io(format_args!("removing {UNFINISHED}"), &e))?;
+                .map_err(|e| Error::io(format_args!("cannot remove {UNFINISHED}"), &e))?;
         }
         let mut numbers: Vec<u64> = names.iter().filter_map(|n| file_number(n)).collect();
         numbers.sort_unstable();
@@ -225,7 +225,7 @@ impl Wal {
         let mut ready = None;
         for (number, here) in (base..).zip(&numbers) {
             if number != *here {
-                return Err(lost(number, "missing between other parts of the log"));
+                return Err(lost(number, "missing from the middle of the log"));
             }
             let (mut segment, bytes) =
                 load(disk.as_ref(), number, disk_id).map_err(|e| in_file(at(number), &e))?;
@@ -242,7 +242,7 @@ impl Wal {
                 ready = Some(segment);
             } else {
                 let why = format!(
-                    "{}: damaged before its end, for more of the log follows",
+                    "{}: corrupt; the segment is incomplete, but later segments exist",
                     at(number - 1)
                 );
                 return Err(Error::new(Status::DataCorrupt, why));
@@ -250,27 +250,27 @@ impl Wal {
         }
         let Some(active) = segments.back() else { return Err(Error::from(Status::Internal)) };
         if end.continued {
-            return Err(lost(active.number + 1, "missing, although the log goes on there"));
+            return Err(lost(active.number + 1, "missing from the end of the log"));
         }
         if replay.first == 0 {
             // The log has no frames, so it must be newly created and start at segment 1.
             replay.first = 1;
             if base != 1 {
-                return Err(lost(base - 1, "missing before other parts of the log"));
+                return Err(lost(base - 1, "missing from the start of the log"));
             }
         }
         if replay.first > replay.purged + 1 {
-            return Err(lost(base.saturating_sub(1), "missing before other parts of the log"));
+            return Err(lost(base.saturating_sub(1), "missing from the start of the log"));
         }
         // The last round may exist only in the page cache, because the process was killed or a sync
         // failed. Make it durable before acting on it. Syncing alone is not enough: after a failed
         // sync the kernel marks the pages clean, so they must be rewritten. Cover the last two
         // segments, in case the log was in the middle of switching segments.
         disk.sync_dir()
-            .map_err(|e| Error::io(format_args!("syncing {}", disk.path().display()), &e))?;
+            .map_err(|e| Error::io(format_args!("cannot sync {}", disk.path().display()), &e))?;
         for (segment, (start, frames)) in segments.iter().zip(&ends).rev().take(2) {
             let written = segment.file.write_at(*start, frames).and_then(|()| segment.file.sync());
-            written.map_err(|e| Error::io(format_args!("syncing {}", at(segment.number)), &e))?;
+            written.map_err(|e| Error::io(format_args!("cannot sync {}", at(segment.number)), &e))?;
         }
 
         let workshop = Arc::new(SegmentFactory {
@@ -285,7 +285,7 @@ impl Wal {
                 // The segment size setting has changed. The log will preallocate a replacement.
                 Some(segment) if segment.size != segment_bytes => {
                     disk.remove(&segment.name()).and_then(|()| disk.sync_dir()).map_err(|e| {
-                        Error::io(format_args!("removing {}", at(segment.number)), &e)
+                        Error::io(format_args!("cannot remove {}", at(segment.number)), &e)
                     })?;
                 }
                 ready => slot.ready = ready,
@@ -319,7 +319,7 @@ impl Wal {
 }
 
 fn load(disk: &dyn Disk, number: u64, disk_id: u128) -> Result<(Segment, Vec<u8>)> {
-    let failed = |e: std::io::Error| Error::io("reading", &e);
+    let failed = |e: std::io::Error| Error::io("cannot read", &e);
     let file = disk.open(&file_name(number)).map_err(failed)?;
     let len = file.len().map_err(failed)?;
     if len == 0 {
@@ -328,7 +328,7 @@ fn load(disk: &dyn Disk, number: u64, disk_id: u128) -> Result<(Segment, Vec<u8>
     if len < SEGMENT_HEADER as u64 || len > u64::from(u32::MAX) {
         return Err(Error::new(
             Status::DataCorrupt,
-            format!("{len} bytes are no segment of a log"),
+            format!("invalid log segment size of {len} bytes"),
         ));
     }
     let mut bytes = vec![0; len as usize];
@@ -340,11 +340,11 @@ fn load(disk: &dyn Disk, number: u64, disk_id: u128) -> Result<(Segment, Vec<u8>
     if header.number != number {
         return Err(Error::new(
             Status::DataCorrupt,
-            format!("the file is segment {}", header.number),
+            format!("the header belongs to segment {}", header.number),
         ));
     }
     if header.size != len {
-        return Err(Error::new(Status::DataCorrupt, format!("{len} bytes of {}", header.size)));
+        return Err(Error::new(Status::DataCorrupt, format!("file size is {len} bytes, expected {}", header.size)));
     }
     Ok((
         Segment { number, salt: header.frame_salt(), size: header.size, file, last_index: 0 },

@@ -75,10 +75,10 @@ impl SegmentFactory {
         match cause.raw_os_error() {
             Some(errno) if is_shortage(errno) => Error::new(
                 Status::Limit,
-                format!("the log has no next part: {what} {}: {cause}", path.display()),
+                format!("cannot allocate a log segment: cannot {what} {}: {cause}", path.display()),
             )
             .with_errno(errno),
-            _ => Error::io(format_args!("{what} {}", path.display()), cause),
+            _ => Error::io(format_args!("cannot {what} {}", path.display()), cause),
         }
     }
 
@@ -102,17 +102,17 @@ impl SegmentFactory {
                     let old = old.name();
                     self.disk
                         .rename(&old, UNFINISHED)
-                        .map_err(|e| self.failed("renaming", &old, &e))?;
+                        .map_err(|e| self.failed("rename", &old, &e))?;
                     let file = slot.retired.remove(0).file;
                     // Make the rename durable before overwriting the header. Otherwise a crash
                     // could leave the new header under the old name.
-                    self.disk.sync_dir().map_err(|e| self.failed("syncing", "", &e))?;
+                    self.disk.sync_dir().map_err(|e| self.failed("sync", "", &e))?;
                     break Some(file);
                 }
                 Some(old) => {
                     let old = old.name();
-                    self.disk.remove(&old).map_err(|e| self.failed("removing", &old, &e))?;
-                    self.disk.sync_dir().map_err(|e| self.failed("syncing", "", &e))?;
+                    self.disk.remove(&old).map_err(|e| self.failed("remove", &old, &e))?;
+                    self.disk.sync_dir().map_err(|e| self.failed("sync", "", &e))?;
                     slot.retired.remove(0);
                 }
             }
@@ -130,7 +130,7 @@ impl SegmentFactory {
             },
         };
         let file = written.and_then(|file| file.sync().map(|()| file)).map_err(|e| {
-            let error = self.failed("writing", UNFINISHED, &e);
+            let error = self.failed("write", UNFINISHED, &e);
             if error.status() == Status::Limit {
                 // Free the space used by the partial file. If this fails, the next startup removes
                 // the file.
@@ -141,8 +141,8 @@ impl SegmentFactory {
         // `ready` may hold a smaller segment with the same name. The rename unlinks that file, so
         // it must never be written to again.
         slot.ready = None;
-        self.disk.rename(UNFINISHED, &name).map_err(|e| self.failed("renaming", UNFINISHED, &e))?;
-        self.disk.sync_dir().map_err(|e| self.failed("syncing", "", &e))?;
+        self.disk.rename(UNFINISHED, &name).map_err(|e| self.failed("rename", UNFINISHED, &e))?;
+        self.disk.sync_dir().map_err(|e| self.failed("sync", "", &e))?;
         slot.spare = slot.spare.take().or_else(|| self.disk.open(&name).ok());
         Ok(Segment { number, salt: header.frame_salt(), size, file, last_index: 0 })
     }

@@ -118,7 +118,7 @@ fn after_any_crash_the_log_holds_what_was_synced_and_a_prefix_of_the_rest() {
             let (states, whole) = run(&mut wal, &mut rng, 60, model);
             torn += u32::from(!whole);
             disk = if rng.below(4) == 0 { disk.kill_process() } else { disk.power_cycle() };
-            wal = open(&disk).unwrap_or_else(|e| panic!("seed {seed}, life {life}: {e}")).0;
+            wal = open(&disk).unwrap_or_else(|e| panic!("seed {seed}, restart {life}: {e}")).0;
             let found = content(&wal);
             let purged = wal.first_index() - 1;
             let fits = |m: &WalModel| m.purged == purged && m.entries == found;
@@ -127,7 +127,7 @@ fn after_any_crash_the_log_holds_what_was_synced_and_a_prefix_of_the_rest() {
             model = matched
                 .unwrap_or_else(|| {
                     panic!(
-                        "seed {seed}, life {life}: {:?} after {:?}",
+                        "seed {seed}, restart {life}: {:?} after {:?}",
                         found.keys(),
                         states[0].entries.keys()
                     )
@@ -135,7 +135,7 @@ fn after_any_crash_the_log_holds_what_was_synced_and_a_prefix_of_the_rest() {
                 .clone();
         }
     }
-    assert!(torn > 1600, "only {torn} crashes struck");
+    assert!(torn > 1600, "only {torn} crashes were injected");
 }
 
 #[test]
@@ -276,14 +276,14 @@ fn a_sync_is_one_sync_and_a_lost_mark_costs_nothing() {
     let before = disk.ops();
     wal.sync().unwrap();
     wal.sync().unwrap();
-    assert_eq!(disk.ops() - before, 2, "the sync, and the write of the mark");
+    assert_eq!(disk.ops() - before, 2, "one sync and one marker write");
     let (wal, _) = open(&disk.power_cycle()).unwrap();
     assert_eq!(wal.last_index(), 1);
     let failing = CrashDisk::new(12);
     let mut wal = create(&failing, 12).unwrap();
     wal.append(1, &[b"one"]).unwrap();
     failing.plan(1, DiskFault::Errno(libc::EIO));
-    assert_eq!(wal.sync().unwrap_err().status(), Status::Io, "a mark that cannot be written");
+    assert_eq!(wal.sync().unwrap_err().status(), Status::Io, "the marker write fails");
     assert_eq!(wal.append(2, &[b"two"]).unwrap_err().status(), Status::Poisoned);
 }
 
@@ -378,7 +378,7 @@ fn without_space_an_append_is_refused_whole_and_later_done() {
     };
     assert_eq!(e.status(), Status::Limit);
     assert_eq!(wal.last_index(), i - 1);
-    assert_eq!(disk.list().unwrap().len(), 1, "nothing half made stays");
+    assert_eq!(disk.list().unwrap().len(), 1, "no partial segment remains");
     wal.append(i, &[b"a small one still fits"]).unwrap();
     disk.set_capacity(3 * SEGMENT);
     wal.append(i + 1, &[&big]).unwrap();
@@ -432,7 +432,7 @@ fn a_segment_that_gave_its_name_to_a_larger_one_is_not_written_to() {
         disk.plan(step, DiskFault::Errno(libc::ENOSPC));
         let refused = wal.append(2, &[&long]);
         if disk.hits() == 0 || refused.is_ok() {
-            assert!(step > 5, "the last step is the writing of the record");
+            assert!(step > 5, "the last step writes the record");
             break;
         }
         disk.forget_plans();
@@ -444,7 +444,7 @@ fn a_segment_that_gave_its_name_to_a_larger_one_is_not_written_to() {
         }
         wal.sync().unwrap();
         let (wal, _) = open(&disk.power_cycle()).unwrap();
-        assert_eq!(wal.last_index(), 29, "without space at step {step}");
+        assert_eq!(wal.last_index(), 29, "disk full at step {step}");
     }
 }
 

@@ -17,7 +17,10 @@ const CALLS: FuzzTarget = FuzzTarget {
         // SAFETY: the function reads only `size` bytes from `data` and does not retain the pointer.
         unsafe { tenure_fuzz_calls(data.as_ptr(), data.len()) };
     },
-    seeds: || (1..9).map(|n| (0..600_u32).map(|i| (i.wrapping_mul(2_654_435_761).wrapping_mul(n) >> 11) as u8).collect()).collect(),
+    seeds: || {
+        let byte = |n: u32, i: u32| (i.wrapping_mul(2_654_435_761).wrapping_mul(n) >> 11) as u8;
+        (1..9).map(|n| (0..600).map(|i| byte(n, i)).collect()).collect()
+    },
 };
 
 /// The statement parser and query engine of `tenure-sql`.
@@ -28,7 +31,9 @@ static TARGET: LazyLock<&FuzzTarget> = LazyLock::new(|| {
     let name = std::env::var("TENURE_FUZZ_TARGET").unwrap_or_default();
     let all = || TARGETS.iter().chain([&CALLS, &SQL]);
     let names: Vec<&str> = all().map(|t| t.name).collect();
-    all().find(|t| t.name == name).unwrap_or_else(|| panic!("TENURE_FUZZ_TARGET={name:?}: it is one of {}", names.join(", ")))
+    all().find(|t| t.name == name).unwrap_or_else(|| {
+        panic!("unknown TENURE_FUZZ_TARGET {name:?}: expected one of {}", names.join(", "))
+    })
 });
 
 libfuzzer_sys::fuzz_target!(
@@ -36,7 +41,7 @@ libfuzzer_sys::fuzz_target!(
         // Write the seed inputs to libFuzzer's corpus directory.
         if let Ok(dir) = std::env::var("TENURE_FUZZ_SEEDS") {
             for (n, seed) in (TARGET.seeds)().iter().enumerate() {
-                std::fs::write(format!("{dir}/seed-{n}"), seed).expect("writing the seeds");
+                std::fs::write(format!("{dir}/seed-{n}"), seed).expect("cannot write a seed input");
             }
         }
     },

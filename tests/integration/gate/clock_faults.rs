@@ -42,7 +42,7 @@ fn text(path: &Path) -> &str {
 fn a_suspend_closes_the_gate_until_the_lease_is_confirmed() {
     let v = Virtual::new();
     let gate = v.node.gate("master", &Config::new()).unwrap();
-    gate.hold(b"office", TTL).unwrap();
+    gate.hold(b"lease", TTL).unwrap();
     v.pass(50);
     let permit = gate.enter().unwrap();
     // Even a suspend much shorter than the remaining lease closes the gate.
@@ -85,7 +85,7 @@ fn a_suspend_closes_the_gate_until_the_lease_is_confirmed() {
 fn a_wall_clock_that_is_set_closes_nothing_and_hurries_a_renewal() {
     let v = Virtual::new();
     let gate = v.node.gate("master", &Config::new()).unwrap();
-    gate.hold(b"office", TTL).unwrap();
+    gate.hold(b"lease", TTL).unwrap();
     v.pass(50);
     let renewals = gate.status().renewals;
     v.clock.set_realtime(u64::MAX / 3);
@@ -127,7 +127,7 @@ fn a_clock_that_is_slow_against_the_ledgers_closes_the_gate_until_it_agrees_agai
     let env = Env { clock: Arc::new(slow.clone()), rng: Box::new(SeededRng::new(3)), manual: true };
     let node = Node::open_with(&config(&[("delivery", "fd")]), env).unwrap();
     let gate = node.gate("master", &Config::new()).unwrap();
-    gate.hold(b"office", TTL).unwrap();
+    gate.hold(b"lease", TTL).unwrap();
     let pass = |ms: u64, per_cent: u64| {
         for _ in 0..ms / 10 {
             slow.clock.advance(10 * MS);
@@ -145,8 +145,8 @@ fn a_clock_that_is_slow_against_the_ledgers_closes_the_gate_until_it_agrees_agai
     assert!(node.status().clock.anomalies > 0);
     assert_eq!(gate.status().reason, Some(DenialReason::Clock));
     assert!(gate.enter().unwrap_err().message().ends_with("clock"));
-    // For as long as it is slow the office is left to others.
-    assert!(node.session().holder(b"office").unwrap().is_none());
+    // The node gives up the lease while its clock is slow.
+    assert!(node.session().holder(b"lease").unwrap().is_none());
     pass(10_000, 10);
     assert!(gate.check().is_err());
     // Once the drift stops, the node reacquires the lease in a new epoch.
@@ -187,7 +187,7 @@ fn a_restored_machine_needs_a_higher_epoch() {
     .unwrap();
     let fed = node.gate("fed", &Config::new()).unwrap();
     let held = node.gate("held", &Config::new()).unwrap();
-    held.hold(b"office", Duration::from_secs(2)).unwrap();
+    held.hold(b"lease", Duration::from_secs(2)).unwrap();
     assert!(beat(&fed, 5, 60_000));
     pass(50);
     let before = held.check().unwrap();
@@ -239,7 +239,7 @@ fn a_restored_machine_needs_a_higher_epoch() {
 fn a_host_that_is_stuck_renews_nothing() {
     let v = Virtual::new();
     let gate = v.node.gate("master", &config(&[("gate.beat_timeout_ms", "1000")])).unwrap();
-    gate.hold(b"office", TTL).unwrap();
+    gate.hold(b"lease", TTL).unwrap();
     for _ in 0..40 {
         v.pass(500);
         v.node.beat();
@@ -251,13 +251,13 @@ fn a_host_that_is_stuck_renews_nothing() {
     // The lock expires although the process is alive, so a successor can acquire it.
     let other = v.node.open_session("other", Duration::from_secs(60)).unwrap();
     assert_eq!(
-        other.try_acquire_token(b"office", &LockOptions::default()).unwrap_err().status(),
+        other.try_acquire_token(b"lease", &LockOptions::default()).unwrap_err().status(),
         Status::Busy
     );
     v.pass(10_500);
-    let token = other.try_acquire_token(b"office", &LockOptions::default()).unwrap();
-    other.release(b"office", token).unwrap();
-    // A heartbeat opens nothing either.
+    let token = other.try_acquire_token(b"lease", &LockOptions::default()).unwrap();
+    other.release(b"lease", token).unwrap();
+    // A heartbeat does not reopen the gate either.
     let fed = v.node.gate("fed", &config(&[("gate.beat_timeout_ms", "1000")])).unwrap();
     assert!(beat(&fed, 1, 60_000));
     v.pass(1_300);
@@ -274,20 +274,20 @@ fn a_host_that_is_stuck_renews_nothing() {
 fn a_host_that_is_stuck_takes_no_office() {
     let v = Virtual::new();
     let other = v.node.open_session("other", Duration::from_secs(60)).unwrap();
-    let token = other.try_acquire_token(b"office", &LockOptions::default()).unwrap();
+    let token = other.try_acquire_token(b"lease", &LockOptions::default()).unwrap();
     let gate = v.node.gate("master", &config(&[("gate.beat_timeout_ms", "1000")])).unwrap();
-    gate.hold(b"office", TTL).unwrap();
+    gate.hold(b"lease", TTL).unwrap();
     v.pass(1_300);
-    other.release(b"office", token).unwrap();
+    other.release(b"lease", token).unwrap();
     v.pass(500);
     assert!(gate.check().is_err());
-    let token = other.try_acquire_token(b"office", &LockOptions::default()).unwrap();
-    other.release(b"office", token).unwrap();
+    let token = other.try_acquire_token(b"lease", &LockOptions::default()).unwrap();
+    other.release(b"lease", token).unwrap();
     gate.beat();
     v.pass(900);
     gate.beat();
     v.pass(900);
-    assert!(gate.check().is_ok(), "it is heard of again, and campaigns");
+    assert!(gate.check().is_ok(), "the recovered host acquires the lease");
 }
 
 #[test]
@@ -306,10 +306,10 @@ fn the_steps_down_are_told_in_order() {
             GateEvent::Drained { .. } => "drained",
             GateEvent::Overrun { .. } => "overrun",
             GateEvent::ClockFallback => "clock_fallback",
-            GateEvent::Refused(_) => "refused",
+            GateEvent::Refused(_) => "rejected",
         };
-        // When refusals are summed up is another matter.
-        events.iter().map(kind).filter(|kind| *kind != "refused").collect()
+        // The timing of rejection summaries is not under test.
+        events.iter().map(kind).filter(|kind| *kind != "rejected").collect()
     };
     // A write is in flight, so the gate has not drained yet.
     assert_eq!(kinds(&gate_events(&v)), ["granted", "at_risk", "lost", "overrun"]);
@@ -332,7 +332,7 @@ fn the_watchdog_is_fed_while_the_gate_is_open_and_disarmed_in_good_order() {
     let gate = v.node.gate("master", &config(&[("gate.watchdog", text(&device))])).unwrap();
     let fed = || std::fs::read(&device).unwrap();
     v.pass(500);
-    assert_eq!(fed(), b"", "opening the device arms it: not before there is an office");
+    assert_eq!(fed(), b"", "opening the device arms it, so it must wait for a lease");
     assert!(beat(&gate, 1, 1_000));
     v.pass(500);
     let some = fed();
@@ -363,7 +363,7 @@ fn many_gates_live_on_one_renewal_stream() {
     let gates: Vec<Gate> =
         (0..40).map(|n| v.node.gate(&format!("shard-{n}"), &Config::new()).unwrap()).collect();
     for (n, gate) in gates.iter().enumerate() {
-        gate.hold(format!("office-{n}").as_bytes(), TTL).unwrap();
+        gate.hold(format!("lease-{n}").as_bytes(), TTL).unwrap();
     }
     v.pass(100);
     let before: Vec<u64> = gates.iter().map(|g| g.status().renewals).collect();

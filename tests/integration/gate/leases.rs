@@ -95,7 +95,7 @@ fn a_heartbeat_that_waited_in_a_socket_renews_nothing() {
     };
     let plain = Heartbeat { nonce: None, ..late };
     assert!(trusting.heartbeat(&plain).unwrap().grant.accepted);
-    assert!(trusting.enter().is_ok(), "the named weaker mode lets it in");
+    assert!(trusting.enter().is_ok(), "the unsafe option accepts the stale heartbeat");
     assert_eq!(v.node.status().weaker_modes, ["master: gate.trust_receipt=true"]);
 }
 
@@ -164,7 +164,7 @@ fn write_classes_have_their_rules() {
     assert_eq!(gate.enter_class(WriteClass::Bootstrap).unwrap().finish(), Verdict::Held);
     assert!(gate.enter_class(WriteClass::Deferrable).is_err());
     beat(&gate, 1, 1_000);
-    assert!(gate.enter_class(WriteClass::Replication).is_err(), "a node in office has no master");
+    assert!(gate.enter_class(WriteClass::Replication).is_err(), "a primary rejects replication");
     assert_eq!(gate.enter_class(WriteClass::Deferrable).unwrap().finish(), Verdict::Held);
 }
 
@@ -173,12 +173,12 @@ fn an_office_opens_its_gate_and_lives_with_the_session() {
     let v = Virtual::new();
     let gate = open(&v, &[]);
     let peer = v.node.open_session("peer", Duration::from_secs(60)).unwrap();
-    let theirs = peer.try_acquire_token(b"office", &LockOptions::default()).unwrap();
-    gate.hold(b"office", Duration::from_secs(1)).unwrap();
-    assert_eq!(gate.hold(b"office", Duration::from_secs(1)).unwrap_err().status(), Status::Misuse);
+    let theirs = peer.try_acquire_token(b"lease", &LockOptions::default()).unwrap();
+    gate.hold(b"lease", Duration::from_secs(1)).unwrap();
+    assert_eq!(gate.hold(b"lease", Duration::from_secs(1)).unwrap_err().status(), Status::Misuse);
     v.pass(100);
-    assert!(gate.enter().is_err(), "somebody else is in office");
-    peer.release(b"office", theirs).unwrap();
+    assert!(gate.enter().is_err(), "another session holds the lease");
+    peer.release(b"lease", theirs).unwrap();
     v.pass(10);
     let epoch = gate.enter().unwrap().epoch();
     assert!(epoch > theirs.0);
@@ -198,12 +198,12 @@ fn an_office_opens_its_gate_and_lives_with_the_session() {
 fn resigning_drains_and_lets_the_successor_in_at_once() {
     let v = Virtual::new();
     let gate = open(&v, &[]);
-    gate.hold(b"office", Duration::from_secs(10)).unwrap();
+    gate.hold(b"lease", Duration::from_secs(10)).unwrap();
     v.pass(20);
     let peer = v.node.open_session("peer", Duration::from_secs(60)).unwrap();
     let (tx, rx) = mpsc::channel();
     peer.submit_acquire(
-        b"office",
+        b"lease",
         &LockOptions::default(),
         None,
         Box::new(move |r| tx.send(r).unwrap()),
@@ -214,7 +214,7 @@ fn resigning_drains_and_lets_the_successor_in_at_once() {
     assert!(gate.enter().unwrap_err().message().ends_with("draining"));
     v.node.dispatch(9).unwrap();
     assert!(rx.try_recv().is_err(), "not released while a write is in flight");
-    assert_eq!(permit.finish(), Verdict::Held, "what was in flight is acknowledged");
+    assert_eq!(permit.finish(), Verdict::Held, "the in-flight write is acknowledged");
     gate.resign(*LIMIT).unwrap();
     v.node.dispatch(9).unwrap();
     assert!(rx.try_recv().unwrap().is_ok());
@@ -227,10 +227,10 @@ fn resigning_drains_and_lets_the_successor_in_at_once() {
 fn a_closed_gate_keeps_its_office_until_the_last_write_has_finished() {
     let v = Virtual::new();
     let gate = open(&v, &[]);
-    gate.hold(b"office", Duration::from_secs(10)).unwrap();
+    gate.hold(b"lease", Duration::from_secs(10)).unwrap();
     v.pass(20);
     let peer = v.node.open_session("peer", Duration::from_secs(60)).unwrap();
-    let free = || peer.try_acquire_token(b"office", &LockOptions::default()).is_ok();
+    let free = || peer.try_acquire_token(b"lease", &LockOptions::default()).is_ok();
     let permit = gate.enter().unwrap();
     gate.close().unwrap();
     v.pass(20);
@@ -248,7 +248,7 @@ fn a_closed_gate_keeps_its_office_until_the_last_write_has_finished() {
 fn an_open_gate_keeps_its_office_when_the_session_gives_its_locks_back() {
     let v = Virtual::new();
     let (gate, session) = (open(&v, &[]), v.node.session());
-    gate.hold(b"office", Duration::from_secs(10)).unwrap();
+    gate.hold(b"lease", Duration::from_secs(10)).unwrap();
     v.pass(20);
     let peer = v.node.open_session("peer", Duration::from_secs(60)).unwrap();
     let free = |key: &[u8]| peer.try_acquire_token(key, &LockOptions::default()).is_ok();
@@ -257,12 +257,12 @@ fn an_open_gate_keeps_its_office_when_the_session_gives_its_locks_back() {
     session.try_acquire_token(b"a", &twice).unwrap();
     session.try_acquire_token(b"b", &LockOptions::default()).unwrap();
     assert_eq!(session.release_all().unwrap(), 2);
-    assert!(free(b"a") && free(b"b") && !free(b"office"));
+    assert!(free(b"a") && free(b"b") && !free(b"lease"));
     assert!(gate.check().is_ok());
 
     session.close().unwrap();
-    assert!(gate.check().is_err(), "another one may have the office");
-    assert!(free(b"office"));
+    assert!(gate.check().is_err(), "another node may hold the lease");
+    assert!(free(b"lease"));
 }
 
 #[test]
@@ -270,7 +270,7 @@ fn an_office_is_handed_to_the_node_that_was_named() {
     let v = Virtual::new();
     let gate = open(&v, &[]);
     assert_eq!(gate.resign_to("b", *LIMIT).unwrap_err().status(), Status::Misuse);
-    gate.hold(b"office", Duration::from_secs(10)).unwrap();
+    gate.hold(b"lease", Duration::from_secs(10)).unwrap();
     v.pass(20);
     let refused = gate.resign_to("c", *LIMIT).unwrap_err();
     assert_eq!(
@@ -284,7 +284,7 @@ fn an_office_is_handed_to_the_node_that_was_named() {
     for (name, peer) in ["a", "b", "c"].into_iter().zip(&peers) {
         let tx = tx.clone();
         peer.submit_acquire(
-            b"office",
+            b"lease",
             &LockOptions::default(),
             None,
             Box::new(move |r| tx.send((name, r)).unwrap()),
@@ -304,17 +304,17 @@ fn an_office_is_handed_to_the_node_that_was_named() {
     assert!(told().is_err());
     gate.resign_to("c", *LIMIT).unwrap();
     let (name, token) = told().unwrap();
-    assert_eq!(name, "c", "past those who came before it");
+    assert_eq!(name, "c", "the successor skips earlier waiters");
     assert!(token.0 > gate.status().epoch);
     assert!(told().is_err());
     assert_eq!(gate.status().phase, GatePhase::Closed);
-    // The others are still in their order, and a name may be that of the next.
-    peers[2].release(b"office", token).unwrap();
+    // The other waiters keep their order. The named successor may also be first in the queue.
+    peers[2].release(b"lease", token).unwrap();
     let (name, token) = told().unwrap();
     assert_eq!(name, "a");
-    assert!(!peers[0].hand_over(b"office", token, "a").unwrap());
-    assert!(peers[0].hand_over(b"office", token, "b").unwrap());
-    assert_eq!(peers[0].hand_over(b"office", token, "b").unwrap_err().status(), Status::NotHolder);
+    assert!(!peers[0].hand_over(b"lease", token, "a").unwrap());
+    assert!(peers[0].hand_over(b"lease", token, "b").unwrap());
+    assert_eq!(peers[0].hand_over(b"lease", token, "b").unwrap_err().status(), Status::NotHolder);
     assert_eq!(told().unwrap().0, "b");
 }
 
@@ -340,7 +340,7 @@ fn operator_switchover_transfers_the_lease() {
     let switch =
         |name: &[u8], to, timeout| while_stepping(&v, || v.node.switchover(name, to, timeout));
     let refused = |name: &[u8], to| switch(name, to, *LIMIT).unwrap_err().status();
-    assert_eq!(refused(b"master", None), Status::Unsafe, "nobody waits for it");
+    assert_eq!(refused(b"master", None), Status::Unsafe, "there is no candidate");
     assert_eq!(refused(b"no gate", None), Status::InvalidArgument);
     assert_eq!(refused(b"tenure/group/g1", None), Status::Misuse);
 
@@ -350,14 +350,14 @@ fn operator_switchover_transfers_the_lease() {
     peer.submit_acquire(b"orders/master", &LockOptions::default(), None, granted).unwrap();
     assert_eq!(refused(b"master", Some("another")), Status::InvalidArgument);
     let same = switch(b"master", Some("n1"), *LIMIT).unwrap();
-    assert_eq!((same.epoch, same.refused), (first, Duration::ZERO), "it holds the office already");
+    assert_eq!((same.epoch, same.refused), (first, Duration::ZERO), "n1 already holds the lease");
 
     // A write that outlasts the timeout cancels the switchover.
     let permit = gate.enter().unwrap();
     let kept = switch(b"master", None, Duration::from_millis(50)).unwrap_err();
     assert_eq!(kept.status(), Status::Cancelled);
     assert!(kept.message().contains("1 writes are still in flight"), "{kept}");
-    assert_eq!(gate.check().unwrap(), first, "writes are let in again");
+    assert_eq!(gate.check().unwrap(), first, "writes are admitted again");
     assert_eq!(permit.finish(), Verdict::Held);
 
     let done = switch(b"orders/master", None, *LIMIT).unwrap();
@@ -376,19 +376,19 @@ fn operator_switchover_transfers_the_lease() {
 fn a_reset_gives_the_office_back_and_no_renewal_reopens_the_gate() {
     let v = Virtual::new();
     let gate = open(&v, &[]);
-    gate.hold(b"office", Duration::from_secs(1)).unwrap();
+    gate.hold(b"lease", Duration::from_secs(1)).unwrap();
     v.pass(20);
     let epoch = gate.enter().unwrap().epoch();
     gate.reset().unwrap();
     assert!(gate.enter().is_err());
     let peer = v.node.open_session("peer", Duration::from_secs(60)).unwrap();
     v.pass(20);
-    let theirs = peer.try_acquire_token(b"office", &LockOptions::default()).unwrap();
+    let theirs = peer.try_acquire_token(b"lease", &LockOptions::default()).unwrap();
     assert!(theirs.0 > epoch);
     v.pass(5_000);
-    assert!(gate.enter().is_err(), "it does not campaign any more");
-    peer.release(b"office", theirs).unwrap();
-    gate.hold(b"office", Duration::from_secs(1)).unwrap();
+    assert!(gate.enter().is_err(), "a reset gate stops campaigning");
+    peer.release(b"lease", theirs).unwrap();
+    gate.hold(b"lease", Duration::from_secs(1)).unwrap();
     v.pass(1_000);
     assert!(gate.enter().unwrap().epoch() > theirs.0);
 }
@@ -423,7 +423,7 @@ fn four_thousand_gates_are_held_in_one_round_and_lost_one_by_one() {
     // The names can be reused.
     v.node.gate("shard-7", &Config::new()).unwrap();
     gates[7].close().unwrap();
-    assert_eq!(v.node.status().gates.len(), 1, "closed twice, it leaves its successor");
+    assert_eq!(v.node.status().gates.len(), 1, "a second close must not affect the new gate");
 }
 
 #[test]
@@ -435,7 +435,7 @@ fn grace_waits_for_earlier_writes_while_new_ones_go_on() {
     for _ in 0..2 {
         let late = gate.grace(Duration::from_millis(5)).unwrap_err();
         assert_eq!(late.status(), Status::Timeout);
-        assert_eq!(gate.enter().unwrap().finish(), Verdict::Held, "new writes are let in");
+        assert_eq!(gate.enter().unwrap().finish(), Verdict::Held, "new writes are admitted");
     }
     assert_eq!(gate.status().in_flight, 1);
     // Two concurrent callers, while two threads keep overlapping writes in flight.
@@ -478,7 +478,7 @@ fn a_poisoned_or_closed_node_denies() {
     let gate = open(&v, &[]);
     beat(&gate, 1, 60_000);
     let permit = gate.enter().unwrap();
-    v.node.poison("the test says so");
+    v.node.poison("injected failure");
     assert_eq!(permit.finish(), Verdict::Uncertain);
     assert_eq!(gate.enter().unwrap_err().status(), Status::Poisoned);
     gate.set_mode(GateMode::Disabled).unwrap_err();

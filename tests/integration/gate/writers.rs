@@ -77,9 +77,9 @@ fn stress(compiler: &str, source: &str, clock: &str) {
     world.stop.store(1, SeqCst);
     writers.into_iter().for_each(|w| w.join().unwrap());
     let count = |c: &AtomicU64| c.load(SeqCst);
-    assert_eq!(count(&world.violations), 0, "writes went on after a drain");
+    assert_eq!(count(&world.violations), 0, "writes continued after a drain");
     assert_eq!(core.cell().in_flight(), 0);
-    assert_eq!(count(&world.uncertain), 0, "no epoch ended otherwise than by a drain");
+    assert_eq!(count(&world.uncertain), 0, "every epoch ended with a drain");
     assert_eq!(tsc_used, tsc);
 }
 

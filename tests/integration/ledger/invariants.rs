@@ -23,7 +23,7 @@ fn waiter_with_an_expired_session_is_notified_and_never_granted() {
     assert_eq!(
         b.events(),
         [told, Event::SessionEnded { session: dead, why: TerminationReason::SessionExpired }],
-        "at 1 s and a tick, not at the release"
+        "the waiter is notified at session expiry, before the release"
     );
     b.pass(4_000);
     assert_eq!(b.release(a, "k", held), Outcome::Released);
@@ -106,7 +106,7 @@ fn request_that_times_out_as_the_holder_expires_is_not_granted() {
         b.hold(a, "k", &manual(500));
         b.ask(c, acquire("k", &Spec::default(), Some(wait_ms), 7));
         b.pass(600);
-        assert_eq!(b.holders("k").is_empty(), late, "it waited for {wait_ms} ms");
+        assert_eq!(b.holders("k").is_empty(), late, "wait timeout {wait_ms} ms");
         assert_eq!(
             b.events().contains(&Event::WaitEnded { session: c, req: 7, why: WaitEnd::Timeout }),
             late
@@ -119,14 +119,14 @@ fn request_that_times_out_as_the_holder_expires_is_not_granted() {
 fn retry_returns_the_same_result_without_a_second_effect() {
     let mut b = Bench::new(Params::default());
     let a = b.open(1, 10_000);
-    assert_eq!(b.open(1, 10_000), a, "opening is idempotent by its nonce");
+    assert_eq!(b.open(1, 10_000), a, "the nonce makes opening a session idempotent");
     let first = b.numbered(a, 1, acquire("k", &Spec::default(), None, 1));
     assert_eq!(b.numbered(a, 1, acquire("k", &Spec::default(), None, 1)), first);
     b.restart();
     assert_eq!(
         b.numbered(a, 1, acquire("k", &Spec::default(), None, 1)),
         first,
-        "also from a snapshot"
+        "the result survives a snapshot"
     );
     let token = granted(first);
     let renewed = b.numbered(a, 2, Op::Renew { key: key("k"), token, ttl_ms: 5_000 });
@@ -293,7 +293,7 @@ fn tokens_always_increase() {
     let mut last = Token(0);
     for round in 0..50 {
         let token = b.hold(a, &format!("k{}", round % 3), &Spec::default());
-        assert!(token > last, "I-05: also for a key that was deleted and made again");
+        assert!(token > last, "I-05: tokens increase even if the key is deleted and recreated");
         last = token;
         b.release(a, &format!("k{}", round % 3), token);
         if round % 10 == 0 {
@@ -305,19 +305,19 @@ fn tokens_always_increase() {
     b.ledger.recover(known, 1);
     assert_eq!(b.ask(a, Op::RenewSession), Outcome::Refused(Refusal::NoSession));
     let a = b.open(2, 10_000);
-    assert!(a.0 >> 24 > 1 << 28, "no number of a session is given twice either");
+    assert!(a.0 >> 24 > 1 << 28, "session IDs are not reused either");
     let try_hold = |b: &mut Bench| b.ask(a, acquire("held", &Spec::default(), None, 0));
     let busy = try_hold(&mut b);
     assert!(
         matches!(busy, Outcome::Held(Obstacle { delay_ms: 3_900..=4_001, token: Token(0), .. })),
-        "{busy:?}, for its lease may not be over: {held:?}"
+        "{busy:?}: the lease of {held:?} may still be valid"
     );
     b.pass(4_002);
     assert!(matches!(try_hold(&mut b), Outcome::Granted { .. }));
     let token = b.hold(a, "k0", &Spec::default());
     assert!(
         token.0 > known + (1 << 31) && token.0 < 1 << 63,
-        "a recovery passes all that a lost successor can have given"
+        "recovery skips every token that the lost members may have issued"
     );
     assert_eq!(b.ledger.generation(), 1);
 }
@@ -331,7 +331,7 @@ fn stale_release_has_no_effect() {
     b.pass(1_001);
     let current = b.hold(c, "k", &Spec::default());
     assert_eq!(b.release(a, "k", old), Outcome::NotHolder { current });
-    assert_eq!(b.release(a, "k", current), Outcome::NotHolder { current }, "another's token");
+    assert_eq!(b.release(a, "k", current), Outcome::NotHolder { current }, "token of another session");
     assert_eq!(b.holders("k"), [c]);
     assert_eq!(b.release(c, "k", current), Outcome::Released);
     assert_eq!(b.release(c, "k", current), Outcome::NotHolder { current: Token(0) }, "twice");
@@ -339,7 +339,7 @@ fn stale_release_has_no_effect() {
     assert_eq!(
         b.release(c, "k", current),
         Outcome::NotHolder { current: again },
-        "after it was taken again"
+        "after reacquisition"
     );
     assert_eq!(b.holders("k"), [c]);
 }
@@ -361,7 +361,7 @@ fn renewal_does_not_revive_a_released_grant() {
     assert_eq!(
         b.ask(c, renew(other)),
         Outcome::NotHolder { current: Token(0) },
-        "nor does one after the expiry"
+        "a renewal does not revive an expired grant"
     );
     assert_eq!(b.ledger.counts().keys, 0);
 }
@@ -386,7 +386,7 @@ fn session_renewal_does_not_revive_an_expired_grant() {
             .filter(|e| matches!(e, Event::Lost { why: TerminationReason::Expired, .. }))
             .count(),
         3,
-        "each is told once"
+        "each loss is reported once"
     );
 }
 
@@ -406,7 +406,7 @@ fn expired_session_is_notified_and_its_tokens_are_invalid() {
     assert_eq!(b.ask(a, Op::RenewSession), Outcome::Refused(Refusal::NoSession));
     assert_eq!(b.release(a, "k", old), Outcome::Refused(Refusal::NoSession));
     assert_eq!(b.holders("k"), [c]);
-    assert_ne!(b.open(1, 1_000), a, "the same process gets a new incarnation");
+    assert_ne!(b.open(1, 1_000), a, "the same nonce gets a new session");
 }
 
 // F18.
@@ -571,7 +571,7 @@ fn queue_position_lasts_as_long_as_its_session() {
     assert_eq!(
         b.ledger.lock(&key("k")).unwrap().waiters.len(),
         1,
-        "no dead waiter costs anything, least of all time"
+        "waiters of expired sessions are removed"
     );
     b.release(holder, "k", held);
     assert_eq!(b.holders("k"), [last]);
@@ -591,7 +591,7 @@ fn waiters_are_served_in_order_and_readers_together() {
     }
     assert!(
         matches!(b.try_acquire(s[5], "k", &shared), Outcome::Held(_)),
-        "nobody overtakes the queue"
+        "a new request cannot overtake the queue"
     );
     b.release(s[0], "k", token);
     assert_eq!(b.holders("k"), [s[1], s[2]], "I-11");
@@ -616,10 +616,10 @@ fn several_keys_are_taken_together_or_not_at_all() {
     // Opposite key orders cannot deadlock, because a request joins all of its queues atomically.
     assert!(matches!(b.ask(c, all(&["x", "y"], 1)), Outcome::Queued { .. }));
     assert!(matches!(b.ask(d, all(&["y", "x"], 2)), Outcome::Queued { .. }));
-    assert_eq!(b.holders("x"), [], "nothing is held while it waits");
+    assert_eq!(b.holders("x"), [], "a queued request holds no keys");
     assert!(
         matches!(b.try_acquire(a, "x", &Spec::default()), Outcome::Held(_)),
-        "and nobody overtakes it"
+        "a new request cannot overtake it"
     );
     b.release(a, "y", y);
     assert_eq!((b.holders("x"), b.holders("y")), (vec![c], vec![c]));
@@ -746,7 +746,7 @@ fn a_semaphore_gives_its_permits_and_no_more() {
     ));
     assert!(
         matches!(b.try_acquire(a, "s", &permits(1)), Outcome::Held(_)),
-        "one is free, and somebody is before us"
+        "a unit is free, but an earlier request is queued"
     );
     b.release(a, "s", two);
     assert_eq!(b.holders("s"), [c, c]);

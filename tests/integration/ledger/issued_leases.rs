@@ -160,18 +160,18 @@ fn a_snapshot_carries_every_promise() {
     let (s, term) = b.granter(1);
     for n in 0..1_200 {
         assert!(matches!(
-            b.promise(s, promote(term, &format!("office{n:04}"), "a", n + 1)),
+            b.promise(s, promote(term, &format!("lease{n:04}"), "a", n + 1)),
             PromiseOutcome::Promoted { .. }
         ));
     }
     b.promise(s, promote(term, "shard", "a", 0));
     b.promise(s, extend(term, 1, 5_000));
-    b.promise(s, PromiseOp::Settle { by: by(term), office: key("office0003"), epoch: 4 });
+    b.promise(s, PromiseOp::Settle { by: by(term), office: key("lease0003"), epoch: 4 });
     let mut restore = Restore::new();
     b.ledger.snapshot(&mut |piece| restore.push(piece)).unwrap();
     let copy = restore.finish().unwrap();
     assert_eq!(copy.promises(b"", 2_000), b.ledger.promises(b"", 2_000));
-    assert!(copy.promises(b"office0003", 1)[0].settled);
+    assert!(copy.promises(b"lease0003", 1)[0].settled);
     assert_eq!(copy.state_hash().unwrap(), b.ledger.state_hash().unwrap());
     b.ledger = copy;
     assert!(matches!(

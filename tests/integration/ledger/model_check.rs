@@ -491,7 +491,7 @@ proptest! {
             prop_assert_eq!(&got, &want, "step {}: {:?}", i, &entry);
             let (outcomes, events) = apply(&mut many, at, &entry);
             prop_assert_eq!(&(outcomes, watched.without_changes(events)), &want, "step {}, many stripes, watched: {:?}", i, &entry);
-            prop_assert_eq!(watched.held(), held(&model.infos()), "what a watch has told, step {}: {:?}", i, &entry);
+            prop_assert_eq!(watched.held(), held(&model.infos()), "watcher state, step {}: {:?}", i, &entry);
             prop_assert_eq!(&apply(&mut copy, at, &entry), &want, "step {}, restored: {:?}", i, &entry);
             prop_assert_eq!(one.clock_ms(), model.now);
             prop_assert_eq!(one.locks(b"", None, 100), model.infos(), "step {}", i);

@@ -66,7 +66,7 @@ fn a_grant_renewed_by_the_node_lives_while_the_node_runs() {
     assert!(s.is_held(b"k", token));
     assert_eq!(v.told(), []);
     v.freeze(400);
-    assert!(!s.is_held(b"k", token), "the view needs nobody's answer to end");
+    assert!(!s.is_held(b"k", token), "the grant expires locally, without a response");
     v.pass(10);
     let lost = v.told();
     assert!(
@@ -74,7 +74,7 @@ fn a_grant_renewed_by_the_node_lives_while_the_node_runs() {
         "{lost:?}"
     );
     v.pass(1_000);
-    assert_eq!(v.told(), [], "a loss is told once");
+    assert_eq!(v.told(), [], "a loss is reported once");
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn a_wait_that_runs_out_never_becomes_a_holder() {
     let held = node.session().try_acquire_token(b"k", &auto(60_000)).unwrap();
     let late = other.acquire_token(b"k", &auto(1_000), Some(ms(30))).unwrap_err();
     assert_eq!((late.status(), late.token()), (Status::Timeout, held.0));
-    let holder = format!("{} holds it under token {held}", node.id());
+    let holder = format!("{} holds it with token {held}", node.id());
     assert!(late.message().contains(&holder), "{late}");
     node.session().release(b"k", held).unwrap();
     assert_eq!(node.session().holder(b"k").unwrap(), None);
@@ -261,7 +261,7 @@ fn bad_arguments_are_named_and_change_nothing() {
         (
             b"k",
             LockOptions { mode: LockMode::Permits { count: 2, limit: 1 }, ..auto(1_000) },
-            "permits",
+            "units",
         ),
     ];
     for (key, options, named) in cases {
@@ -324,7 +324,7 @@ fn a_closed_node_frees_its_locks_and_refuses() {
     peer.submit_acquire(b"k", &auto(5_000), None, Box::new(move |r| tx.send(r).unwrap())).unwrap();
     v.node.close(*LIMIT).unwrap();
     v.node.close(*LIMIT).unwrap();
-    assert!(rx.recv_timeout(*LIMIT).unwrap().is_err(), "a wait ends with its node");
+    assert!(rx.recv_timeout(*LIMIT).unwrap().is_err(), "closing the node fails the wait");
     assert_eq!(s.release(b"k", token).unwrap_err().status(), Status::Closed);
     assert_eq!(v.node.status().state, "closed");
 }
@@ -334,15 +334,15 @@ fn a_poisoned_node_says_so_and_tells_once() {
     let v = Virtual::new();
     let s = v.node.session();
     let token = s.try_acquire_token(b"k", &auto(5_000)).unwrap();
-    v.node.poison("the test says so");
+    v.node.poison("injected failure");
     v.node.poison("again");
     assert!(!s.is_held(b"k", token));
     let e = s.release(b"k", token).unwrap_err();
     assert_eq!(e.status(), Status::Poisoned);
-    assert!(e.message().contains("the test says so"));
+    assert!(e.message().contains("injected failure"));
     assert_eq!(
         (v.node.status().state, v.node.status().poisoned.as_str()),
-        ("poisoned", "the test says so")
+        ("poisoned", "injected failure")
     );
     let told = v.told();
     assert_eq!(told.iter().filter(|e| matches!(e, Event::Poisoned { .. })).count(), 1, "{told:?}");

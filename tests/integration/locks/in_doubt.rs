@@ -92,13 +92,13 @@ fn given_back_without_a_majority(give_back: impl Fn(Grant)) {
     nodes[leader] = Some(members.open(leader));
     nodes[leader].as_ref().unwrap().wait_ready(*LIMIT).unwrap();
     let theirs = nodes[leader].as_ref().unwrap().session();
-    wait_until("it is free for others", || theirs.try_acquire_token(b"once", &options).is_ok());
-    // And once each: what was taken twice is held still, and free when it is given back once more.
+    wait_until("the lock is released", || theirs.try_acquire_token(b"once", &options).is_ok());
+    // The reentrant lock is still held, and needs one more release.
     let refused = answer(|| theirs.try_acquire_token(b"twice", &options)).unwrap_err();
     assert!(refused.status() == Status::Busy && again.is_held(), "{refused}");
     // A release that times out is retried.
     assert!(again.release().map_or_else(|e| e.status() == Status::Unavailable, |()| true));
-    wait_until("the other is free too", || theirs.try_acquire_token(b"twice", &options).is_ok());
+    wait_until("the last release", || theirs.try_acquire_token(b"twice", &options).is_ok());
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn all_locks_given_back_without_a_majority_are_free_when_there_is_one() {
     nodes[leader].as_ref().unwrap().wait_ready(*LIMIT).unwrap();
     let theirs = nodes[leader].as_ref().unwrap().session();
     for key in ["once", "twice"] {
-        wait_until("it is free for others", || {
+        wait_until("the lock is released", || {
             theirs.try_acquire_token(key.as_bytes(), &options).is_ok()
         });
     }
@@ -143,8 +143,8 @@ fn a_lock_that_is_lost_without_a_majority_is_free_when_there_is_one() {
         let options = LockOptions::default();
         let token = answer(|| session.acquire_token(b"lost", &options, Some(*LIMIT))).unwrap();
         drop(nodes[gone].take());
-        wait_until("its lease is over in its own view", || !session.is_held(b"lost", token));
-        // Asked after the release: once this has been given up, so has that.
+        wait_until("the lease expires locally", || !session.is_held(b"lost", token));
+        // This request follows the release, so once it has timed out, the release has too.
         assert_eq!(
             session.try_acquire_token(b"other", &LockOptions::default()).unwrap_err().status(),
             Status::Unavailable
@@ -154,7 +154,7 @@ fn a_lock_that_is_lost_without_a_majority_is_free_when_there_is_one() {
         nodes[gone] = Some(members.open(gone));
         nodes[gone].as_ref().unwrap().wait_ready(*LIMIT).unwrap();
         let theirs = nodes[gone].as_ref().unwrap().session();
-        wait_until("it is free for others", || {
+        wait_until("the lock is released", || {
             theirs
                 .try_acquire_token(b"lost", &LockOptions::default())
                 .is_ok_and(|token| theirs.release(b"lost", token).is_ok())
@@ -185,7 +185,7 @@ fn a_lock_granted_without_an_answer_is_given_back() {
     nodes[other].as_ref().unwrap().wait_ready(*LIMIT).unwrap();
     let theirs = nodes[other].as_ref().unwrap().session();
     for key in [&b"tried"[..], b"waited for"] {
-        wait_until("it is free for others", || theirs.try_acquire_token(key, &options).is_ok());
+        wait_until("the lock is released", || theirs.try_acquire_token(key, &options).is_ok());
     }
 }
 
@@ -211,7 +211,7 @@ fn handlers_are_told_to_stop_before_the_cluster_answers() {
         )
         .unwrap();
     orchestrator.run_now("s", &RunNow::default()).unwrap();
-    wait_until("the run has begun", || begun.load(SeqCst));
+    wait_until("the run starts", || begun.load(SeqCst));
     drop(gone);
     std::thread::scope(|scope| {
         let closing = scope.spawn(|| orchestrator.close(*LIMIT * 10));
@@ -220,6 +220,6 @@ fn handlers_are_told_to_stop_before_the_cluster_answers() {
         // Restore quorum, so that `close` returns even if the test fails.
         let _back = members.open(0);
         closing.join().unwrap().unwrap();
-        assert!(stopped.is_ok(), "the handler was told only when the cluster had answered");
+        assert!(stopped.is_ok(), "the handler did not stop until quorum was restored");
     });
 }

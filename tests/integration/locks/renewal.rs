@@ -72,11 +72,11 @@ fn a_lease_counts_from_the_sending_of_its_renewal() {
     clock.slow.store(false, SeqCst);
     let took = Duration::from_nanos(clock.clock.boottime_ns() - before);
     let mine = session.remaining(b"k", token);
-    assert!(took > Duration::from_secs(6), "the answer came late: {took:?}");
-    assert!(mine > Duration::from_secs(30), "it was renewed: {mine:?} are left");
-    // A step may look at the clock a few times before it sends.
+    assert!(took > Duration::from_secs(6), "the response was not delayed: {took:?}");
+    assert!(mine > Duration::from_secs(30), "the lease was not renewed: {mine:?} remain");
+    // A step may read the clock a few times before it sends the renewal.
     let most = Duration::from_secs(60 + 3) - took;
-    assert!(mine <= most, "the holder believes in {mine:?}, and cannot have more than {most:?}");
+    assert!(mine <= most, "the holder sees {mine:?}, above the bound of {most:?}");
     assert!(mine < session.holder(b"k").unwrap().unwrap().remaining);
 }
 
@@ -105,12 +105,12 @@ fn what_the_ledger_says_is_left_is_less_for_each_moment_that_its_answer_took() {
     let left = node.session().remaining(b"k", token);
     clock.slow.store(false, SeqCst);
     let took = Duration::from_nanos(clock.clock.boottime_ns() - granted);
-    assert!(took > Duration::from_secs(2), "the answer came late: {took:?}");
-    // The margin of the clocks, and the second after the last look, which it cannot know of.
+    assert!(took > Duration::from_secs(2), "the response was not delayed: {took:?}");
+    // Allow for the drift margin, and for the second that passes after the last clock read.
     let most = Duration::from_secs(60) * 99 / 101 + Duration::from_millis(500);
     assert!(
         left > Duration::from_secs(30) && left + took <= most,
-        "{left:?} are said to be left after {took:?}"
+        "{left:?} remain after {took:?}"
     );
 }
 
@@ -127,7 +127,7 @@ fn a_lock_taken_again_lives_no_longer_for_it() {
         v.freeze(100);
         let mine = session.remaining(b"k", token);
         let theirs = session.holder(b"k").unwrap().map_or(Duration::ZERO, |h| h.remaining);
-        assert!(mine <= theirs, "the holder believes in {mine:?}, the ledger in {theirs:?}");
+        assert!(mine <= theirs, "holder sees {mine:?}, ledger has {theirs:?}");
     }
 }
 
@@ -164,7 +164,7 @@ fn left_after(
     let left = tokens.iter().map(|(key, token)| session.remaining(key, *token)).min().unwrap();
     v.pass(2 * ttl_ms);
     for (key, token) in tokens {
-        assert!(session.is_held(key, token), "it is renewed from then on");
+        assert!(session.is_held(key, token), "the grant is renewed");
         session.release(key, token).unwrap();
     }
     left
@@ -188,7 +188,8 @@ fn what_was_waited_for_can_be_used() {
         let least = Duration::from_millis(ttl_ms.min(session_ms) / 2);
         assert!(
             left >= least,
-            "I-37: {left:?} are left of {ttl_ms} ms after a wait of {wait_ms} ms, session {session_ms} ms"
+            "I-37: {left:?} of {ttl_ms} ms remain after a {wait_ms} ms wait, \
+             session TTL {session_ms} ms"
         );
         session.close().unwrap();
     }
@@ -199,12 +200,12 @@ fn what_was_waited_for_can_be_used() {
 fn a_gate_that_waited_for_its_office_opens_at_once() {
     let v = Virtual::new();
     let of = v.node.open_session("other", Duration::from_secs(60)).unwrap();
-    let held = of.try_acquire_token(b"office", &lasting(60_000)).unwrap();
+    let held = of.try_acquire_token(b"lease", &lasting(60_000)).unwrap();
     let gate = v.node.gate("master", &Config::new()).unwrap();
-    gate.hold(b"office", Duration::from_millis(1_000)).unwrap();
+    gate.hold(b"lease", Duration::from_millis(1_000)).unwrap();
     v.pass(3_000);
     assert!(gate.check().is_err());
-    of.release(b"office", held).unwrap();
+    of.release(b"lease", held).unwrap();
     assert!(gate.check().is_ok(), "{:?}", gate.status());
 }
 
@@ -215,7 +216,7 @@ fn nothing_is_believed_in_for_longer_than_its_session_lives() {
     let session = v.node.session();
     let token = session.try_acquire_token(b"k", &lasting(60_000)).unwrap();
     let gate = v.node.gate("master", &Config::new()).unwrap();
-    gate.hold(b"office", Duration::from_secs(60)).unwrap();
+    gate.hold(b"lease", Duration::from_secs(60)).unwrap();
     v.pass(100);
     assert!(gate.check().is_ok() && session.is_held(b"k", token));
     // The session expires after 10 s without a renewal.
@@ -223,10 +224,10 @@ fn nothing_is_believed_in_for_longer_than_its_session_lives() {
         v.freeze(100);
         let theirs = v.node.session().holder(b"k").unwrap().map_or(Duration::ZERO, |h| h.remaining);
         let mine = session.remaining(b"k", token);
-        assert!(mine <= theirs, "the holder believes in {mine:?}, the ledger in {theirs:?}");
+        assert!(mine <= theirs, "holder sees {mine:?}, ledger has {theirs:?}");
         assert!(
-            v.node.session().holder(b"office").unwrap().is_some() || gate.check().is_err(),
-            "the gate is open without its office"
+            v.node.session().holder(b"lease").unwrap().is_some() || gate.check().is_err(),
+            "the gate is open without its lease"
         );
     }
     assert!(!session.is_held(b"k", token));
@@ -270,7 +271,7 @@ fn a_lock_taken_again_keeps_its_ttl() {
             let mine = session.remaining(b"k", token);
             assert!(
                 mine <= theirs,
-                "{first_ms}, {again_ms}: the holder believes in {mine:?}, the ledger in {theirs:?}"
+                "{first_ms}, {again_ms}: holder sees {mine:?}, ledger has {theirs:?}"
             );
         }
     }
@@ -290,7 +291,7 @@ fn a_lock_renewed_by_hand_and_taken_again_has_one_deadline() {
     for _ in 0..40 {
         let theirs = session.holder(b"k").unwrap().map_or(Duration::ZERO, |h| h.remaining);
         let mine = session.remaining(b"k", token);
-        assert!(mine <= theirs, "the holder believes in {mine:?}, the ledger in {theirs:?}");
+        assert!(mine <= theirs, "holder sees {mine:?}, ledger has {theirs:?}");
         v.freeze(100);
     }
 }
@@ -303,12 +304,12 @@ fn a_lock_taken_twice_and_dropped_once_is_looked_after_still() {
         [(); 2].map(|()| v.node.session().try_acquire(b"k", &options).unwrap().unwrap());
     drop(again);
     v.pass(10_000);
-    assert!(once.is_held(), "it was renewed: {:?}", v.told());
+    assert!(once.is_held(), "the lock was not renewed: {:?}", v.told());
     v.freeze(3_000);
     v.node.step();
     assert!(
         v.told().iter().any(|e| matches!(e, Event::Lost { token, .. } if *token == once.token())),
-        "the loss is told"
+        "the loss is reported"
     );
 }
 

@@ -76,7 +76,7 @@ fn a_listener_that_panics_misses_that_event_only() {
     let listener = move |_: &WatchEvent| {
         let mut seen = note.lock().unwrap_or_else(PoisonError::into_inner);
         *seen += 1;
-        assert!(*seen != 2, "on purpose");
+        assert!(*seen != 2, "injected panic");
     };
     let _watch = v.node.watch_with(b"k", false, Box::new(listener)).unwrap();
     for _ in 0..3 {
@@ -108,7 +108,7 @@ fn threads_that_hammer_a_lock_are_all_seen_in_order() {
     }
     assert_eq!(tokens.last(), Some(&None));
     assert!(tokens.iter().flatten().is_sorted(), "tokens in order");
-    assert!(tokens.iter().flatten().count() >= 400, "800 grants, and room for 1024 states");
+    assert!(tokens.iter().flatten().count() >= 400, "800 grants, with a buffer of 1024 events");
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn who_gives_back_in_time_is_not_taken_from() {
     session.release(b"k", token).unwrap();
     let next = session.try_acquire_token(b"k", &auto(60_000)).unwrap();
     v.pass(2_000);
-    assert!(session.is_held(b"k", next), "the next grant has nothing to do with it");
+    assert!(session.is_held(b"k", next), "the revocation does not affect the next grant");
     assert!(!v.told().iter().any(|e| matches!(e, Event::Lost { .. })));
 }
 
@@ -166,7 +166,7 @@ fn a_suspend_is_a_loss_by_the_clock() {
         "{lost:?}"
     );
     v.pass(5_000);
-    assert_eq!(v.told(), [], "once");
+    assert_eq!(v.told(), [], "a loss is reported once");
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn a_process_that_was_stopped_finds_its_lock_expired_and_is_told_once() {
         "{events:?}"
     );
     v.pass(3_000);
-    assert_eq!(v.told(), [], "once");
+    assert_eq!(v.told(), [], "a loss is reported once");
     assert_eq!(v.node.session().loss(token), Some(LossReason::Expired));
 }
 
@@ -220,7 +220,7 @@ fn takeover_fences_the_old_process_and_retains_its_locks() {
     let events = v.told();
     assert!(
         matches!(events[..], [Event::Lost { token, reason: LossReason::Superseded, .. }] if token == before),
-        "the waiter got nothing in between: {events:?}"
+        "the waiter must not be granted the lock: {events:?}"
     );
     assert!(got.lock().unwrap().is_none());
     let inherited = heir.inherited().unwrap();
@@ -230,7 +230,7 @@ fn takeover_fences_the_old_process_and_retains_its_locks() {
     assert!(old.release(b"k", before).is_err());
     assert_eq!(heir.holder(b"k").unwrap().unwrap().token, *after);
     v.pass(8_000);
-    assert!(heir.is_held(b"k", *after), "renewed like any other");
+    assert!(heir.is_held(b"k", *after), "an inherited lock is renewed");
     heir.release(b"k", *after).unwrap();
     v.told();
     assert!(matches!(*got.lock().unwrap(), Some(Ok(token)) if token > *after));

@@ -371,5 +371,5 @@ fn a_run_that_is_being_cancelled_does_not_start_again() {
     let end = AttemptEnd::Postponed { retry_ms: 0 };
     let finish = OrchOp::Finish { run, token, end, message: String::new(), now_ms: START };
     assert_eq!(world.orch(finish), OrchAnswer::Done);
-    assert_eq!(world.orch(cancel), OrchAnswer::NotFound, "it has ended");
+    assert_eq!(world.orch(cancel), OrchAnswer::NotFound, "the run has finished");
 }

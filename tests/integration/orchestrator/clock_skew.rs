@@ -54,7 +54,7 @@ fn one_odd_clock_of_three_moves_nothing_and_is_named() {
         workers.run(SECOND);
         put(&workers, json!({"every_ms": 1_000}));
         workers.all[0]
-            .run_now("s", &RunNow { key: "asked".to_owned(), ..RunNow::default() })
+            .run_now("s", &RunNow { key: "manual".to_owned(), ..RunNow::default() })
             .unwrap();
         workers.run(60 * SECOND);
         assert!(started(&workers) >= 58, "{offset}: {:?}", workers.history("s"));
@@ -120,7 +120,7 @@ fn the_clock_of_a_node_that_has_left_counts_no_more() {
         assert_eq!(
             ask(OrchQuery::Status)["clocks"],
             json!({"w0": 0, "w1": -offset}),
-            "the first to come was believed"
+            "cluster time follows the first worker"
         );
         workers.all[0].close(Duration::ZERO).unwrap();
         assert_eq!(ask(OrchQuery::Status)["clocks"], json!({"w1": -offset}));
@@ -154,7 +154,7 @@ fn a_schedule_that_is_written_after_a_long_sleep_has_no_past() {
     workers.run(SECOND);
     workers.clock.suspend(30 * MINUTE * 1_000_000);
     put(&workers, json!({"every_ms": 20 * MINUTE}));
-    assert_eq!(workers.run(5 * MINUTE), [], "a tick from before it was written was started");
+    assert_eq!(workers.run(5 * MINUTE), [], "started a tick older than the schedule");
     assert_eq!(workers.run(10 * MINUTE).len(), 1);
 }
 

@@ -292,7 +292,7 @@ impl World {
                 let every = self.schedule.every_ms as i64;
                 assert!(
                     claim.tick_ms % every == 0,
-                    "seed {}: {} is no tick",
+                    "seed {}: {} is not a tick",
                     self.seed,
                     claim.tick_ms
                 );
@@ -363,7 +363,7 @@ impl World {
                 let stale = matches!(answer, OrchAnswer::StaleToken { .. });
                 assert!(
                     stale || current == token,
-                    "seed {}: G2: a token of the past was renewed",
+                    "seed {}: G2: a stale token was renewed",
                     self.seed
                 );
                 // Some handlers ignore the loss. The ledger and the resource fence them.
@@ -415,12 +415,12 @@ impl World {
                 let done = matches!(line.state, RunState::Succeeded | RunState::Failed);
                 assert!(
                     !done || self.seen.finished.contains(&line.token),
-                    "seed {seed}: G4: {line:?} was not done by the attempt that it names"
+                    "seed {seed}: G4: the attempt named in {line:?} did not complete"
                 );
             }
             assert!(
                 state.workers().all(|w| w.running as usize <= entry.active.len()),
-                "seed {seed}: runs are counted that are not there"
+                "seed {seed}: a worker counts more runs than are active"
             );
         });
     }
@@ -517,7 +517,7 @@ fn the_promises_hold_under_faults() {
     // Check that every kind of fault occurred.
     let busy = [ticks, takeovers, refused, crashes, partitions, leaders];
     let names =
-        "ticks started, take-overs, late writes refused, crashes, partitions, changes of leader";
+        "ticks started, takeovers, stale writes rejected, crashes, partitions, leader changes";
     println!("{count} seeds: {names}: {busy:?}");
     assert!(!busy.contains(&0) || one.is_some(), "{names}: {busy:?}");
 }

@@ -286,7 +286,7 @@ fn as_many_tasks_at_once_as_the_width_and_those_that_need_a_failed_one_are_skipp
                 assert_eq!(
                     states,
                     ["failed", "open", "open", "upstream_failed", "upstream_failed", "open"],
-                    "width {width}"
+                    "max_parallel_tasks {width}"
                 );
             }
         }

@@ -16,7 +16,7 @@ use crate::waiting::wait_until;
 fn one_and_two() -> Workers {
     let able = || OrchestratorOptions {
         drive: false,
-        labels: BTreeMap::from([("able".to_owned(), "yes".to_owned())]),
+        labels: BTreeMap::from([("eligible".to_owned(), "yes".to_owned())]),
         ..calm()
     };
     let workers = Workers::new(vec![calm(), able(), able()]);
@@ -25,7 +25,7 @@ fn one_and_two() -> Workers {
 }
 
 fn put(workers: &Workers, id: &str, fields: Value) {
-    let mut all = json!({"scope": "singleton", "requires": {"able": "yes"}});
+    let mut all = json!({"scope": "singleton", "requires": {"eligible": "yes"}});
     all.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
     workers.put_long(id, all);
 }
@@ -42,7 +42,7 @@ fn a_holder_knows_that_its_run_is_lost_before_another_begins_it() {
         let again = loop {
             workers.run_without(holder, 10);
             let now = workers.clock.monotonic_ns() / 1_000_000;
-            assert!(now < lost_at + 20 * SECOND, "nobody has taken it over");
+            assert!(now < lost_at + 20 * SECOND, "no worker took over the run");
             if context.check().is_err() {
                 assert_eq!((context.stop(), context.remaining()), (Stop::Lost, Duration::ZERO));
                 knew.get_or_insert(now);
@@ -98,7 +98,7 @@ fn a_loss_costs_an_idempotent_run_nothing_that_it_had_done_and_ends_another() {
     workers.run_without(holder, 20 * SECOND);
     assert!(workers.longs().is_empty());
     let told = workers.told(run);
-    assert_eq!((&told["state"], &told["reason"]), (&json!("lost"), &json!("its node was lost")));
+    assert_eq!((&told["state"], &told["reason"]), (&json!("lost"), &json!("worker lost")));
     assert_eq!(workers.all[0].status().unwrap()["counts"]["lost"], 5);
 }
 
@@ -159,11 +159,11 @@ fn the_hosts_lock_is_given_back_after_every_end() {
     let held = |id: &str| session.holder(id.as_bytes()).unwrap().is_some();
     // Expected final state, and the handler behaviour that causes it.
     for (state, what) in [
-        ("succeeded", "ends"),
+        ("succeeded", "succeeds"),
         ("failed", "fails"),
         ("cancelled", "stops"),
         ("timed_out", "late"),
-        ("stuck", "deaf"),
+        ("stuck", "hangs"),
         ("lost", "frozen"),
     ] {
         let run = workers.ask("s");
@@ -171,7 +171,7 @@ fn the_hosts_lock_is_given_back_after_every_end() {
         let (_, context) = workers.longs().pop().unwrap();
         assert!(held("s"), "{state}");
         match what {
-            "ends" => context.finish(Ok(())),
+            "succeeds" => context.finish(Ok(())),
             "fails" => context.finish(Err("disk full".to_owned())),
             "stops" => {
                 workers.all[0].cancel(run, "by hand").unwrap();
@@ -183,7 +183,7 @@ fn the_hosts_lock_is_given_back_after_every_end() {
                 assert_eq!(context.stop(), Stop::TimedOut);
                 context.finish(Err("stopped".to_owned()));
             }
-            "deaf" => {
+            "hangs" => {
                 workers.all[0].cancel(run, "by hand").unwrap();
                 workers.run(2 * SECOND);
             }
@@ -268,10 +268,10 @@ fn the_lock_of_a_run_lasts_as_long_as_its_window_of_a_whole_day() {
     pass(24 * 3_600 + 10);
     assert!(
         session.holder(b"t").unwrap().is_some(),
-        "24 h and 11 s after its start it is free, and the window has 24 h and 30 s"
+        "the lock must be held for 24 h 30 s, but is free after 24 h 11 s"
     );
     pass(60);
-    assert!(session.holder(b"t").unwrap().is_none(), "it outlives what was asked for");
+    assert!(session.holder(b"t").unwrap().is_none(), "the lock outlives its TTL");
     context.finish(Ok(()));
 }
 
@@ -285,7 +285,7 @@ fn what_a_lock_cannot_take_is_refused_and_what_is_short_is_named() {
         let error = orchestrator.put_themis(&themis(ttl), None).unwrap_err();
         assert!(
             error.message().starts_with("lock_ttl_ms: ")
-                && error.message().contains("3600000 ms at most"),
+                && error.message().contains("maximum is 3600000 ms"),
             "{ttl}: {error}"
         );
     }
@@ -297,7 +297,7 @@ fn what_a_lock_cannot_take_is_refused_and_what_is_short_is_named() {
     workers.run(SECOND);
     let warnings = orchestrator.status().unwrap()["warnings"].to_string();
     assert!(
-        warnings.contains("schedule t: lock_ttl_ms is 40000") && warnings.contains("or more"),
+        warnings.contains("schedule t: lock_ttl_ms is 40000") && warnings.contains("at least"),
         "{warnings}"
     );
     assert!(orchestrator.health().unwrap()["reasons"].to_string().contains("lock_ttl_ms"));

@@ -82,7 +82,7 @@ fn who_needs_a_budget_and_a_worker_is_not_passed_for_ever_by_those_who_need_one_
         all.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
         all
     };
-    workers.put_long("room", singleton(json!({"requires": {"pinned": "yes"}, "priority": 255})));
+    workers.put_long("worker", singleton(json!({"requires": {"pinned": "yes"}, "priority": 255})));
     workers.put_long(
         "disk",
         singleton(json!({"requires": {"other": "yes"}, "priority": 255, "budgets": {"disk": 1}})),
@@ -92,7 +92,7 @@ fn who_needs_a_budget_and_a_worker_is_not_passed_for_ever_by_those_who_need_one_
         singleton(json!({"requires": {"pinned": "yes"}, "budgets": {"disk": 1}})),
     );
     let mut running = Vec::new();
-    for id in ["room", "disk"] {
+    for id in ["worker", "disk"] {
         workers.ask(id);
         workers.run(SECOND);
         running.extend(workers.longs());
@@ -103,7 +103,7 @@ fn who_needs_a_budget_and_a_worker_is_not_passed_for_ever_by_those_who_need_one_
     let waited_s = || (workers.clock.monotonic_ns() - asked) / 1_000_000_000;
     // The budget and the worker are never free at the same time.
     let waited_s = loop {
-        assert!(waited_s() < 600, "passed for ever");
+        assert!(waited_s() < 600, "the run is starved");
         if !running.is_empty() {
             let (_, one): (usize, TaskContext) = running.remove(0);
             workers.ask(one.schedule());
@@ -184,7 +184,7 @@ fn each_node_does_its_part_as_many_at_once_as_are_allowed() {
             most = most.max(running.len());
             let Some((node, context)): Option<(usize, TaskContext)> = running.pop() else { break };
             assert_eq!(context.target(), format!("w{node}"));
-            assert!(done.insert(node), "{scope}: {node} did it twice");
+            assert!(done.insert(node), "{scope}: node {node} ran twice");
             context.finish(Ok(()));
             // The next run starts as soon as this one finishes, without a 250 ms polling delay.
             workers.run(30);
@@ -264,13 +264,13 @@ fn a_wall_clock_that_is_set_neither_ends_nor_prolongs_a_lease() {
     // Worker 0 only dispatches. The other two execute runs.
     let able = || OrchestratorOptions {
         drive: false,
-        labels: BTreeMap::from([("able".to_owned(), "yes".to_owned())]),
+        labels: BTreeMap::from([("eligible".to_owned(), "yes".to_owned())]),
         ..calm()
     };
     let workers = Workers::new(vec![calm(), able(), able()]);
     workers.put_long(
         "s",
-        json!({"scope": "singleton", "lost_retries": 3, "requires": {"able": "yes"}}),
+        json!({"scope": "singleton", "lost_retries": 3, "requires": {"eligible": "yes"}}),
     );
     let run = workers.all[0].run_now("s", &RunNow::default()).unwrap();
     workers.run(SECOND);
@@ -336,7 +336,7 @@ fn what_happened_is_counted_by_reason_and_what_waits_is_seen() {
     }
     workers.run(20 * SECOND);
     let status = workers.all[0].status().unwrap();
-    assert_eq!(status["waiting"], json!({"budget disk": 1, "room": 1}));
+    assert_eq!(status["waiting"], json!({"budget disk": 1, "worker": 1}));
     assert_eq!(
         (&status["due"], &status["budgets"]["disk"]),
         (&json!(2), &json!({"limit": 1, "used": 1}))
@@ -358,7 +358,7 @@ fn what_happened_is_counted_by_reason_and_what_waits_is_seen() {
         "{status}"
     );
     assert!(of("claim_latency_p99_ms") <= 10 && of("start_lag_p50_ms") <= 1_000, "{status}");
-    assert!(status["figures"]["renewal_gap_max_ms"].as_u64().unwrap() >= 4 * SECOND);
+    assert!(status["metrics"]["renewal_gap_max_ms"].as_u64().unwrap() >= 4 * SECOND);
 }
 
 #[test]
@@ -417,5 +417,5 @@ fn an_attempt_that_was_lost_here_is_not_begun_here_again() {
     workers.put_long("other", json!({"scope": "singleton"}));
     workers.run(3 * SECOND);
     let begun: Vec<u32> = workers.longs().iter().map(|(_, task)| task.attempt()).collect();
-    assert_eq!(begun, [2], "attempts begun after the first was lost");
+    assert_eq!(begun, [2], "attempts started after the first was lost");
 }

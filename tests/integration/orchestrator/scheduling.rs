@@ -315,7 +315,7 @@ fn what_is_wrong_with_a_schedule_is_named() {
         ),
         (
             json!({"id": "s", "scope": "singleton", "tasks": [{"kind": "t", "after": [{"task": "u"}]}]}),
-            "u, which is no task",
+            "unknown task u",
         ),
         (
             json!({"id": "s", "scope": "singleton",

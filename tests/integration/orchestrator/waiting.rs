@@ -44,7 +44,7 @@ fn quiet(sim: &Simulation, ms: u64) {
 
 /// Returns the proposal counts by outcome.
 fn proposals(sim: &Simulation) -> Value {
-    sim.orchestrator().status().unwrap()["figures"]["proposals"].clone()
+    sim.orchestrator().status().unwrap()["metrics"]["proposals"].clone()
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn what_a_run_gives_back_is_taken_in_the_same_instant() {
     let (b, c) = (now(&sim).unwrap(), now(&sim).unwrap());
     assert_eq!((b.schedule(), c.schedule()), ("b", "c"));
     quiet(&sim, 777);
-    b.finish(Err("no".to_owned()));
+    b.finish(Err("failed".to_owned()));
     assert_eq!(now(&sim).unwrap().schedule(), "d");
     // The planner never proposed a claim that exceeds the budget.
     assert_eq!(proposals(&sim)["budget_exhausted"], before["budget_exhausted"]);
@@ -107,7 +107,7 @@ fn who_needs_much_is_passed_for_a_while_and_then_no_more() {
         match now(&sim) {
             Some(task) if task.schedule() == "big" => break,
             Some(task) => running.push(task),
-            None if running.is_empty() => panic!("nobody works"),
+            None if running.is_empty() => panic!("no run is active"),
             None => {
                 // The budget is now reserved for the starved run, which starts when the other small
                 // run finishes.
@@ -122,7 +122,7 @@ fn who_needs_much_is_passed_for_a_while_and_then_no_more() {
     let waited = sim.now_ms() - asked;
     assert!(
         passed >= 20 && (256 * SECOND..300 * SECOND).contains(&waited),
-        "passed {passed} times, {waited} ms"
+        "overtaken {passed} times, waited {waited} ms"
     );
 }
 
@@ -156,7 +156,7 @@ fn waits_behind(sim: &Simulation, id: &str, others: &[&str]) -> u64 {
         }
         quiet(sim, 5 * SECOND);
     }
-    panic!("{id} was passed for {} s", (sim.now_ms() - asked) / SECOND);
+    panic!("{id} was starved for {} s", (sim.now_ms() - asked) / SECOND);
 }
 
 #[test]

@@ -130,36 +130,36 @@ fn members_of_nodes_that_leave_or_die_go_to_others() {
         ShardOptions { replace_after_ms: 500, balance_ms: 300, ..ShardOptions::default() };
     let cluster = Cluster::new(place.path(), options);
     let [one, _two, three] = ["s1", "s2", "s3"].map(|name| cluster.start(name));
-    cluster.order(r#"{"group":"g1","members":["s1","s2"],"shards":"0-7"}"#);
-    cluster.order(r#"{"group":"g2","members":["s2","s1"],"shards":"8-15"}"#);
-    wait_until("both groups have leaders", || {
+    cluster.order(r#"{"group":"g1","replicas":["s1","s2"],"shards":"0-7"}"#);
+    cluster.order(r#"{"group":"g2","replicas":["s2","s1"],"shards":"8-15"}"#);
+    wait_until("both groups have primaries", || {
         [0, 8].iter().all(|s| cluster.leader_of(*s).is_some())
     });
 
     let plan: Value =
-        serde_json::from_str(&cluster.operator.ask("plan", r#"{"leave":["s2"]}"#, 0).unwrap())
+        serde_json::from_str(&cluster.operator.ask("plan", r#"{"decommission":["s2"]}"#, 0).unwrap())
             .unwrap();
-    assert_eq!(plan["orders"].as_array().unwrap().len(), 2, "{plan}");
-    let plan = cluster.operator.ask("plan", r#"{"leave":["s2","s3"]}"#, 0).unwrap();
-    assert!(plan.contains("group g1 needs 2 members"), "{plan}");
-    assert_eq!(cluster.groups("s2"), 2, "nothing has begun");
+    assert_eq!(plan["commands"].as_array().unwrap().len(), 2, "{plan}");
+    let plan = cluster.operator.ask("plan", r#"{"decommission":["s2","s3"]}"#, 0).unwrap();
+    assert!(plan.contains("too few nodes remain for group g1"), "{plan}");
+    assert_eq!(cluster.groups("s2"), 2, "planning changes nothing");
 
-    cluster.order(r#"{"leave":["s2"]}"#);
+    cluster.order(r#"{"decommission":["s2"]}"#);
     cluster.operator.wait_node("s2", *LIMIT).unwrap();
     assert!(cluster.rows("nodes").iter().any(|n| n["name"] == "s2" && n["state"] == "gone"));
     assert_eq!((cluster.groups("s1"), cluster.groups("s3")), (2, 2));
 
     let _four = cluster.start("s4");
     three.0.close(*LIMIT).unwrap();
-    wait_until("s4 has taken the places of s3", || cluster.groups("s4") == 2);
-    wait_until("s3 has none left", || cluster.groups("s3") == 0);
+    wait_until("s4 replaces s3", || cluster.groups("s4") == 2);
+    wait_until("s3 has no replicas", || cluster.groups("s3") == 0);
 
     // Until now, s1 has issued the repair commands.
     let _five = cluster.start("s5");
     one.0.close(*LIMIT).unwrap();
-    wait_until("s5 has taken the places of s1", || cluster.groups("s5") == 2);
-    wait_until("s1 has none left", || cluster.groups("s1") == 0);
-    wait_until("all shards have leaders", || {
+    wait_until("s5 replaces s1", || cluster.groups("s5") == 2);
+    wait_until("s1 has no replicas", || cluster.groups("s1") == 0);
+    wait_until("all shards have primaries", || {
         (0..16).all(|shard| cluster.leader_of(shard).is_some())
     });
 }
@@ -172,11 +172,11 @@ fn newcomer_gets_shards_before_the_next_round() {
     let _one = cluster.start("s1");
     for group in 0..4 {
         let shards = format!("{}-{}", 4 * group, 4 * group + 3);
-        cluster.order(&format!(r#"{{"group":"g{group}","members":["s1"],"shards":"{shards}"}}"#));
+        cluster.order(&format!(r#"{{"group":"g{group}","replicas":["s1"],"shards":"{shards}"}}"#));
     }
     cluster.order(r#"{"balance":"on"}"#);
     let _two = cluster.start("s2");
-    wait_until("s2 leads some shards", || {
+    wait_until("s2 is the primary of some shards", || {
         (0..16).any(|shard| cluster.leader_of(shard).as_deref() == Some("s2"))
     });
 }
@@ -189,10 +189,10 @@ fn hot_shard_moves_by_itself() {
         ShardOptions { balance_ms: 200, balance_weights: weights, ..ShardOptions::default() };
     let cluster = Cluster::new(place.path(), options);
     let _servers = ["s1", "s2"].map(|name| cluster.start(name));
-    cluster.order(r#"{"group":"g1","members":["s1"],"shards":"0-7"}"#);
-    cluster.order(r#"{"group":"g2","members":["s2"],"shards":"8-15"}"#);
+    cluster.order(r#"{"group":"g1","replicas":["s1"],"shards":"0-7"}"#);
+    cluster.order(r#"{"group":"g2","replicas":["s2"],"shards":"8-15"}"#);
     cluster.order(r#"{"balance":"on"}"#);
-    wait_until("the hot shards are apart", || {
+    wait_until("the hot shards are separated", || {
         let [first, second] = [0, 1].map(|shard| cluster.leader_of(shard));
         first.is_some() && second.is_some() && first != second
     });
@@ -203,13 +203,13 @@ fn load_is_spread_once_on_demand() {
     let place = tempfile::tempdir().unwrap();
     let cluster = Cluster::new(place.path(), ShardOptions::default());
     let _one = cluster.start("s1");
-    cluster.order(r#"{"group":"g1","members":["s1"]}"#);
-    cluster.order(r#"{"group":"g2","members":["s1"]}"#);
-    wait_until("both groups have leaders", || {
-        cluster.rows("groups").iter().all(|group| !group["leader"].is_null())
+    cluster.order(r#"{"group":"g1","replicas":["s1"]}"#);
+    cluster.order(r#"{"group":"g2","replicas":["s1"]}"#);
+    wait_until("both groups have primaries", || {
+        cluster.rows("groups").iter().all(|group| !group["primary"].is_null())
     });
     cluster.order(r#"{"balance":"now"}"#);
-    wait_until("the shards are given away", || {
+    wait_until("the shards are balanced", || {
         cluster.rows("groups").iter().all(|group| group["shards"] == 8)
     });
 }

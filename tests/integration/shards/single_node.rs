@@ -86,30 +86,30 @@ fn a_lone_node_keeps_two_groups_and_moves_shards_between_them() {
     wait_until("the node is registered", || {
         shards
             .execute(
-                ShardCommand::from_json(r#"{"group":"g1","members":["n1"],"shards":"0-15"}"#)
+                ShardCommand::from_json(r#"{"group":"g1","replicas":["n1"],"shards":"0-15"}"#)
                     .unwrap(),
             )
             .ok()
     });
-    shards.execute(ShardCommand::from_json(r#"{"group":"g2","members":["n1"]}"#).unwrap()).unwrap();
-    let permit = wait_until("the group has a leader", || routes.enter(3).ok());
+    shards.execute(ShardCommand::from_json(r#"{"group":"g2","replicas":["n1"]}"#).unwrap()).unwrap();
+    let permit = wait_until("the group has a primary", || routes.enter(3).ok());
     assert!(permit.epoch() > 0);
     permit.also(4).unwrap();
     assert_eq!(permit.finish(), Verdict::Held);
-    let place = wait_until("the leader is known", || shards.location(3).ok());
-    assert_eq!((place.group.as_str(), place.address.as_str()), ("g1", "n1:6379"));
-    wait_until("the other group has a leader", || {
+    let location = wait_until("the primary is known", || shards.location(3).ok());
+    assert_eq!((location.group.as_str(), location.address.as_str()), ("g1", "n1:6379"));
+    wait_until("the other group has a primary", || {
         let groups = shards.ask("groups", "", 0).unwrap();
-        !groups.contains(r#""leader":null"#)
+        !groups.contains(r#""primary":null"#)
     });
     // The migration waits for the in-flight write before it transfers the shard.
     let before = routes.enter(3).unwrap();
     let old = before.epoch();
     let id = shards
-        .execute(ShardCommand::from_json(r#"{"move":"0-7","to":"g2","pause_ms":20000}"#).unwrap())
+        .execute(ShardCommand::from_json(r#"{"migrate":"0-7","to":"g2","pause_ms":20000}"#).unwrap())
         .unwrap();
     wait_until("the shard is fenced", || matches!(routes.enter(3), Err(RouteDenial::Frozen)));
-    assert_eq!(routes.enter(8).unwrap().finish(), Verdict::Held, "the other shards go on");
+    assert_eq!(routes.enter(8).unwrap().finish(), Verdict::Held, "other shards stay writable");
     assert_eq!(before.finish(), Verdict::Held);
     shards.wait(id, *LIMIT).unwrap();
     let permit = wait_until("the new owner writes", || routes.enter(3).ok());
@@ -117,8 +117,8 @@ fn a_lone_node_keeps_two_groups_and_moves_shards_between_them() {
     assert!(matches!(permit.also(8), Err(RouteDenial::Away)), "another group");
     drop(permit);
     let calls = host.calls.lock().unwrap().clone();
-    let place = |call: &str| calls.iter().position(|c| c.starts_with(call)).unwrap();
-    assert!(place("copy") < place("finish 7") && place("finish 7") < place("drop from g1"));
+    let index = |call: &str| calls.iter().position(|c| c.starts_with(call)).unwrap();
+    assert!(index("copy") < index("finish 7") && index("finish 7") < index("drop from g1"));
     shards.close(*LIMIT).unwrap();
     assert!(matches!(routes.enter(3), Err(RouteDenial::Gate(_))));
     node.close(*LIMIT).unwrap();
@@ -133,10 +133,10 @@ fn orders_that_cannot_be_carried_out_say_why() {
     assert!(refused(r#"{"define":0}"#).message().contains("1..=1048576"));
     shards.execute(ShardCommand::from_json(r#"{"define":16}"#).unwrap()).unwrap();
     assert_eq!(refused(r#"{"define":17}"#).status(), Status::Misuse);
-    assert!(refused(r#"{"move":"0-16","to":"g1"}"#).message().contains("group"));
-    assert!(refused(r#"{"drain":"x"}"#).message().contains("there is none called x"));
+    assert!(refused(r#"{"migrate":"0-16","to":"g1"}"#).message().contains("group"));
+    assert!(refused(r#"{"evacuate":"x"}"#).message().contains("x is not registered"));
     let other = node.shards(Some(host.clone()), &ShardOptions::default());
-    assert_eq!(other.unwrap_err().status(), Status::Misuse, "one host for a node");
+    assert_eq!(other.unwrap_err().status(), Status::Misuse, "a node has one host");
     let reader = node.shards(None, &ShardOptions::default()).unwrap();
     assert_eq!(reader.ask("ranges", "", 0).unwrap().matches("first").count(), 1);
     assert_eq!(reader.routes().unwrap_err().status(), Status::Misuse);

@@ -145,7 +145,7 @@ def test_what_is_granted_after_the_call_was_given_up_is_released(
 ):
     stuck.where = ("try_acquire", b"k")
     with open_node(stuck, request_timeout=scaled(3.0)) as node:
-        with pytest.raises(tenure.UnavailableError, match="did not answer in time"):
+        with pytest.raises(tenure.UnavailableError, match="lock service timed out"):
             node.try_acquire("k", ttl=600)
         assert stuck.stuck.wait(LIMIT)
         assert table.live(b"k")
@@ -272,7 +272,7 @@ def test_tokens_that_do_not_increase_are_refused(table):
 
     with open_node(Backwards(table, "n1")) as node:
         node.try_acquire("k").release()
-        with pytest.raises(tenure.errors.LockServiceError, match="99 was given before"):
+        with pytest.raises(tenure.errors.LockServiceError, match="previous token was 99"):
             node.try_acquire("k")
 
 

@@ -47,7 +47,7 @@ def at(cluster):
         (
             ["transfer", "a", "--connect", "127.0.0.1:1", "--set", "request_timeout_ms=100"],
             69,
-            "did not answer",
+            "timed out",
         ),
     ],
 )

@@ -161,7 +161,7 @@ def test_a_live_twin_is_refused(tmp_path: Path) -> None:
         with cloned_member(cluster, victim, tmp_path, stale=True) as clone:
             why = wait_for_rejection(clone)
             assert (
-                "older than what the cluster remembers" in why
+                "older than the cluster has recorded" in why
                 or "its data directory is a copy" in why
             )
         assert cluster[leader].holder("k")["token"] == token

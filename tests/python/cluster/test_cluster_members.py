@@ -193,7 +193,7 @@ def test_an_old_backup_is_refused_whoever_leads(tmp_path, taken):
         old = cluster.restart(behind, wait=False)
         why = wait_for_rejection(old)
         assert (
-            "older than what the cluster remembers" in why or "its data directory is a copy" in why
+            "older than the cluster has recorded" in why or "its data directory is a copy" in why
         )
         assert wait_until(lambda: cluster[leader].holder("k"), "the others go on")["token"] == token
 

@@ -172,7 +172,7 @@ def test_single_member_with_a_full_disk_renews_but_rejects_new_locks(tmp_path: P
             try:
                 client.acquire(f"new-{'x' * 200}", ttl=LONG_TTL, timeout=LIMIT).release()
             except tenure.errors.LimitError as error:
-                return "kept up" in str(error)
+                return "existing ones are not affected" in str(error)
             return False
 
         wait_until(refused, "nothing new is taken on")

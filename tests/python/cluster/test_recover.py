@@ -84,7 +84,7 @@ def says_what_to_do(waiting: Member) -> None:
             waiting.wait_ready(timeout=0.01)
         return str(unready.value)
 
-    wait_until(lambda: "Start with `seeds` instead" in reason(), "it says what to do")
+    wait_until(lambda: "set `seeds` instead" in reason(), "it says what to do")
 
 
 # Invariants I-05, I-06 and I-33 of docs/testing.md.
@@ -99,7 +99,7 @@ def test_recovery_from_quorum_loss_keeps_tokens_increasing(tmp_path):
             cluster.kill(1)
             cluster.kill(0)
             early = tenure_command("recover", "--data-dir", survivor)
-            assert (early.returncode, "member n2 answers at" in early.stderr) == (1, True)
+            assert (early.returncode, "member n2 is reachable" in early.stderr) == (1, True)
             cluster.kill(2)
             # One disk is gone. Somebody has kept the other one, and will try it later.
             cluster.wipe("n1")

@@ -197,7 +197,7 @@ def test_client_rejects_another_cluster_at_the_same_address(tmp_path: Path) -> N
         def is_rejected() -> bool:
             with pytest.raises(tenure.Error) as raised:
                 client.try_acquire("k")
-            return "another cluster" in str(raised.value)
+            return "another incarnation" in str(raised.value)
 
         wait_until(is_rejected, "the error names the cause")
         assert foreign.holder("k") is None

@@ -88,7 +88,7 @@ def test_founding_names_who_is_missing(tmp_path):
         for name in absent:
             assert name in said
         assert f"a at {peers['a']}" not in said
-        assert "a majority of the members has to run" in said
+        assert "a quorum of members is running" in said
 
 
 def test_the_first_call_waits_for_the_connection(service):

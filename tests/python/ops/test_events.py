@@ -77,7 +77,7 @@ def test_forced_releases_and_elections_are_reported_but_normal_releases_are_not(
     (taken,) = [row for row in rows if row.get("name") == "taken"]
     assert (taken["reason"], taken["holder"], taken["token"]) == ("forced", "x", kept.token)
     assert not [row for row in rows if row.get("name") == "plain"]
-    (led,) = [row for row in rows if "leads the cluster" in row["text"]]
-    assert led["text"].startswith("n0 leads")
+    (led,) = [row for row in rows if "is the leader in term" in row["text"]]
+    assert led["text"].startswith("n0 is the leader")
     numbers = [row["number"] for row in rows if "number" in row]
     assert numbers == sorted(numbers)

@@ -51,27 +51,27 @@ def test_a_certificate_of_another_name_is_refused_where_it_is_opened(tmp_path: P
         "peers": {"n0": address},
     }
     for files, why in [
-        (authority.member("n1"), "certificate of"),
+        (authority.member("n1"), "certificate is for"),
         (authority.issue("foreign", "tenure://other/n0"), "of cluster other"),
         (authority.issue("plain"), "no subject alternative name"),
         (authority.issue("two", "tenure://tenure/n0", "tenure://tenure/n1"), "more than one"),
-        (authority.client("n0"), "certificate of"),
+        (authority.client("n0"), "certificate is for"),
         (authority.issue("late", "tenure://tenure/n0", days=0), "expired"),
     ]:
         with pytest.raises(tenure.errors.RefusedError, match=why):
             tenure.Node(**settings, **files)
     good = authority.member("n0")
     os.chmod(good["tls_key"], 0o644)
-    with pytest.raises(tenure.errors.RefusedError, match="everybody"):
+    with pytest.raises(tenure.errors.RefusedError, match="other users have access"):
         tenure.Node(**settings, **good)
     os.chmod(good["tls_key"], 0o600)
-    with pytest.raises(tenure.errors.RefusedError, match="not the key"):
+    with pytest.raises(tenure.errors.RefusedError, match="does not match the certificate"):
         tenure.Node(**settings, **{**good, "tls_key": authority.member("n5")["tls_key"]})
     with pytest.raises(tenure.InvalidArgumentError, match="insecure"):
         tenure.Node(**settings, **good, insecure=True)
     with tenure.Node(**settings, **good) as node:
         node.wait_ready(timeout=LIMIT)
-        with pytest.raises(tenure.errors.RefusedError, match="certificate of"):
+        with pytest.raises(tenure.errors.RefusedError, match="certificate is for"):
             tenure.connect(address, node_id="app", **authority.client("web"))
 
 

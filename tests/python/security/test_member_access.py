@@ -99,8 +99,8 @@ def test_non_member_may_only_request_to_join(tmp_path: Path) -> None:
         }
         with wire.Raw(cluster[0].address, "mallory", node=77, lane=wire.CONTROL) as mallory:
             for what, question in questions.items():
-                assert b"no member" in mallory.call_as_node(question), what
-            assert b"no member" not in mallory.call_as_node(wire.number(8)), (
+                assert b"is not a member" in mallory.call_as_node(question), what
+            assert b"is not a member" not in mallory.call_as_node(wire.number(8)), (
                 "who are you, anybody may ask"
             )
         after = cluster[0].view()
@@ -142,9 +142,9 @@ def test_clients_have_a_door_of_their_own(tmp_path: Path) -> None:
             # The client asks for the members in the background.
             members = wait_until(lambda: client.status()["cluster"]["members"], "it knows them")
             assert [m["address"] for m in members] == [clients]
-        with pytest.raises(wire.Refused, match="only nodes come in here"):
+        with pytest.raises(wire.Refused, match="accepts only nodes"):
             wire.Raw(cluster[0].address, "client")
-        with pytest.raises(wire.Refused, match="only clients come in here"):
+        with pytest.raises(wire.Refused, match="accepts only clients"):
             wire.Raw(clients, "b", node=5, lane=wire.CONTROL)
 
 

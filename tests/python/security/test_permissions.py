@@ -278,7 +278,7 @@ def test_a_client_uses_its_own_name(rights: Sealed) -> None:
     with connect(rights, "locker-1") as client:
         client.wait_ready(timeout=LIMIT)
         client.session("locker-1").close()
-        with pytest.raises(tenure.InvalidArgumentError, match="the certificate names locker-1"):
+        with pytest.raises(tenure.InvalidArgumentError, match="which is for locker-1"):
             client.session("ops")
 
 
@@ -454,7 +454,7 @@ def test_a_client_at_its_limits_disturbs_nobody(tmp_path: Path) -> None:
                     try:
                         raw = wire.Raw(cluster[0].address, "greedy", files=files)
                     except wire.Refused as refused:
-                        if "which is its share" in str(refused):
+                        if "has reached its quota of" in str(refused):
                             return count
                         raise
                     ending.callback(raw.socket.close)

@@ -379,12 +379,12 @@ def test_ed25519_certificate_works_without_channel_binding(cluster, tmp_path):
 def test_other_machines_need_passwords_and_are_told_of_plain_text(cluster, tmp_path):
     words = [str(PROGRAM), f"--connect={cluster.addresses[0]}", "--listen=0.0.0.0:0"]
     refused = subprocess.run(words, capture_output=True, text=True, timeout=LIMIT, check=False)
-    assert "would need no password" in refused.stderr
+    assert "requires authentication" in refused.stderr
     users = tmp_path / "users"
     users.write_text(user("ada", "viewer"))
     users.chmod(0o600)
     with SqlServer(cluster, "--listen=0.0.0.0:0", "--users", users) as server:
-        assert "plain text: give --tls-cert" in server.stop().err
+        assert "unencrypted; pass --tls-cert" in server.stop().err
 
 
 def test_read_consistency_changes_what_is_read(tmp_path):

@@ -52,17 +52,18 @@ impl Listener {
         let users = options.users.map(Users::open).transpose()?;
         let files = options.certificate;
         let certificate = files.map(|(own, key)| CertificateFiles::open(own, key)).transpose()?;
-        let failed = |error: io::Error| format!("--listen {address}: {error}");
+        let failed = |error: io::Error| format!("cannot listen on {address}: {error}");
         let listener = TcpListener::bind(address).map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
         if users.is_none() && !address.ip().is_loopback() {
             return Err(format!(
-                "--listen {address}: other machines would need no password: give --users FILE"
+                "cannot listen on {address}: remote access requires authentication; \
+                 pass --users FILE"
             ));
         }
         if certificate.is_none() && !address.ip().is_loopback() {
             report(format_args!(
-                "other machines are answered in plain text: give --tls-cert and --tls-key"
+                "remote connections are unencrypted; pass --tls-cert and --tls-key"
             ));
         }
         let clients = Arc::default();
@@ -71,7 +72,7 @@ impl Listener {
         let thread = std::thread::Builder::new().name("sql-accept".to_owned());
         thread
             .spawn(move || accept(&listener, &accepting))
-            .map_err(|error| format!("no thread: {error}"))?;
+            .map_err(|error| format!("cannot start the listener thread: {error}"))?;
         Ok(Listener { server, address })
     }
 
@@ -96,7 +97,7 @@ fn accept(listener: &TcpListener, server: &Arc<Server>) {
             thread.stack_size(STACK_SIZE).spawn(serve).map(drop)
         });
         if let Err(error) = accepted {
-            report(format_args!("a connection was not accepted: {error}"));
+            report(format_args!("cannot accept a connection: {error}"));
             std::thread::sleep(ACCEPT_PAUSE);
         }
     }

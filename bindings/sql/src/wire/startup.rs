@@ -122,7 +122,7 @@ fn log_in(
         return Ok(Login { user, class: UserClass::Viewer, database, parameters });
     };
     let (class, verifier) = users.find(&user).map_err(|error| {
-        report(format_args!("cannot read the user file: {error}"));
+        report(format_args!("invalid user file: {error}"));
         SqlError::new("28000", "cannot log in: the user file is unreadable; see the server log")
     })?;
     // The exchange also runs for an unknown user, so that it does not reveal who exists.

@@ -51,7 +51,7 @@ impl CertificateFiles {
             current.0 = changed;
             match read(&self.certificate, &self.key) {
                 Ok(certificate) => current.1 = certificate,
-                Err(error) => report(format_args!("{error}; the certificate before it stays")),
+                Err(error) => report(format_args!("{error}; keeping the previous certificate")),
             }
         }
         current.1.clone()
@@ -64,7 +64,8 @@ fn changed(certificate: &PathBuf, key: &PathBuf) -> Option<[SystemTime; 2]> {
 }
 
 fn read(certificate: &PathBuf, key: &PathBuf) -> Result<Certificate, String> {
-    let in_file = |path: &PathBuf, e: &dyn std::fmt::Display| format!("{}: {e}", path.display());
+    let in_file =
+        |path: &PathBuf, e: &dyn std::fmt::Display| format!("cannot load {}: {e}", path.display());
     let pem = std::fs::read(certificate).map_err(|e| in_file(certificate, &e))?;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     let chain = chain.map_err(|e| in_file(certificate, &e))?;

@@ -103,10 +103,10 @@ impl Users {
 
     fn read(&self) -> Result<BTreeMap<String, (UserClass, Verifier)>, String> {
         let path = self.path.display();
-        let failed = |error: std::io::Error| format!("{path}: {error}");
+        let failed = |error: std::io::Error| format!("cannot read {path}: {error}");
         let file = File::open(&self.path).map_err(failed)?;
         if file.metadata().map_err(failed)?.permissions().mode() & 0o077 != 0 {
-            return Err(format!("{path}: others than its owner may use it: chmod 600"));
+            return Err(format!("cannot use {path}: accessible to other users; run chmod 600"));
         }
         let mut text = String::new();
         file.take(FILE_MAX).read_to_string(&mut text).map_err(failed)?;
@@ -117,11 +117,11 @@ impl Users {
                 continue;
             }
             let user = parse(line).ok_or_else(|| {
-                let form = "NAME:CLASS:SCRAM-SHA-256$..., as `tenure-sql --add-user` prints it";
+                let form = "NAME:CLASS:SCRAM-SHA-256$..., as printed by `tenure-sql --add-user`";
                 format!("{path}, line {number}: expected {form}")
             })?;
             if users.insert(user.0.to_owned(), (user.1, user.2)).is_some() {
-                return Err(format!("{path}, line {number}: a second user {:?}", user.0));
+                return Err(format!("{path}, line {number}: duplicate user {:?}", user.0));
             }
         }
         Ok(users)

@@ -282,7 +282,7 @@ impl Model {
                 }
             }
             Op::HandOver { key, token, to } => self.hand_over(id, key, *token, to),
-            Op::Component(_) => unreachable!("the model of locks is given none"),
+            Op::Component(_) => unreachable!("the model does not support component operations"),
             Op::OpenSession { .. }
             | Op::TakeOver { .. }
             | Op::ForceRelease { .. }

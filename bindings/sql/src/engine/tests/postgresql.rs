@@ -198,7 +198,7 @@ fn results_equal_postgresql_or_query_is_rejected() {
         };
         if !is_acceptable {
             let found = found.unwrap_or_else(|error| format!("{error:?}"));
-            differences.push(format!("{query}\n-- expected\n{expected}-- found\n{found}"));
+            differences.push(format!("{query}\n-- expected\n{expected}-- actual\n{found}"));
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n\n"));

@@ -1,4 +1,4 @@
-/** Quantities in words. What is not known is a dash: it is neither good nor bad. */
+/** Value formatting. Unknown values are shown as a dash. */
 
 export const SECOND = 1000;
 export const MINUTE = 60 * SECOND;
@@ -7,8 +7,8 @@ export const DAY = 24 * HOUR;
 
 const UNKNOWN = "–";
 
-/** Duration, given in ms. */
-export function span(ms) {
+/** Formats a duration in ms. */
+export function duration(ms) {
   if (ms == null) return UNKNOWN;
   if (ms < 10 * SECOND) return `${(ms / SECOND).toFixed(1)} s`;
   if (ms < 90 * SECOND) return `${Math.round(ms / SECOND)} s`;
@@ -18,21 +18,21 @@ export function span(ms) {
   return `${Math.floor(ms / HOUR)} h${ms < 10 * HOUR && minutes ? ` ${minutes} min` : ""}`;
 }
 
-/** Duration of something fast, given in µs. */
-export function took(us) {
+/** Formats a latency in µs. */
+export function latency(us) {
   if (us == null) return UNKNOWN;
   if (us < 1000) return `${us} µs`;
   return us < 100_000 ? `${(us / 1000).toFixed(1)} ms` : `${Math.round(us / 1000)} ms`;
 }
 
-/** Number, its digits in groups of three. */
+/** Formats a number with digit grouping. */
 export const count = (n) =>
   n == null ? UNKNOWN : String(n).replace(/\B(?=(\d{3})+$)/g, "\u202f");
 
-/** Number with the noun that fits it. */
+/** Formats a number with a singular or plural noun. */
 export const plural = (n, one, many) => `${count(n)} ${n === 1 ? one : many}`;
 
-/** Time of day; with seconds in the last hour, with the day where it could be mistaken. */
+/** Formats a time of day, with seconds if recent and the weekday if ambiguous. */
 export function clock(ms, now) {
   if (ms == null) return UNKNOWN;
   const ago = now - ms;
@@ -40,10 +40,7 @@ export function clock(ms, now) {
   return new Date(ms).toLocaleString("en-GB", { hour: "2-digit", minute: "2-digit", ...detail });
 }
 
-/**
- * Argument for a shell. Names are others' bytes: a quote, a line break or an escape sequence in one
- * must not become part of the command that somebody pastes into a terminal.
- */
+/** Quotes a shell argument. Names are untrusted, and must not inject into a pasted command. */
 export function quoted(name) {
   if (/^[\w@%+=:,./-]+$/.test(name)) return name;
   if (!/[\p{Cc}\p{Cf}]/u.test(name)) return `'${name.replaceAll("'", `'\\''`)}'`;

@@ -1,21 +1,21 @@
-/** Pictures. Geometry is in SVG attributes, since the page allows itself no `style=`. */
+/** SVG graphics. Geometry uses attributes, because the page's CSP forbids `style=`. */
 
 import { html, nothing, svg } from "./lit-html/lit-html.js";
-import { DAY, HOUR, span } from "./words.js";
+import { DAY, HOUR, duration } from "./format.js";
 
-/** A state is a shape and a word; colour only repeats it. */
+/** Icon for each level. */
 const SHAPES = {
   ok: svg`<circle cx="7" cy="7" r="6.2" class="full"/><path d="M4.2 7.2l2 2 3.7-4.1"/>`,
   busy: svg`<circle cx="7" cy="7" r="5.4"/><path d="M7 1.6a5.4 5.4 0 0 1 0 10.8z" class="full"/>`,
-  warn: svg`<path d="M7 .9L13.6 13H.4z" class="full"/><path d="M7 5v3.8M7 10.1v1.3"/>`,
-  bad: svg`<path d="M4.2.6h5.6l3.6 3.6v5.6l-3.6 3.6H4.2L.6 9.8V4.2z" class="full"/><path
+  warning: svg`<path d="M7 .9L13.6 13H.4z" class="full"/><path d="M7 5v3.8M7 10.1v1.3"/>`,
+  critical: svg`<path d="M4.2.6h5.6l3.6 3.6v5.6l-3.6 3.6H4.2L.6 9.8V4.2z" class="full"/><path
     d="M4.6 4.6l4.8 4.8M9.4 4.6L4.6 9.4"/>`,
-  off: svg`<circle cx="7" cy="7" r="5.4"/>`,
+  info: svg`<circle cx="7" cy="7" r="5.4"/>`,
   paused: svg`<circle cx="7" cy="7" r="5.4"/><path d="M5.4 4.8v4.4M8.6 4.8v4.4"/>`,
 };
 
-/** Level as the page knows it; one that it does not know says nothing. */
-const known = (level) => (Object.hasOwn(SHAPES, level ?? "") ? level : "off");
+/** Maps an unknown level to `info`. */
+const known = (level) => (Object.hasOwn(SHAPES, level ?? "") ? level : "info");
 
 export const shape = (level, size = 14) => svg`<svg class="shape ${known(level)}" width=${size}
   height=${size} viewBox="0 0 14 14" aria-hidden="true">${SHAPES[known(level)]}</svg>`;
@@ -25,7 +25,7 @@ export const state = (level, word) =>
 
 const LEASE = 92;
 
-/** Rest of a lease, or the words for one that has `ended`. It looks the same everywhere. */
+/** Bar for the remaining lease time. `ended` is the label of an expired lease. */
 export function lease(left, ttl, level, ended) {
   const part = Math.min(1, left / (ttl || left)) * LEASE;
   const bar =
@@ -35,18 +35,20 @@ export function lease(left, ttl, level, ended) {
       : svg`<rect class="none" x=".5" y=".5" width=${LEASE - 1} height="7" rx="3.5"/>`;
   return html`<span class="lease ${level}"><svg width=${LEASE} height="8" aria-hidden="true">${bar}
     </svg><span class=${level === "ok" ? "soft" : ""}>${
-      left > 0 ? `${span(left)} left` : (ended ?? (left === 0 ? "may be over" : "not known"))
+      left > 0 ? `${duration(left)} left` : (ended ?? (left === 0 ? "may have expired" : "unknown"))
     }</span></span>`;
 }
 
-const RUNS = { succeeded: "ok", failed: "bad", lost: "warn", missed: "warn", skipped: "off" };
+const RUNS = {
+  succeeded: "ok", failed: "critical", lost: "warning", missed: "warning", skipped: "info",
+};
 
-/** The last runs of a schedule, the latest at the right. */
+/** Recent runs of a schedule, newest on the right. */
 export function runs(history) {
   if (!history.length) return html`<span class="soft">–</span>`;
   const good = history.filter((run) => run === "succeeded").length;
-  const words = `${good} of the last ${history.length} runs succeeded`;
-  return html`<span class="runs" role="img" aria-label=${words} title=${history.join(", ")}>${
+  const label = `${good} of the last ${history.length} runs succeeded`;
+  return html`<span class="runs" role="img" aria-label=${label} title=${history.join(", ")}>${
     history.slice(-8).map((run) => shape(RUNS[run], 12))
   }</span>`;
 }
@@ -54,7 +56,7 @@ export function runs(history) {
 const WIDTH = 400;
 const at = (time, now) => ((time - now) / DAY) * WIDTH;
 
-/** Every fourth hour of the next 24, by the browser's clock. */
+/** Every fourth hour of the next 24, in local time. */
 function hours(now) {
   const first = new Date(now);
   first.setHours(Math.floor(first.getHours() / 4) * 4 + 4, 0, 0, 0);
@@ -67,7 +69,7 @@ export const dayScale = (now) => svg`<svg class="day scale" viewBox="0 0 ${WIDTH
     .map((t) => svg`<text x=${at(t, now)} y="13" text-anchor="middle">${
       new Date(t).getHours()}:00</text>`)}</svg>`;
 
-/** Next 24 hours of a schedule: when it fires, and the window in which it may. */
+/** Timeline of a schedule's ticks and window over the next 24 hours. */
 export function day({ next, window, paused }, now) {
   const inside = (t) => Math.min(WIDTH, Math.max(0, at(t, now)));
   const [from, to] = (window ?? []).map(inside);
@@ -81,16 +83,13 @@ export function day({ next, window, paused }, now) {
   }${fires.map((t) => line("fire", t, 8, 22))}</g></svg>`;
 }
 
-/** Shapes of the map of shards, each in a cell that is as wide as there is room. */
+/** Markers in the shard map. */
 const CELLS = {
   copy: svg`<circle class="copy" cy="15" r="3.2"/>`,
   lost: svg`<path class="lost" d="M-4 11l8 8m0 -8l-8 8"/>`,
 };
 
-/**
- * Shards of one member: `cells` has a kind for each column (`own`, `copy`, `lost`, `coming` or
- * none), `load` from 0 to 10 for each. `label` says the same in words.
- */
+/** One node's row of the shard map. Each column has a kind in `cells` and a `load` from 0 to 10. */
 export function shardRow(cells, load, label) {
   const wide = 100 / cells.length;
   const box = (name, i, y, height) => svg`<rect class=${name} x="${wide * i}%" y=${y}
@@ -106,7 +105,7 @@ export function shardRow(cells, load, label) {
   })}</svg>`;
 }
 
-/** Names of the columns, or of as many as there is room for. */
+/** Column labels, thinned out to fit. */
 export function shardScale(names) {
   const every = Math.ceil(names.length / 24);
   const text = (name, i) => i % every ? nothing : svg`<text
@@ -114,12 +113,13 @@ export function shardScale(names) {
   return html`<svg class="row" height="16" aria-hidden="true">${names.map(text)}</svg>`;
 }
 
-/** Explanations of the shapes above. */
-export const shardKey = (someSilent, hasLoad) => html`<p class="key">
+/** Legend of the shard map. */
+export const shardLegend = (hasUnreachable, hasLoad) => html`<p class="key">
   <span><svg width="16" height="12"><rect class="own" width="16" height="9" y="3" rx="3"/></svg>
-    owner${hasLoad ? ", the taller the busier" : ""}</span>
-  <span><svg width="8" height="8"><circle class="copy" cx="4" cy="4" r="3.2"/></svg>copy</span>
+    primary${hasLoad ? " (height shows load)" : ""}</span>
+  <span><svg width="8" height="8"><circle class="copy" cx="4" cy="4" r="3.2"/></svg>replica</span>
   <span><svg width="16" height="12"><rect class="coming" x="1" y="1" width="14" height="10"
-    rx="3"/></svg>on its way</span>
-  ${someSilent ? html`<span><svg width="10" height="10"><path class="lost" d="M1 1l8 8m0 -8l-8 8"/>
-    </svg>copy on a silent member</span>` : nothing}</p>`;
+    rx="3"/></svg>migrating</span>
+  ${hasUnreachable ? html`<span><svg width="10" height="10"><path class="lost"
+    d="M1 1l8 8m0 -8l-8 8"/>
+    </svg>unreachable replica</span>` : nothing}</p>`;

@@ -1,4 +1,4 @@
-"""Moves slots between real servers, and prints what clients notice of it.
+"""Migrates slots between real servers and measures the impact on clients.
 
 Two groups of two servers sync each write to disk, and copy at most 2 MB/s. ``ROUNDS`` sets the
 number of samples.
@@ -29,17 +29,17 @@ from typing_extensions import Self
 import tenure
 
 KEYS = int(os.environ.get("KEYS", "20000"))
-SECONDS = 4  # length of a run under load, as far as it can be foreseen
+SECONDS = 4  # Approximate duration of one load run.
 SIZE = 512
-# Slots that are moved. The load for the other results goes to other slots.
+# The migrated slot range. The background load writes to other slots.
 FIRST, LAST = 4_000, 4_999
-KILLS = 3
-# A copy leaves most of the disk to clients.
+FAILOVERS = 3
+# Throttle copying, to leave most of the disk bandwidth to clients.
 SETTINGS = {"shards_wait_ms": "60000", "copy_mb_s": "2"}
 
 
 class Writer:
-    """Client that writes one slot all the time, and follows it wherever it goes."""
+    """A client that writes to one slot continuously and follows redirects."""
 
     def __init__(self, cluster: ElasticCluster, key: str) -> None:
         self.key = key
@@ -58,9 +58,9 @@ class Writer:
                 continue
             self.acknowledged.append(time.monotonic())
 
-    def longest_gap(self, begin: float, end: float) -> float:
+    def longest_gap(self, start: float, end: float) -> float:
         """Returns the longest time without an acknowledged write, in milliseconds."""
-        times = [begin, *(t for t in self.acknowledged if begin < t < end), end]
+        times = [start, *(t for t in self.acknowledged if start < t < end), end]
         return 1e3 * max(after - before for before, after in itertools.pairwise(times))
 
     def __enter__(self) -> Self:
@@ -76,12 +76,12 @@ class Writer:
 
 
 def key_in(slot: int) -> str:
-    """Returns a hash tag of a slot."""
+    """Returns a hash tag that maps to the slot."""
     return next(f"{{{n}}}" for n in itertools.count() if tenure.shards.key_slot(str(n)) == slot)
 
 
 def fill(cluster: ElasticCluster) -> None:
-    """Writes the data that are moved."""
+    """Writes the data to migrate."""
     tags = [key_in(slot) for slot in range(FIRST, LAST, 100)]
     value = "x" * SIZE
     with cluster.wait_leader(cluster.owner(FIRST)).client() as client:
@@ -92,23 +92,23 @@ def fill(cluster: ElasticCluster) -> None:
             pipeline.execute()
 
 
-def move(cluster: ElasticCluster) -> float:
-    """Moves the slots to the other group. Returns for how long writes were held back, in ms."""
+def migrate(cluster: ElasticCluster) -> float:
+    """Migrates the slots to the other group. Returns the write pause, in milliseconds."""
     to = "g2" if cluster.owner(FIRST) == "g1" else "g1"
     row = cluster.finish(cluster.move(f"{FIRST}-{LAST}", to))
     if row["end"] != "done":
-        raise RuntimeError(f"a move ended as {row['end']}: {row['note']}")
+        raise RuntimeError(f"migration failed ({row['end']}): {row['note']}")
     return float(row["pause_us"]) / 1_000
 
 
 @contextlib.contextmanager
-def moving(cluster: ElasticCluster) -> Iterator[None]:
-    """Moves the slots to and fro during the block."""
+def migrating(cluster: ElasticCluster) -> Iterator[None]:
+    """Migrates the slots back and forth for the duration of the block."""
     stop = threading.Event()
 
     def run() -> None:
         while not stop.is_set():
-            move(cluster)
+            migrate(cluster)
 
     thread = threading.Thread(target=run)
     thread.start()
@@ -118,7 +118,7 @@ def moving(cluster: ElasticCluster) -> Iterator[None]:
 
 
 def load(cluster: ElasticCluster, requests: int) -> tuple[float, float]:
-    """Writes other slots. Returns the requests a second, and the 99th percentile in ms."""
+    """Writes to other slots. Returns requests per second and p99 latency in milliseconds."""
     command = ["redis-benchmark", "--cluster", "-p", str(cluster.running()[0].port), "--csv"]
     command += ["-t", "set", "-c", "16", "-n", str(requests)]
     output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
@@ -127,67 +127,67 @@ def load(cluster: ElasticCluster, requests: int) -> tuple[float, float]:
     return float(row["rps"]), float(row["p99_latency_ms"])
 
 
-def percentile(values: list[float], share: float) -> float:
-    return sorted(values)[round(share * (len(values) - 1))]
+def percentile(values: list[float], quantile: float) -> float:
+    return sorted(values)[round(quantile * (len(values) - 1))]
 
 
 def report_pauses(cluster: ElasticCluster, rounds: int) -> None:
-    pauses, gaps, calm, writes = [], [], [], []
+    pauses, gaps, baseline, writes = [], [], [], []
     with Writer(cluster, key_in(FIRST)) as writer:
         for _ in range(rounds):
-            began = time.monotonic()
-            pauses.append(move(cluster))
-            ended = time.monotonic()
-            gaps.append(writer.longest_gap(began, ended))
-            later = 2 * ended - began
-            wait_until(lambda end=later: time.monotonic() > end, 120, "as much time")
-            calm.append(writer.longest_gap(ended, later))
-            times = [t for t in writer.acknowledged if ended < t < later]
+            start = time.monotonic()
+            pauses.append(migrate(cluster))
+            end = time.monotonic()
+            gaps.append(writer.longest_gap(start, end))
+            baseline_end = 2 * end - start
+            wait_until(lambda t=baseline_end: time.monotonic() > t, 120, "the baseline period")
+            baseline.append(writer.longest_gap(end, baseline_end))
+            times = [t for t in writer.acknowledged if end < t < baseline_end]
             writes += [1e3 * (after - before) for before, after in itertools.pairwise(times)]
-    for name, share in (("p50", 0.5), ("p99", 0.99)):
-        ours, ref = percentile(pauses, share), percentile(writes, share)
-        report(f"shards: writes held back by a move, {name}", "ms", ours, "a write", ref, n=rounds)
-        ours, ref = percentile(gaps, share), percentile(calm, share)
-        label = f"shards: longest gap between writes of a slot that moves, {name}"
-        report(label, "ms", ours, "as much time without a move", ref, n=rounds)
+    for name, quantile in (("p50", 0.5), ("p99", 0.99)):
+        ours, ref = percentile(pauses, quantile), percentile(writes, quantile)
+        report(f"shards: migration write pause, {name}", "ms", ours, "write latency", ref, n=rounds)
+        ours, ref = percentile(gaps, quantile), percentile(baseline, quantile)
+        label = f"shards: longest write gap on a migrating slot, {name}"
+        report(label, "ms", ours, "no migration", ref, n=rounds)
 
 
 def report_load(cluster: ElasticCluster, rounds: int) -> None:
-    calm, busy = [], []
+    baseline, loaded = [], []
     requests = int(SECONDS * load(cluster, 500)[0]) + 1
     for _ in range(rounds):
-        calm.append(load(cluster, requests))
-        with moving(cluster):
-            busy.append(load(cluster, requests))
-    results = (("writes of other slots", "requests/s"), ("writes of other slots, p99", "ms"))
-    for place, (label, unit) in enumerate(results):
-        ours, ref = (statistics.median(sample[place] for sample in s) for s in (busy, calm))
-        report(f"shards: {label} while slots move", unit, ours, "before the move", ref, n=rounds)
+        baseline.append(load(cluster, requests))
+        with migrating(cluster):
+            loaded.append(load(cluster, requests))
+    results = (("throughput", "requests/s"), ("p99 latency", "ms"))
+    for index, (label, unit) in enumerate(results):
+        ours, ref = (statistics.median(sample[index] for sample in s) for s in (loaded, baseline))
+        name = f"shards: write {label} of other slots during a migration"
+        report(name, unit, ours, "no migration", ref, n=rounds)
 
 
-def writes(client: redis.Redis) -> bool:
-    """Returns whether a server has taken a write. It waits while the group has no leader."""
-    with contextlib.suppress(
-        redis.exceptions.MovedError
-    ):  # to the dead leader, until that is known
+def try_write(client: redis.Redis) -> bool:
+    """Returns whether the server accepted a write. Blocks while the group has no primary."""
+    # The server redirects to the dead primary until it detects the failure.
+    with contextlib.suppress(redis.exceptions.MovedError):
         client.incr(key_in(0))
         return True
     return False
 
 
-def report_kills(cluster: ElasticCluster) -> None:
+def report_failovers(cluster: ElasticCluster) -> None:
     gaps = []
-    for _ in range(KILLS):
-        leader = cluster.wait_leader("g1")
-        (heir,) = cluster.members("g1", other_than=leader.name)
-        with heir.client() as client:
-            leader.kill()
-            died = time.monotonic()
-            wait_until(lambda c=client: writes(c), 60, "the next leader")
-            gaps.append(1e3 * (time.monotonic() - died))
+    for _ in range(FAILOVERS):
+        primary = cluster.wait_leader("g1")
+        (successor,) = cluster.members("g1", other_than=primary.name)
+        with successor.client() as client:
+            primary.kill()
+            killed_at = time.monotonic()
+            wait_until(lambda c=client: try_write(c), 60, "the next primary")
+            gaps.append(1e3 * (time.monotonic() - killed_at))
         cluster.recover()
-    label = "shards: from the death of a leader to the next write"
-    report(label, "ms", statistics.median(gaps), "lease TTL", 2_000.0, n=KILLS)
+    label = "shards: write downtime after a primary crash"
+    report(label, "ms", statistics.median(gaps), "lease TTL", 2_000.0, n=FAILOVERS)
 
 
 def main() -> None:
@@ -204,7 +204,7 @@ def main() -> None:
             fill(cluster)
             report_pauses(cluster, rounds)
             report_load(cluster, max(1, rounds // 3))
-            report_kills(cluster)
+            report_failovers(cluster)
 
 
 if __name__ == "__main__":
