@@ -116,7 +116,7 @@ fn closed_for(words: &GateCell) -> DenialReason {
 }
 
 /// Returns the epoch under which a write would be admitted now, or 0 if only an unsafe option
-/// admits it. This takes no permit, but a rejection is counted.
+/// admits it. This takes no permit and updates no counter.
 ///
 /// # Errors
 /// The reason a write would be rejected.
@@ -125,7 +125,7 @@ pub fn check_slow(cell: GateRef) -> Result<u64, DenialReason> {
     let rule = words.mode.load(Relaxed);
     match rule {
         mode::WIPED => return Err(DenialReason::Forked),
-        mode::SHUT => return Err(refuse(words, WriteClass::Client, closed_for(words))),
+        mode::SHUT => return Err(closed_for(words)),
         mode::DISABLED => return Ok(0),
         _ => {}
     }
@@ -138,11 +138,7 @@ pub fn check_slow(cell: GateRef) -> Result<u64, DenialReason> {
             break;
         }
     }
-    if rule == mode::LOG_ONLY {
-        words.passed.fetch_add(1, Relaxed);
-        return Ok(0);
-    }
-    Err(refuse(words, WriteClass::Client, closed_for(words)))
+    if rule == mode::LOG_ONLY { Ok(0) } else { Err(closed_for(words)) }
 }
 
 /// Returns the verdict the write would get if it completed now, without releasing the permit.

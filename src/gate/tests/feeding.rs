@@ -323,3 +323,13 @@ fn an_unusable_tsc_falls_back_and_says_so() {
     let status = core.status(Moment::now(&clock));
     assert_eq!((status.clock, status.clock_fallbacks, core.wants_tsc()), ("boottime", 1, false));
 }
+
+#[test]
+fn check_counts_nothing() {
+    for mode in ["block-write", "log-only"] {
+        let r = rig(&[("gate.mode", mode)]);
+        let before = r.status();
+        assert_eq!(r.core.cell().check().is_ok(), mode == "log-only");
+        assert_eq!(r.status(), before);
+    }
+}
