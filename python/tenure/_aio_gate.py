@@ -108,7 +108,7 @@ class Gate(Bound):
         """
         await to_thread(self._sync.reset)
 
-    async def hold(self, key: Key, *, ttl: Duration = 10.0, metadata: Key = b"") -> None:
+    async def hold(self, key: Key, *, ttl: Duration | None = None, metadata: Key = b"") -> None:
         """Campaigns for the office ``key``: a lock of the node's own session.
 
         See :meth:`tenure.Gate.hold`.

@@ -123,11 +123,14 @@ class Gate(Bound):
         """
         self._core.reset()
 
-    def hold(self, key: Key, *, ttl: Duration = 10.0, metadata: Key = b"") -> None:
+    def hold(self, key: Key, *, ttl: Duration | None = None, metadata: Key = b"") -> None:
         """Campaigns for the office ``key``: a lock of the node's own session.
 
         The gate is open while the node holds that lock. Its epoch is the lock's token. Returns
-        at once; an event reports the opening.
+        at once; an event reports the opening, and :meth:`wait` blocks until then.
+
+        ``ttl`` must not exceed the session's TTL. The default is 10 s, or the session's TTL if
+        that is shorter.
 
         ``metadata`` (at most 1024 bytes) is shown by :meth:`leader` on the other nodes while
         this node holds the office, for example the service's address.

@@ -235,7 +235,7 @@ pub const SETTINGS: &[Setting] = &[
         name: "gate.ttl_max_ms",
         form: SettingType::Number(100, 86_400_000),
         default: "300000",
-        text: "Longest lease that a heartbeat may give; a longer one is cut to it.",
+        text: "Longest lease that a heartbeat may give; a longer one is rejected.",
     },
     Setting {
         name: "gate.ttl_min_ms",

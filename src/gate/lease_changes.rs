@@ -51,7 +51,7 @@ impl Publisher {
     ) -> Result<HeartbeatReply> {
         self.check_heartbeat(beat)?;
         let grant = match self.lease_start(beat, received) {
-            Ok(sent) => self.take(beat.epoch, self.lease_ttl(beat), sent, now, events)?,
+            Ok(sent) => self.take(beat.epoch, beat.ttl_ns, sent, now, events)?,
             Err(refusal) => self.decline(refusal, now.moment),
         };
         self.count.trusted_receipts += u64::from(beat.nonce.is_none() && grant.accepted);
@@ -62,7 +62,7 @@ impl Publisher {
     pub fn accepts(&self, beat: &Heartbeat, now: Moment) -> bool {
         self.check_heartbeat(beat).is_ok()
             && self.lease_start(beat, now).is_ok_and(|sent| {
-                self.refusal(beat.epoch, self.lease_ttl(beat), sent, now).is_none()
+                self.refusal(beat.epoch, beat.ttl_ns, sent, now).is_none()
             })
     }
 
@@ -79,12 +79,13 @@ impl Publisher {
                 format_args!("{got} ms is below the minimum of {least} ms"),
             ));
         }
+        if beat.ttl_ns > self.options.ttl_max_ns {
+            let (got, max) = (beat.ttl_ns / 1_000_000, self.options.ttl_max_ns / 1_000_000);
+            let cause = format_args!("{got} ms exceeds gate.ttl_max_ms ({max} ms)");
+            return Err(Error::invalid("ttl", cause));
+        }
         self.check_epoch(beat.epoch, true)?;
         self.check_owner(beat.epoch)
-    }
-
-    fn lease_ttl(&self, beat: &Heartbeat) -> u64 {
-        beat.ttl_ns.min(self.options.ttl_max_ns)
     }
 
     fn lease_start(

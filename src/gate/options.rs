@@ -67,7 +67,7 @@ pub struct GateOptions {
     pub clock: ClockPolicy,
     /// Minimum heartbeat TTL. A heartbeat with a shorter TTL is rejected.
     pub ttl_min_ns: u64,
-    /// Maximum heartbeat TTL. A longer TTL is clamped to this value.
+    /// Maximum heartbeat TTL. A heartbeat with a longer TTL is rejected.
     pub ttl_max_ns: u64,
     /// Refresh window. The gate closes if the publisher does not refresh its deadline within this
     /// time.

@@ -144,10 +144,10 @@ impl Gate {
     ) -> PyResult<()> {
         let (key, ttl, metadata) = (
             args::bytes("key", key)?,
-            args::duration("ttl", ttl)?,
+            (!ttl.is_none()).then(|| args::duration("ttl", ttl)).transpose()?,
             args::bytes("metadata", metadata)?,
         );
-        self.0.call(py, |g| g.hold_as(key, ttl, metadata))
+        self.0.call(py, |g| g.hold_as(key, ttl.unwrap_or_else(|| g.default_ttl()), metadata))
     }
 
     /// Holder of the office campaigned for: the fields of `tenure.Leader`.

@@ -170,9 +170,10 @@ fn ttls_are_bounded_and_never_wrap() {
     }
     assert_eq!(r.refusal(), DenialReason::NeverGranted);
     for ttl in [u64::MAX, u64::MAX / MS, 2_001] {
-        let reply = r.beat(1, ttl, None).unwrap();
-        assert_eq!(reply.grant.remaining_ns, crate::base::clock::holder_ttl(2_000 * MS));
+        assert!(r.beat(1, ttl, None).unwrap_err().message().contains("gate.ttl_max_ms"));
     }
+    let reply = r.beat(1, 2_000, None).unwrap();
+    assert_eq!(reply.grant.remaining_ns, crate::base::clock::holder_ttl(2_000 * MS));
 }
 
 #[test]

@@ -272,7 +272,8 @@ impl Gate {
     ///
     /// # Errors
     /// - [`Status::Misuse`] if the gate is already campaigning.
-    /// - [`Status::InvalidArgument`] if `key` or `ttl` is not valid for a lock.
+    /// - [`Status::InvalidArgument`] if `key` or `ttl` is not valid for a lock, or `ttl` exceeds
+    ///   the session's TTL.
     /// - [`Status::Unsupported`] on a lock service without fencing tokens, unless
     ///   `service_unfenced_gates` is set.
     pub fn hold(&self, key: &[u8], ttl: Duration) -> Result<()> {
@@ -287,7 +288,14 @@ impl Gate {
     /// See [`Gate::hold`]. [`Status::Unsupported`] on a lock service, which cannot store metadata.
     pub fn hold_as(&self, key: &[u8], ttl: Duration, metadata: &[u8]) -> Result<()> {
         self.context.check()?;
+        self.state.session.check_lease_ttl("ttl", ttl)?;
         self.start_campaign(Key::of_host(key)?, ttl, metadata, None)
+    }
+
+    /// Returns the TTL for a host that specifies none: the default lock TTL, or the session's TTL
+    /// if that is shorter.
+    pub fn default_ttl(&self) -> Duration {
+        super::LockOptions::default().ttl.min(self.state.session.state.ttl())
     }
 
     /// Starts a campaign. A grant is passed to `on_elected` if set, and otherwise opens the gate.

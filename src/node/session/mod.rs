@@ -242,6 +242,18 @@ impl Session {
         }
     }
 
+    /// Rejects a gate lease TTL that this session cannot provide, because a lease expires with its
+    /// session. A lock service has no sessions, so no such bound applies to it.
+    pub(in crate::node) fn check_lease_ttl(&self, argument: &str, ttl: Duration) -> Result<()> {
+        let max = self.state.ttl();
+        if ttl <= max || self.context.engine.lock_service().is_some() {
+            return Ok(());
+        }
+        let (ttl, max) = (ttl.as_millis(), max.as_millis());
+        let cause = format_args!("{ttl} ms exceeds the session TTL ({max} ms); raise session_ttl_ms");
+        Err(Error::invalid(argument, cause))
+    }
+
     /// Extends a grant to `ttl` from now, and returns its remaining time in the holder's view. An
     /// automatically renewed grant keeps its original TTL; the call confirms that it is still held.
     ///

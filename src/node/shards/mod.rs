@@ -95,6 +95,9 @@ impl Node {
         options.check()?;
         context.engine.check_stores("shards")?;
         let has_host = host.is_some();
+        if has_host {
+            session.check_lease_ttl("office_ttl_ms", options.office_ttl())?;
+        }
         if has_host && context.keeps_shards.swap(true, SeqCst) {
             return Err(Error::new(
                 Status::Misuse,
