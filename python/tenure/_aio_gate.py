@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+import math
+from datetime import timedelta
+
 from tenure._aio_threads import to_thread
 from tenure._bound import Bound
 from tenure._typing import Self
@@ -136,6 +140,18 @@ class Gate(Bound):
         See :meth:`tenure.Gate.cancel_drain`.
         """
         await to_thread(self._sync.cancel_drain)
+
+    async def wait(self, *, timeout: Duration | None = None) -> bool:
+        """Waits until the gate admits writes. See :meth:`tenure.Gate.wait`."""
+        if isinstance(timeout, timedelta):
+            timeout = timeout.total_seconds()
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + (math.inf if timeout is None else timeout)
+        # Wait in slices, so that a cancelled call does not leave a thread blocked.
+        while not await to_thread(self._sync.wait, timeout=min(max(deadline - clock(), 0), 0.1)):
+            if clock() >= deadline:
+                return False
+        return True
 
     async def grace(self, *, timeout: Duration = 10.0) -> None:
         """Waits until every write that is in flight now has ended, while new writes are let in.

@@ -163,6 +163,13 @@ class Gate(Bound):
         """
         self._core.cancel_drain()
 
+    def wait(self, timeout: Duration | None = None) -> bool:
+        """Blocks until the gate admits writes. Returns ``False`` if ``timeout`` expires first.
+
+        Raises ``ClosedError`` if the gate or its node is closed.
+        """
+        return self._core.wait(timeout)
+
     def grace(self, *, timeout: Duration = 10.0) -> None:
         """Waits until every write that is in flight now has ended, while new writes are let in.
 

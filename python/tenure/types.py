@@ -271,6 +271,8 @@ class Event:
     by: str | None = None
     """Name of the session that asks for the lock."""
     gate: str | None = None
+    phase: Literal["open", "draining", "closed"] | None = None
+    """For gate events: the phase after the change. ``reason`` is set unless it is ``open``."""
     epoch: int | None = None
     in_flight: int | None = None
     """Number of writes that were in flight when their lease ended."""

@@ -22,6 +22,17 @@ pub enum GatePhase {
     Closed,
 }
 
+impl GatePhase {
+    /// Returns the name used in events and status output.
+    pub const fn name(self) -> &'static str {
+        match self {
+            GatePhase::Open => "open",
+            GatePhase::Draining => "draining",
+            GatePhase::Closed => "closed",
+        }
+    }
+}
+
 /// Status of a gate. Counters start at 0 when the gate is created.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct GateStatus {

@@ -114,6 +114,12 @@ pub enum Event {
         name: String,
         /// The state change.
         event: crate::gate::GateEvent,
+        /// The gate's phase immediately after the change.
+        phase: crate::gate::GatePhase,
+        /// Why the gate rejects writes; `None` while it is open.
+        reason: Option<crate::gate::DenialReason>,
+        /// The epoch that the change concerns; 0 if the gate never had a lease.
+        epoch: u64,
     },
     /// A shard migration was resumed or has ended. Reported on the source group's primary.
     ShardMove {

@@ -119,7 +119,7 @@ fn describe(event: &Event) -> Option<(&'static str, String)> {
             let by = if by.is_empty() { "An operator" } else { by };
             ("busy", format!("{by} requested the release of lock {key}."))
         }
-        Event::Gate { name, event } => match event {
+        Event::Gate { name, event, .. } => match event {
             GateEvent::Granted { epoch, .. } => {
                 ("ok", format!("Gate {name} opened, epoch {epoch}."))
             }
@@ -179,6 +179,9 @@ mod tests {
     fn the_history_is_bounded_and_repeats_nothing() {
         let history = EventHistory::default();
         let granted = |epoch| Event::Gate {
+            phase: crate::gate::GatePhase::Open,
+            reason: None,
+            epoch,
             name: "g".to_owned(),
             event: GateEvent::Granted { epoch, remaining_ns: 1 },
         };

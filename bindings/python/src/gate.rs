@@ -167,6 +167,16 @@ impl Gate {
         self.0.call(py, node::Gate::cancel_drain)
     }
 
+    /// Waits until the gate admits writes. Returns false on a timeout.
+    fn wait(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<bool> {
+        let timeout =
+            if timeout.is_none() { Duration::MAX } else { args::duration("timeout", timeout)? };
+        self.0.call(py, |g| match g.wait(timeout) {
+            Err(error) if error.status() == Status::Timeout => Ok(false),
+            result => result.map(|_| true),
+        })
+    }
+
     /// Waits until every write that is in flight now has ended.
     fn grace(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
         let timeout = args::duration("timeout", timeout)?;
@@ -309,33 +319,22 @@ pub fn event_fields(fields: &Bound<'_, PyDict>, name: &str, event: &GateEvent) -
     let seconds = |ns: u64| Duration::from_nanos(ns).as_secs_f64();
     fields.set_item("gate", name)?;
     match event {
-        GateEvent::Granted { epoch, remaining_ns } => {
+        GateEvent::Granted { remaining_ns, .. } => {
             fields.set_item("kind", "gate_granted")?;
-            fields.set_item("epoch", epoch)?;
             fields.set_item("remaining", seconds(*remaining_ns))
         }
-        GateEvent::AtRisk { epoch, remaining_ns } => {
+        GateEvent::AtRisk { remaining_ns, .. } => {
             fields.set_item("kind", "gate_at_risk")?;
-            fields.set_item("epoch", epoch)?;
             fields.set_item("remaining", seconds(*remaining_ns))
         }
-        GateEvent::Lost { epoch, reason } => {
-            fields.set_item("kind", "gate_lost")?;
-            fields.set_item("epoch", epoch)?;
-            fields.set_item("reason", reason.name())
-        }
-        GateEvent::SteppingDown { epoch } => {
-            fields.set_item("kind", "gate_stepping_down")?;
-            fields.set_item("epoch", epoch)
-        }
-        GateEvent::Overrun { epoch, in_flight } => {
+        GateEvent::Lost { .. } => fields.set_item("kind", "gate_lost"),
+        GateEvent::SteppingDown { .. } => fields.set_item("kind", "gate_stepping_down"),
+        GateEvent::Overrun { in_flight, .. } => {
             fields.set_item("kind", "gate_overrun")?;
-            fields.set_item("epoch", epoch)?;
             fields.set_item("in_flight", in_flight)
         }
-        GateEvent::Drained { epoch, took_ns } => {
+        GateEvent::Drained { took_ns, .. } => {
             fields.set_item("kind", "gate_drained")?;
-            fields.set_item("epoch", epoch)?;
             fields.set_item("took", seconds(*took_ns))
         }
         GateEvent::ClockFallback => fields.set_item("kind", "gate_clock_fallback"),

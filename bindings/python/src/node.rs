@@ -460,7 +460,12 @@ pub fn event_fields<'py>(py: Python<'py>, event: &Event) -> PyResult<Bound<'py, 
             fields.set_item("reason", why)?;
             fields.set_item("remaining", force_after.map(|t| t.as_secs_f64()))?;
         }
-        Event::Gate { name, event } => crate::gate::event_fields(&fields, name, event)?,
+        Event::Gate { name, event, phase, reason, epoch } => {
+            fields.set_item("phase", phase.name())?;
+            fields.set_item("reason", reason.map(|reason| reason.name()))?;
+            fields.set_item("epoch", epoch)?;
+            crate::gate::event_fields(&fields, name, event)?;
+        }
         Event::ShardMove { id, event, note } => {
             fields.set_item("kind", format!("shard_migration_{event}"))?;
             fields.set_item("token", id)?;

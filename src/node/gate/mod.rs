@@ -30,7 +30,6 @@ use self::campaign::{ElectedCallback, Office};
 use self::state::GateState;
 use super::context::NodeContext;
 use super::delivery::check_may_block;
-use super::event::Event;
 use super::session::{Leader, LeaderView, Session};
 use super::wake::Deadline;
 use crate::base::interrupt::is_interrupted;
@@ -87,9 +86,7 @@ impl Gate {
             registry,
         ));
         registry.add(&state)?;
-        for event in events {
-            context.tell(Event::Gate { name: name.to_owned(), event });
-        }
+        state.step(|publisher, _, _| state.notify(publisher, &events));
         context.wake.raise();
         Ok(Gate { context, registry: registry.clone(), state })
     }
@@ -137,6 +134,31 @@ impl Gate {
     /// See [`Gate::enter`].
     pub fn check(&self) -> Result<u64> {
         self.state.cell.check().map_err(|reason| self.denied(reason))
+    }
+
+    /// Blocks until the gate admits writes, and returns the epoch as [`Gate::check`] does.
+    ///
+    /// # Errors
+    /// [`Status::Timeout`], naming the reason why the gate is closed; [`Status::WouldDeadlock`]
+    /// inside a callback; and the common errors.
+    pub fn wait(&self, timeout: Duration) -> Result<u64> {
+        /// Bounds the delay in noticing an interrupt.
+        const POLL_INTERVAL: Duration = Duration::from_millis(50);
+        check_may_block()?;
+        let deadline = Deadline::after(timeout);
+        loop {
+            self.context.check()?;
+            match self.check() {
+                Err(error) if error.status() == Status::Denied => {
+                    if deadline.left().is_zero() || is_interrupted() {
+                        let text = format!("timed out waiting for the gate: {}", error.message());
+                        return Err(Error::new(Status::Timeout, text));
+                    }
+                }
+                result => return result,
+            }
+            self.state.wait_for_change(deadline.left().min(POLL_INTERVAL));
+        }
     }
 
     #[cold]

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, TryLockError};
 use std::time::Duration;
 
 use super::campaign::{CampaignId, Office};
@@ -19,7 +19,7 @@ use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
 use crate::gate::{
-    ClockReading, DenialReason, GateEvent, GateOptions, GateRef, GateStatus, OnExpiry, Publisher,
+    ClockReading, DenialReason, GateEvent, GateOptions, GatePhase, GateRef, GateStatus, OnExpiry, Publisher,
 };
 use crate::ledger::{ComponentOp, GateOp, Op, Outcome, Request};
 use crate::node::context::NodeContext;
@@ -35,6 +35,9 @@ pub(in crate::node) struct GateState {
     name: String,
     pub(super) cell: GateRef,
     publisher: Mutex<Publisher>,
+    /// Signaled after each step of the publisher, if `waiters` is not 0.
+    changed: Condvar,
+    waiters: AtomicU64,
     pub(super) office: Mutex<Option<Office>>,
     /// Shared by all gates of the node.
     offices: Arc<OfficeIndex>,
@@ -86,6 +89,8 @@ impl GateState {
             name: name.to_owned(),
             cell: publisher.cell(),
             publisher: Mutex::new(publisher),
+            changed: Condvar::new(),
+            waiters: AtomicU64::new(0),
             office: Mutex::default(),
             offices: registry.offices.clone(),
             epoch_writer: registry.epoch_writer.clone(),
@@ -115,10 +120,11 @@ impl GateState {
         let result = step(&mut publisher, &now, &mut events);
         self.fence(&events);
         // Queue the events with the publisher still locked, to preserve their order.
-        for event in &events {
-            self.context.tell(Event::Gate { name: self.name.clone(), event: event.clone() });
-        }
+        self.notify(&publisher, &events);
         drop(publisher);
+        if self.waiters.load(SeqCst) != 0 {
+            self.changed.notify_all();
+        }
         for event in events {
             if matches!(event, GateEvent::Granted { .. }) {
                 // The keeper scheduled its next round while the gate was closed, and may sleep too
@@ -132,6 +138,44 @@ impl GateState {
             }
         }
         result
+    }
+
+    /// Queues the events of one step for the host.
+    pub(super) fn notify(&self, publisher: &Publisher, events: &[GateEvent]) {
+        if events.is_empty() {
+            return;
+        }
+        let status = publisher.status(self.context.now());
+        for event in events {
+            // One step can lose a lease and obtain the next, so the final status does not describe
+            // the transitions before it.
+            let (phase, reason, epoch) = match *event {
+                GateEvent::Granted { epoch, .. } => (GatePhase::Open, None, epoch),
+                GateEvent::Lost { epoch, reason } => (GatePhase::Closed, Some(reason), epoch),
+                GateEvent::SteppingDown { epoch } => {
+                    (GatePhase::Draining, Some(DenialReason::Draining), epoch)
+                }
+                GateEvent::AtRisk { epoch, .. }
+                | GateEvent::Drained { epoch, .. }
+                | GateEvent::Overrun { epoch, .. } => (status.phase, status.reason, epoch),
+                GateEvent::ClockFallback | GateEvent::Refused(_) => {
+                    (status.phase, status.reason, status.epoch)
+                }
+            };
+            let (name, event) = (self.name.clone(), event.clone());
+            self.context.tell(Event::Gate { name, event, phase, reason, epoch });
+        }
+    }
+
+    /// Blocks until the publisher's next step or `timeout`, unless the gate admits writes already.
+    pub(super) fn wait_for_change(&self, timeout: Duration) {
+        // The gate opens only with the publisher locked, so no wakeup is lost after this check.
+        let publisher = lock(&self.publisher);
+        if self.cell.check().is_err() {
+            self.waiters.fetch_add(1, SeqCst);
+            drop(self.changed.wait_timeout(publisher, timeout));
+            self.waiters.fetch_sub(1, SeqCst);
+        }
     }
 
     /// Applies hard fencing. Runs before the events are delivered to the host.
