@@ -28,7 +28,7 @@ double ns_since(Clock::time_point start) {
 // A host that discards every batch.
 class Host final : public tenure::CatalogHost {
  public:
-  tenure::Status apply(const tenure::CatalogBatch &) override { return {}; }
+  tenure::Result<void> apply(const tenure::CatalogBatch &) override { return {}; }
 };
 
 // -- Leases ---------------------------------------------------------------------------------------
@@ -133,7 +133,7 @@ void commits(int rounds, const std::string &directory) {
         change.alter("collection", "orders", std::to_string(round)).value();
       }
       start = Clock::now();
-      if (!change.commit(milliseconds(60'000)).value().is_settled) std::abort();
+      if (!change.commit(milliseconds(60'000)).value().converged) std::abort();
       changes.push_back(ns_since(start) / 1e6);
     }
     report("catalog change convergence, 3 members", "ms", median(changes), "lock acquire",

@@ -18,7 +18,7 @@
 #include <vector>
 
 #include "report.h"
-#include "tenure_gate.h"
+#include "tenure/permit.h"
 
 extern "C" {
 const tenure_gate_cell *bench_gate_open(uint32_t clock, uint32_t mode);

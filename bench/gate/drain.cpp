@@ -42,10 +42,10 @@ struct Counter {
 struct Gate {
   static inline const tenure_gate_cell *cell = nullptr;
   static bool enter(tenure_gate_permit *permit) {
-    return tenure_gate_enter(cell, permit) == TENURE_GATE_GRANTED;
+    return tenure_gate_enter(cell, permit) == TENURE_REASON_NONE;
   }
   static bool finish(tenure_gate_permit *permit) {
-    return tenure_gate_finish(permit) == TENURE_GATE_HELD;
+    return tenure_gate_finish(permit) == TENURE_VERDICT_HELD;
   }
   static uint64_t drain() { return bench_gate_drain(cell); }
   static void reopen() {

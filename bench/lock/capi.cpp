@@ -64,7 +64,7 @@ struct Ours {
   const std::vector<uint64_t> &work;
 
   explicit Ours(const Names &names) : work(names.work) {
-    must(tenure_node_open({0}, &node, nullptr));
+    must(tenure_node_open(nullptr, &node, nullptr));
     must(tenure_node_session(node, &session, nullptr));
     must(tenure_session_open(node, {"others", 6}, 86'400'000, &others, nullptr));
     uint64_t token;

@@ -1,7 +1,7 @@
 // Compares a routed write, which first looks up the gate of a random shard, with a plain gated
 // write. They alternate in short slices, so that changes in machine speed affect them equally.
 #include "../gate/common.h"
-#include "tenure_route.h"
+#include "tenure/route.h"
 
 extern "C" const tenure_routes *bench_routes_open(const tenure_gate_cell *cell, uint32_t shards);
 

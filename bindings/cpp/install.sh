@@ -35,13 +35,14 @@ file() {
   [ -z "$strip" ] || $strip "$4" "$3.new"
   mv -f "$3.new" "$3"
 }
-install -d "$lib/pkgconfig" "$lib/cmake/tenure" "$to/include"
+install -d "$lib/pkgconfig" "$lib/cmake/tenure" "$to/include/tenure"
 file 755 "$artifacts/libtenure.so" "$lib/libtenure.so.$version" --strip-unneeded
 file 644 "$artifacts/libtenure.a" "$lib/libtenure.a" --strip-debug
 ln -sf "libtenure.so.$version" "$lib/$soname"
 ln -sf "$soname" "$lib/libtenure.so"
 # -p: unchanged headers keep their timestamps, so that programs are not recompiled.
 install -p -m 644 "$root"/include/*.h "$root"/include/*.hpp "$to/include"
+install -p -m 644 "$root"/include/tenure/* "$to/include/tenure"
 up=$(echo "$libdir" | sed 's|[^/][^/]*|..|g')
 fill() {
   sed -e "s|@PREFIX@|$prefix|g" -e "s|@LIBDIR@|$libdir|g" -e "s|@UP@|$up|g" -e "s|@VERSION@|$version|g" -e "s|@SONAME@|$soname|g" \

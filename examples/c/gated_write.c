@@ -3,8 +3,7 @@
  * cc gated_write.c -ltenure && ./a.out */
 #include <stdio.h>
 #include <tenure.h>
-#include <tenure_gate.h>
-#include <unistd.h>
+#include <tenure/permit.h>
 
 static int failed(const tenure_error *err) {
   fprintf(stderr, "%s\n", err->message);
@@ -12,7 +11,6 @@ static int failed(const tenure_error *err) {
 }
 
 int main(void) {
-  tenure_config none = {0}; /* a node in memory */
   tenure_bytes office = {"primary", 7};
   tenure_node node;
   tenure_gate gate;
@@ -20,16 +18,18 @@ int main(void) {
   tenure_gate_permit permit;
   tenure_error err;
 
-  if (tenure_node_open(none, &node, &err) != TENURE_OK) return failed(&err);
-  if (tenure_gate_open(node, office, none, &gate, &err) != TENURE_OK) return failed(&err);
+  if (tenure_node_open(NULL, &node, &err) != TENURE_OK) return failed(&err);
+  if (tenure_gate_open(node, office, NULL, &gate, &err) != TENURE_OK) return failed(&err);
   if (tenure_gate_cell_of(gate, &cell, &err) != TENURE_OK) return failed(&err);
   /* Campaigns for the office. In a cluster one node has it at a time. */
-  if (tenure_gate_hold(gate, office, 10000, &err) != TENURE_OK) return failed(&err);
+  if (tenure_gate_hold(gate, office, 10000, (tenure_bytes){NULL, 0}, &err) != TENURE_OK)
+    return failed(&err);
 
-  /* A server answers "not the primary" here, and does not wait. */
-  while (tenure_gate_enter(cell, &permit) != TENURE_GATE_GRANTED) usleep(1000);
+  if (tenure_gate_wait(gate, 10000, NULL, &err) != TENURE_OK) return failed(&err);
+
+  if (tenure_gate_enter(cell, &permit) != TENURE_REASON_NONE) return 1; /* not the primary */
   printf("write x=1\n"); /* the storage takes the write, with permit.epoch beside it */
-  if (tenure_gate_finish(&permit) == TENURE_GATE_HELD) printf("acknowledged\n");
+  if (tenure_gate_finish(&permit) == TENURE_VERDICT_HELD) printf("acknowledged\n");
 
   tenure_gate_resign(gate, 1000, NULL); /* the next node is in office at once */
   tenure_gate_free(gate);

@@ -116,7 +116,7 @@ class NodeOptions(TypedDict, total=False):
     waited in a socket renews too much.
     """
     gate_ttl_max: Duration | None
-    """Longest lease that a heartbeat may give; a longer one is cut to it."""
+    """Longest lease that a heartbeat may give; a longer one is rejected."""
     gate_ttl_max_ms: int | None
     gate_ttl_min: Duration | None
     """Shortest lease that a heartbeat may give; a shorter one is refused."""
@@ -325,7 +325,7 @@ class GateOptions(TypedDict, total=False):
     waited in a socket renews too much.
     """
     ttl_max: Duration | None
-    """Longest lease that a heartbeat may give; a longer one is cut to it."""
+    """Longest lease that a heartbeat may give; a longer one is rejected."""
     ttl_max_ms: int | None
     ttl_min: Duration | None
     """Shortest lease that a heartbeat may give; a shorter one is refused."""

@@ -393,7 +393,7 @@ def a_gate_holds_office(p: Parties, key: str) -> None:
     gate = p.a._node.gate(f"conformance-{secrets.token_hex(4)}", leash=10.0)
     try:
         _expect(not gate.check(), "a gate without an office is open")
-        gate.hold(key, ttl=max(30.0, p.ttl))
+        gate.hold(key)
         _until(gate.check, "a gate that holds office opens")
         holder = p.b.holder(key)
         _expect(

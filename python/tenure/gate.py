@@ -163,7 +163,7 @@ class Gate(Bound):
         """
         self._core.cancel_drain()
 
-    def wait(self, timeout: Duration | None = None) -> bool:
+    def wait(self, *, timeout: Duration | None = None) -> bool:
         """Blocks until the gate admits writes. Returns ``False`` if ``timeout`` expires first.
 
         Raises ``ClosedError`` if the gate or its node is closed.

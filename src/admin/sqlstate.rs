@@ -114,7 +114,6 @@ impl From<Error> for StatementError {
             | Status::TooEarly
             | Status::WouldDeadlock
             | Status::Forked
-            | Status::BufferTooSmall
             | Status::AbiMismatch
             | Status::BadHandle
             | Status::UnknownOption

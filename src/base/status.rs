@@ -60,8 +60,6 @@ pub enum Status {
     Forked = 103,
     /// The object has been closed.
     Closed = 104,
-    /// The caller's buffer is too small. The output parameter contains the required size.
-    BufferTooSmall = 105,
     /// The header and the library have different ABI versions.
     AbiMismatch = 106,
     /// The handle is invalid: it was never issued, has been freed, or has the wrong type.
@@ -119,7 +117,7 @@ pub const FATAL: u32 = 4;
 /// Properties of a status.
 #[derive(Clone, Copy, Debug)]
 pub struct StatusSpec {
-    /// Name without prefix, as in `TENURE_<NAME>`.
+    /// Name without prefix, as in `TENURE_ERR_<NAME>`.
     pub name: &'static str,
     /// The Python exception class; empty for success.
     pub class: &'static str,
@@ -162,7 +160,6 @@ impl Status {
         Status::WouldDeadlock,
         Status::Forked,
         Status::Closed,
-        Status::BufferTooSmall,
         Status::AbiMismatch,
         Status::BadHandle,
         Status::UnknownOption,
@@ -318,13 +315,6 @@ impl Status {
             Status::Closed => {
                 spec!("CLOSED", "ClosedError", "UsageError", FATAL, "the object is closed")
             }
-            Status::BufferTooSmall => spec!(
-                "BUFFER_TOO_SMALL",
-                "BufferTooSmallError",
-                "UsageError",
-                0,
-                "the buffer is too small"
-            ),
             Status::AbiMismatch => spec!(
                 "ABI_MISMATCH",
                 "AbiMismatchError",

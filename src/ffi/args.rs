@@ -1,24 +1,25 @@
-//! Checks the arguments that C passes, and writes results back. Results are written only after
-//! success.
+//! Validation of C arguments, and out parameters, which are written only on success.
 
-use std::ffi::{c_char, c_void};
+use std::ffi::c_void;
 use std::mem::MaybeUninit;
 use std::time::Duration;
 
-use super::types::{TENURE_FOREVER, tenure_bytes};
-use crate::base::{Error, Result, Status};
+use super::base::{TENURE_FOREVER, tenure_bytes};
+use crate::base::{Error, Result};
 
 impl tenure_bytes {
+    pub(super) const EMPTY: tenure_bytes = tenure_bytes { ptr: std::ptr::null(), len: 0 };
+
     pub(super) fn of(bytes: &[u8]) -> tenure_bytes {
         tenure_bytes { ptr: bytes.as_ptr().cast(), len: bytes.len() }
     }
 }
 
-/// Returns the bytes of an argument. More than `max` bytes are refused.
+/// Borrows a byte string of at most `max` bytes.
 ///
 /// # Safety
-/// `given` must be `{NULL, 0}` or name readable memory that stays as it is for `'a`. Its length
-/// is checked before it is read.
+/// `given` must be `{NULL, 0}` or point to readable memory that remains unchanged for `'a`. The
+/// length is checked before anything is read.
 #[inline]
 pub(super) unsafe fn bytes<'a>(given: tenure_bytes, name: &str, max: usize) -> Result<&'a [u8]> {
     if given.len > max {
@@ -28,43 +29,80 @@ pub(super) unsafe fn bytes<'a>(given: tenure_bytes, name: &str, max: usize) -> R
         return Ok(&[]);
     }
     if given.ptr.is_null() {
-        return Err(refused(name, "ptr is NULL and len is not 0"));
+        return Err(invalid(name, "ptr is NULL and len is not 0"));
     }
-    // SAFETY: the caller's promise; `max` is far below isize::MAX.
+    // SAFETY: guaranteed by the caller; `max` is far below isize::MAX.
     Ok(unsafe { std::slice::from_raw_parts(given.ptr.cast::<u8>(), given.len) })
 }
 
-/// As [`bytes`], for text.
+/// Like [`bytes`], for UTF-8.
 ///
 /// # Safety
 /// As [`bytes`].
 pub(super) unsafe fn text<'a>(given: tenure_bytes, name: &str, max: usize) -> Result<&'a str> {
-    // SAFETY: the caller's promise.
+    // SAFETY: guaranteed by the caller.
     let bytes = unsafe { bytes(given, name, max)? };
     std::str::from_utf8(bytes).map_err(|e| Error::invalid(name, e))
 }
 
-/// An out parameter: checked when the call begins, written when it has succeeded.
+/// Borrows an array argument. `{NULL, 0}` is empty.
+///
+/// # Safety
+/// `first` must point to `count` elements that remain unchanged for `'a`. The count is checked
+/// before anything is read.
+pub(super) unsafe fn array<'a, T>(first: *const T, count: usize, name: &str) -> Result<&'a [T]> {
+    if count == 0 {
+        return Ok(&[]);
+    }
+    check_limit(name, count, 1 << 16)?;
+    if first.is_null() || !first.is_aligned() {
+        return Err(invalid(name, "is NULL or misaligned"));
+    }
+    // SAFETY: guaranteed by the caller.
+    Ok(unsafe { std::slice::from_raw_parts(first, count) })
+}
+
+/// Reads an options struct, or returns `None` for NULL.
+///
+/// # Safety
+/// `given` must be NULL or satisfy [`sized`], and everything it points to must be readable.
+pub(super) unsafe fn options<T: Copy>(given: *const T, name: &str) -> Result<Option<T>> {
+    // SAFETY: guaranteed by the caller.
+    (!given.is_null()).then(|| unsafe { sized(given, name, size_of::<T>()) }).transpose()
+}
+
+/// Returns `count` if it is in `1..=max`.
+pub(super) fn check_limit(name: &str, count: usize, max: usize) -> Result<usize> {
+    if !(1..=max).contains(&count) {
+        return Err(Error::invalid(name, format_args!("{count} is not in 1..={max}")));
+    }
+    Ok(count)
+}
+
+#[cold]
+pub(super) fn out_of_range(name: &str, value: i64) -> Error {
+    Error::invalid(name, format_args!("unknown value {value}"))
+}
+
+/// An out parameter, validated at the start of a call and written on success.
 pub(super) struct OutParameter<T>(*mut T);
 
-// SAFETY: the caller lends the place to the call, whichever thread runs it.
+// SAFETY: the caller lends the location for the whole call, whichever thread runs it.
 unsafe impl<T: Send> Send for OutParameter<T> {}
 
 impl<T> OutParameter<T> {
-    /// Takes a pointer that must not be NULL.
     #[inline]
     pub(super) fn required(place: *mut T, name: &str) -> Result<OutParameter<T>> {
         if place.is_null() {
-            return Err(refused(name, "is NULL"));
+            return Err(invalid(name, "is NULL"));
         }
         OutParameter::optional(place, name)
     }
 
-    /// Takes a pointer that may be NULL.
     #[inline]
     pub(super) fn optional(place: *mut T, name: &str) -> Result<OutParameter<T>> {
         if !place.is_aligned() {
-            return Err(refused(name, "is misaligned"));
+            return Err(invalid(name, "is misaligned"));
         }
         Ok(OutParameter(place))
     }
@@ -77,7 +115,7 @@ impl<T> OutParameter<T> {
     where
         T: Copy,
     {
-        // SAFETY: checked for alignment; the rest is the caller's promise.
+        // SAFETY: guaranteed by the caller.
         (!self.0.is_null()).then(|| unsafe { self.0.read() })
     }
 
@@ -88,156 +126,110 @@ impl<T> OutParameter<T> {
     #[inline]
     pub(super) unsafe fn set(self, value: T) {
         if !self.0.is_null() {
-            // SAFETY: the caller's promise; alignment was checked.
+            // SAFETY: guaranteed by the caller.
             unsafe { self.0.write(value) };
         }
     }
 }
 
-/// The caller's buffer for a text, and the place for the size needed.
-pub(super) struct TextOut {
-    buffer: *mut c_char,
-    len: usize,
-    needed: OutParameter<usize>,
-}
-
-impl TextOut {
-    #[inline]
-    pub(super) fn new(buffer: *mut c_char, len: usize, needed: *mut usize) -> Result<TextOut> {
-        if buffer.is_null() && len != 0 {
-            return Err(Error::invalid("buf", "is NULL and len is not 0"));
-        }
-        if needed.is_null() && len == 0 {
-            return Err(Error::invalid("out_needed", "is NULL and there is no buffer"));
-        }
-        Ok(TextOut { buffer, len, needed: OutParameter::optional(needed, "out_needed")? })
-    }
-
-    /// Writes the size needed and, if the buffer is large enough, the text and a NUL.
-    ///
-    /// # Safety
-    /// The buffer must be writable for its stated length; the place for the size must be NULL or
-    /// writable.
-    pub(super) unsafe fn put(self, text: &[u8]) -> Result<()> {
-        let needed = text.len() + 1;
-        // SAFETY: the caller's promise.
-        unsafe { self.needed.set(needed) };
-        if needed > self.len {
-            return Err(Error::new(
-                Status::BufferTooSmall,
-                format!("buf: {} bytes are needed, {} are given", needed, self.len),
-            ));
-        }
-        // SAFETY: the buffer has `len >= needed` bytes; text of ours does not overlap it.
-        unsafe {
-            std::ptr::copy_nonoverlapping(text.as_ptr(), self.buffer.cast(), text.len());
-            self.buffer.add(text.len()).write(0);
-        }
-        Ok(())
-    }
-}
-
-/// The host's `user` pointer, which its callbacks receive.
+/// The opaque pointer that the host's callbacks receive.
 #[derive(Clone, Copy)]
 pub(super) struct UserPointer(pub(super) *mut c_void);
 
-// SAFETY: the library only passes the value through; the host answers for what it points to, as
-// the header says.
+// SAFETY: the library never dereferences the pointer. The host is responsible for its target.
 unsafe impl Send for UserPointer {}
 // SAFETY: as above.
 unsafe impl Sync for UserPointer {}
 
 impl UserPointer {
-    /// Returns the pointer. Closures that call this capture the whole struct, which is `Send`,
-    /// and not the raw pointer in it.
+    /// A closure that calls this captures the whole struct, which is `Send`, instead of the raw
+    /// pointer.
     pub(super) fn get(&self) -> *mut c_void {
         self.0
     }
 }
 
-/// Converts a timeout of the C interface; [`TENURE_FOREVER`] gives `None`.
+/// Converts a timeout. [`TENURE_FOREVER`] becomes `None`.
 pub(super) fn timeout(ms: u64) -> Option<Duration> {
     (ms != TENURE_FOREVER).then(|| Duration::from_millis(ms))
 }
 
-/// Lends text to the host, without copying it.
-pub(super) fn lend(text: &str) -> tenure_bytes {
+/// Exposes a string to the host without copying it.
+pub(super) fn borrow(text: &str) -> tenure_bytes {
     tenure_bytes::of(text.as_bytes())
 }
 
-/// Rounds a duration up to whole milliseconds, so that only an empty one gives 0.
+/// Rounds up to milliseconds, so that only a zero duration becomes 0.
 pub(super) fn ms_up(time: Duration) -> u64 {
     u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
-/// Reads a size-prefixed struct, which may come from an older or a newer header. Fields that the
-/// caller's struct does not have are zero.
+/// Reads a size-prefixed struct from an older or newer header. Missing fields are zero.
 ///
 /// # Safety
-/// `given` must point to at least as many readable bytes as its first field says. `T` must be a C
-/// struct for which all zero bytes are a valid value.
+/// `given` must be readable for as many bytes as its first field specifies. `T` must be a C struct
+/// that is valid when zeroed.
 #[inline]
-pub(super) unsafe fn sized<T: Copy>(
-    given: *const T,
-    name: &str,
-    first_version: usize,
-) -> Result<T> {
+pub(super) unsafe fn sized<T: Copy>(given: *const T, name: &str, min_size: usize) -> Result<T> {
     let mut place = MaybeUninit::uninit();
-    // SAFETY: the caller's promise.
-    unsafe { sized_in(&mut place, given, name, first_version) }.copied()
+    // SAFETY: guaranteed by the caller.
+    unsafe { sized_in(&mut place, given, name, min_size) }.copied()
 }
 
-/// As [`sized`], without copying a struct of the present size. Any other is copied to `place`.
+/// Like [`sized`], but borrows a struct of the current size. Other sizes are copied to `place`.
 ///
 /// # Safety
-/// As [`sized`], and what is there must stay as it is for `'a`.
+/// As [`sized`], and the struct must remain unchanged for `'a`.
 #[inline]
 pub(super) unsafe fn sized_in<'a, T: Copy>(
     place: &'a mut MaybeUninit<T>,
     given: *const T,
     name: &str,
-    first_version: usize,
+    min_size: usize,
 ) -> Result<&'a T> {
     if !given.is_aligned() {
-        return Err(refused(name, "is misaligned"));
+        return Err(invalid(name, "is misaligned"));
     }
-    // SAFETY: every struct of this kind begins with its size; the caller's promise.
+    // SAFETY: guaranteed by the caller.
     let size = unsafe { given.cast::<u32>().read() } as usize;
     if size == size_of::<T>() {
-        // SAFETY: aligned, and the caller says that all of it is there.
+        // SAFETY: guaranteed by the caller.
         return Ok(unsafe { &*given });
     }
-    // SAFETY: the caller's promise.
-    let copy = unsafe { of_other_size(given, size, name, first_version) }?;
+    // SAFETY: guaranteed by the caller.
+    let copy = unsafe { copy_resized(given, size, name, min_size) }?;
     Ok(place.write(copy))
 }
 
 /// # Safety
 /// As [`sized`].
 #[cold]
-unsafe fn of_other_size<T: Copy>(
+unsafe fn copy_resized<T: Copy>(
     given: *const T,
     size: usize,
     name: &str,
-    first_version: usize,
+    min_size: usize,
 ) -> Result<T> {
-    check_struct_size(size, name, first_version)?;
+    check_struct_size(size, name, min_size)?;
     let known = size.min(size_of::<T>());
     // SAFETY: the caller guarantees that all zero bytes are a valid T.
     let mut copy: T = unsafe { std::mem::zeroed() };
-    // SAFETY: `known` bytes are readable there and writable here; T is plain data.
+    // SAFETY: both sides have `known` bytes, and `T` is plain data.
     unsafe {
         std::ptr::copy_nonoverlapping(given.cast::<u8>(), (&raw mut copy).cast::<u8>(), known)
     };
-    // SAFETY: the caller says that `size` bytes are there.
+    // SAFETY: guaranteed by the caller.
     let rest = unsafe { std::slice::from_raw_parts(given.cast::<u8>().add(known), size - known) };
     if rest.iter().any(|b| *b != 0) {
-        return Err(Error::invalid(name, "sets a field that this library does not know"));
+        return Err(Error::invalid(
+            name,
+            "sets a field that this library version does not support",
+        ));
     }
     Ok(copy)
 }
 
-/// A size-prefixed struct to be filled in: the caller's size bounds what is written.
+/// A size-prefixed output struct. No more than the caller's `struct_size` is written.
 pub(super) struct SizedOut<T> {
     place: *mut T,
     size: usize,
@@ -245,22 +237,22 @@ pub(super) struct SizedOut<T> {
 
 impl<T: Copy> SizedOut<T> {
     /// # Safety
-    /// `place` must be NULL or point to at least as many writable bytes as its first field says.
-    pub unsafe fn new(place: *mut T, name: &str, first_version: usize) -> Result<SizedOut<T>> {
+    /// `place` must be NULL, or writable for as many bytes as its first field specifies.
+    pub unsafe fn new(place: *mut T, name: &str, min_size: usize) -> Result<SizedOut<T>> {
         if place.is_null() || !place.is_aligned() {
-            return Err(refused(name, "is NULL or misaligned"));
+            return Err(invalid(name, "is NULL or misaligned"));
         }
-        // SAFETY: every struct of this kind begins with its size; the caller's promise.
+        // SAFETY: guaranteed by the caller.
         let size = unsafe { place.cast::<u32>().read() } as usize;
-        check_struct_size(size, name, first_version)?;
+        check_struct_size(size, name, min_size)?;
         Ok(SizedOut { place, size })
     }
 
     /// # Safety
-    /// As for [`SizedOut::new`]. `T` must begin with its size, a `u32`.
+    /// As [`SizedOut::new`]. The first field of `T` must be its size, as a `u32`.
     pub unsafe fn set(self, mut value: T) {
         let known = self.size.min(size_of::<T>());
-        // SAFETY: the caller's promise; both sides have `known` bytes.
+        // SAFETY: guaranteed by the caller; both sides have `known` bytes.
         unsafe {
             (&raw mut value).cast::<u32>().write(known as u32);
             std::ptr::copy_nonoverlapping(
@@ -272,34 +264,32 @@ impl<T: Copy> SizedOut<T> {
     }
 }
 
-/// Refuses reserved fields that are not 0, so that a later version can give them a meaning.
+/// Rejects nonzero reserved fields, so that a later version can use them.
 #[inline]
 pub(super) fn reserved(name: &str, values: &[u64]) -> Result<()> {
     if values.iter().fold(0, |all, value| all | value) != 0 {
-        Err(refused(name, "a reserved field is not 0"))
+        Err(invalid(name, "a reserved field is not 0"))
     } else {
         Ok(())
     }
 }
 
-// Cold functions, so that the code of errors stays out of the path of successful calls.
-/// Checks the `struct_size` that a caller has set.
-fn check_struct_size(size: usize, name: &str, first_version: usize) -> Result<()> {
-    if size < first_version || size > 4096 {
+fn check_struct_size(size: usize, name: &str, min_size: usize) -> Result<()> {
+    if size < min_size || size > 4096 {
         return Err(Error::invalid(
             name,
-            format_args!("struct_size {size} is not in {first_version}..=4096"),
+            format_args!("struct_size {size} is not in {min_size}..=4096"),
         ));
     }
     Ok(())
 }
 
 #[cold]
-fn refused(name: &str, why: &str) -> Error {
-    Error::invalid(name, why)
+fn invalid(name: &str, cause: &str) -> Error {
+    Error::invalid(name, cause)
 }
 
 #[cold]
 fn too_long(name: &str, len: usize, max: usize) -> Error {
-    Error::invalid(name, format_args!("{len} bytes are above {max}"))
+    Error::invalid(name, format_args!("{len} bytes exceed the limit of {max}"))
 }

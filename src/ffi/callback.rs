@@ -1,24 +1,23 @@
-//! Callbacks of the host, each with its `user` pointer.
+//! Host callbacks and the ownership of their `user` pointers.
 
 use std::ffi::c_void;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use super::args::UserPointer;
-use super::error::plain;
+use super::base::tenure_error;
+use super::error::error_to_c;
 use super::foreign;
 use super::inject;
-use super::types::tenure_error;
 use crate::base::{Error, Result, Status, process};
 
-/// A function of the host with its `user` pointer. The last owner that drops it calls the host's
-/// free function.
+/// A host callback and its `user` pointer, which is freed when the last reference is dropped.
 pub(super) struct HostCallback<F> {
     call: F,
     user: UserPointer,
     free: Option<unsafe extern "C-unwind" fn(*mut c_void)>,
-    /// True once the library owns `user` and has to free it.
-    taken: AtomicBool,
+    /// Whether the library owns `user` and must free it.
+    owns_user: AtomicBool,
     generation: u64,
 }
 
@@ -33,35 +32,33 @@ impl<F> HostCallback<F> {
             call,
             user: UserPointer(user),
             free,
-            taken: AtomicBool::new(false),
+            owns_user: AtomicBool::new(false),
             generation: process::generation(),
         })
     }
 
-    /// Runs `over`, which gives the callback to the library. The library owns `user` before the
-    /// call, because the callback may already be dropped when `over` returns. If `over` fails,
-    /// the caller owns `user` again.
-    pub(super) fn hand(&self, over: impl FnOnce() -> Result<()>) -> Result<()> {
-        self.taken.store(true, SeqCst);
-        over().inspect_err(|_| self.taken.store(false, SeqCst))
+    /// Runs `install`, which passes the callback to the core. Ownership of `user` transfers first,
+    /// because the core may drop the callback before `install` returns. It reverts on failure.
+    pub(super) fn register(&self, install: impl FnOnce() -> Result<()>) -> Result<()> {
+        self.owns_user.store(true, SeqCst);
+        install().inspect_err(|_| self.owns_user.store(false, SeqCst))
     }
 
-    /// Returns the function.
     pub(super) fn function(&self) -> &F {
         &self.call
     }
 
-    /// Calls the function. `what` names it in messages.
+    /// Invokes the callback. `what` names it in messages.
     ///
     /// # Errors
-    /// The status that the function returned, with the text that it wrote;
-    /// [`Status::ServiceFailed`] for an exception, and for a number that is no status.
+    /// The callback's status and message. [`Status::ServiceFailed`] for an exception or an unknown
+    /// status.
     pub(super) fn call(
         &self,
         what: &str,
         run: impl FnOnce(&F, *mut c_void, *mut tenure_error) -> i32,
     ) -> Result<()> {
-        let mut err = plain(&Ok(()));
+        let mut err = error_to_c(&Ok(()));
         let Some(code) = foreign::call(what, || run(&self.call, self.user.get(), &mut err)) else {
             let text = format!("the {what} threw an exception");
             return Err(Error::new(Status::ServiceFailed, text));
@@ -69,24 +66,24 @@ impl<F> HostCallback<F> {
         if code == Status::Ok as i32 {
             return Ok(());
         }
-        let said: Vec<u8> = err.message.iter().map(|c| *c as u8).take_while(|b| *b != 0).collect();
-        let said = String::from_utf8_lossy(&said).into_owned();
+        let message: Vec<u8> =
+            err.message.iter().map(|c| *c as u8).take_while(|b| *b != 0).collect();
+        let message = String::from_utf8_lossy(&message).into_owned();
         Err(match Status::from_code(code) {
-            Some(status) if said.is_empty() => {
+            Some(status) if message.is_empty() => {
                 Error::new(status, format!("the {what}: {}", status.spec().text))
             }
-            Some(status) => Error::new(status, said),
-            None if said.is_empty() => {
-                let text = format!("the {what} returned {code}, which is no status");
+            Some(status) => Error::new(status, message),
+            None if message.is_empty() => {
+                let text = format!("the {what} returned the unknown status {code}");
                 Error::new(Status::ServiceFailed, text)
             }
-            None => Error::new(Status::ServiceFailed, said),
+            None => Error::new(Status::ServiceFailed, message),
         })
     }
 
-    /// As [`HostCallback::call`], for functions whose status does not matter. The error is the
-    /// reason.
-    pub(super) fn ask(
+    /// Like [`HostCallback::call`], but returns only the error message.
+    pub(super) fn call_for_message(
         &self,
         what: &str,
         run: impl FnOnce(&F, *mut c_void, *mut tenure_error) -> i32,
@@ -99,16 +96,16 @@ impl<F> HostCallback<F> {
 impl<F> Drop for HostCallback<F> {
     fn drop(&mut self) {
         if let Some(free) = self.free
-            && self.taken.load(SeqCst)
+            && self.owns_user.load(SeqCst)
             && process::check_generation(self.generation).is_ok()
         {
-            // SAFETY: the host's function, called once: no call goes on or will come.
-            foreign::call("a free function", || unsafe { free(self.user.get()) });
+            // SAFETY: this is the last reference, so no callback is running or will run.
+            foreign::call("free callback", || unsafe { free(self.user.get()) });
         }
     }
 }
 
-/// Fails with the name of the first function that the struct `argument` lacks.
+/// Fails with the name of the first required callback that `argument` lacks.
 pub(super) fn require_functions(argument: &str, functions: &[(&str, bool)]) -> Result<()> {
     match functions.iter().find(|(_, is_set)| !is_set) {
         Some((name, _)) => Err(Error::invalid(argument, format_args!("{name} is NULL"))),
@@ -116,13 +113,12 @@ pub(super) fn require_functions(argument: &str, functions: &[(&str, bool)]) -> R
     }
 }
 
-/// Calls a function of the struct in `self.host`, as in `host_call!(self.drop_group(group))`.
-/// `Self::NAME` names the host in errors. A NULL function fails with `Unsupported`.
+/// Invokes a callback of `self.host`, as in `host_call!(self.drop_group(group))`. `Self::NAME`
+/// names the host in errors. A NULL callback fails with `Unsupported`.
 macro_rules! host_call {
     ($self:ident.$function:ident($($argument:expr),*)) => {
         $self.host.call(Self::NAME, |host, user, err| match host.$function {
-            // SAFETY: the host's function, called as the header says. All that the arguments point
-            // to outlives the call.
+            // SAFETY: the host provides the callback, and the arguments outlive the call.
             Some(function) => unsafe { function(user, $($argument,)* err) },
             None => $crate::base::Status::Unsupported as i32,
         })

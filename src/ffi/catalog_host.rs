@@ -1,112 +1,130 @@
-//! Hosts of the catalog as functions, and the data that they get.
+//! The callbacks of a catalog host, and their arguments.
 
 use std::ffi::c_void;
 use std::sync::Arc;
 
-use super::args::{bytes, lend, reserved, text};
+use super::args::{borrow, bytes, out_of_range, reserved, text};
+use super::base::{tenure_bytes, tenure_error};
 use super::callback::HostCallback;
-use super::types::{tenure_bytes, tenure_error};
+use super::schedule::reject_unused;
 use crate::base::{Error, Result, Status};
 use crate::node::catalog::{
     CatalogBatch, CatalogEffect, CatalogStep, ObjectEdit, ObjectName, SchemaHost,
 };
 
-/// Action of a step, and of an effect.
+pub(super) const CATALOG_OPTS_MIN_SIZE: usize = size_of::<tenure_catalog_opts>();
+
+/// Maximum length of a step's strings. The ledger enforces tighter limits.
+pub(super) const TEXT_MAX: usize = 4096;
+
+const DEFINITION_MAX: usize = 64 << 10;
+
+const CREATE: i32 = tenure_catalog_action::Create as i32;
+
+const ALTER: i32 = tenure_catalog_action::Alter as i32;
+
+const RENAME: i32 = tenure_catalog_action::Rename as i32;
+
+const DROP: i32 = tenure_catalog_action::Drop as i32;
+
+/// Adapts the C callbacks to [`SchemaHost`].
+#[derive(Clone)]
+pub(super) struct SchemaFunctions(pub(super) Arc<HostCallback<tenure_catalog_opts>>);
+
+/// Action of a step or an effect.
 #[repr(i32)]
 pub enum tenure_catalog_action {
     /// Creates an object.
     Create = 1,
-    /// Gives it another definition. An effect may also give it another name.
+    /// Replaces the definition. As an effect, it may also rename the object.
     Alter = 2,
-    /// Gives it another name. No effect has this action.
+    /// Renames an object. Only steps have this action.
     Rename = 3,
-    /// Drops it.
+    /// Drops an object.
     Drop = 4,
 }
 
-/// A create does nothing if there is such an object, and another step if there is none. Without
-/// this flag it is an error.
-pub const TENURE_CATALOG_LENIENT: u32 = 1;
-/// A drop drops the children too. Without this flag they are an error.
+/// Step flag: `IF NOT EXISTS` for a create, and `IF EXISTS` for other actions.
+pub const TENURE_CATALOG_CONDITIONAL: u32 = 1;
+
+/// Step flag: a drop also drops the children, instead of failing.
 pub const TENURE_CATALOG_CASCADE: u32 = 2;
 
-/// Step of a change. Start from TENURE_CATALOG_STEP_INIT. Its size never changes.
+/// One step of a change. Its size is fixed. Initialize it with TENURE_CATALOG_STEP_INIT.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_catalog_step {
     /// A #tenure_catalog_action.
     pub action: i32,
-    /// TENURE_CATALOG_LENIENT, TENURE_CATALOG_CASCADE. Others are refused.
+    /// TENURE_CATALOG_CONDITIONAL and TENURE_CATALOG_CASCADE, as needed.
     pub flags: u32,
-    /// Kind of the object, such as `collection`: 1 to 32 of the letters a to z and `_`.
+    /// Object kind, such as `collection`: 1 to 32 characters from `a-z` and `_`.
     pub kind: tenure_bytes,
-    /// Its name, 1 to 255 bytes.
+    /// Object name, 1 to 255 bytes.
     pub name: tenure_bytes,
     /// For a create: kind of the parent; empty for any.
     pub parent_kind: tenure_bytes,
     /// For a create: name of the parent; empty for none.
     pub parent: tenure_bytes,
-    /// For a create and an alter: the definition, at most 64 KiB.
+    /// For a create or alter: the definition, at most 64 KiB.
     pub payload: tenure_bytes,
     /// For a rename: the new name.
     pub new_name: tenure_bytes,
-    /// For an alter and a rename: version that the object has to have; 0 for any.
+    /// For an alter or rename: the required current version; 0 for any.
     pub expected: u64,
-    /// 0.
+    /// Must be 0.
     pub reserved: [u64; 3],
 }
 
-/// Effect of a batch on one object. Its size never changes.
+/// Effect of a batch on one object. Its size is fixed.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_catalog_effect {
     /// A #tenure_catalog_action.
     pub action: i32,
-    /// 0.
+    /// Must be 0.
     pub reserved0: u32,
-    /// Number of the object, never used again.
+    /// Object ID, never reused.
     pub id: u64,
-    /// For a create: number of the parent; 0 for none.
+    /// For a create: ID of the parent, or 0.
     pub parent: u64,
-    /// Version of the object, from 1; 0 for a drop.
+    /// Version, from 1; 0 for a drop.
     pub version: u64,
-    /// Kind of the object.
+    /// Object kind.
     pub kind: tenure_bytes,
-    /// Its name, after the effect.
+    /// Object name after the effect.
     pub name: tenure_bytes,
-    /// For an alter: the name before; empty if it has not changed.
+    /// For an alter: the previous name; empty if unchanged.
     pub former_name: tenure_bytes,
-    /// For a create and an alter: the definition. `ptr` is NULL if it has not changed.
+    /// For a create or alter: the definition. `ptr` is NULL if it is unchanged.
     pub payload: tenure_bytes,
-    /// 0.
+    /// Must be 0.
     pub reserved: [u64; 2],
 }
 
-/// Effects that a host applies together. The library's, and valid until the callback returns.
+/// Effects that a host applies atomically. Valid until the callback returns.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_catalog_batch {
-    /// Size of this struct in the library; fields beyond it do not exist.
+    /// Size of this struct in bytes.
     pub struct_size: u32,
-    /// 1 if the batch creates all objects that there are, and the host has to drop what it has
-    /// before; else 0.
+    /// 1 if the batch is a full snapshot, so the host must first drop all its objects; otherwise 0.
     pub is_reset: i32,
-    /// Position of the host after the batch, 24 bytes. Store it with the effects, in one
-    /// transaction.
+    /// The host's position after the batch, 24 bytes. Store it in the same transaction as the
+    /// effects.
     pub position: tenure_bytes,
-    /// The effects, in order: parents are created before their children, and dropped after them.
+    /// The effects in order: parents are created before their children and dropped after them.
     pub effects: *const tenure_catalog_effect,
-    /// Number of effects; may be 0.
+    /// Number of effects. May be 0.
     pub effect_count: usize,
 }
 
-/// Applies a batch. Returns #TENURE_OK once the effects and the position are durable, both or
-/// neither. Any other number does not refuse the batch: it comes again, in 0.1 s at first and up to
-/// 10 s later, and operators see err->message, which is empty at first.
+/// Applies a batch. Returns #TENURE_OK once the effects and the position are durable, atomically.
+/// After any other number or an exception, the batch is retried with a backoff from 0.1 s to 10 s,
+/// and operators see `err->message`.
 ///
-/// The function is called on a thread of the library, named tenure-catalog, one call at a time. A
-/// function of the library that waits returns #TENURE_WOULD_DEADLOCK in it. It must not longjmp or
-/// end its thread. An exception counts as #TENURE_SERVICE_FAILED.
+/// Calls are serialized on a library thread. Blocking functions return #TENURE_ERR_WOULD_DEADLOCK
+/// there. The callback must not call longjmp or exit its thread.
 pub type tenure_catalog_apply_fn = Option<
     unsafe extern "C-unwind" fn(
         user: *mut c_void,
@@ -115,18 +133,18 @@ pub type tenure_catalog_apply_fn = Option<
     ) -> i32,
 >;
 
-/// Checks the steps of a change before they are sent. With any other number than #TENURE_OK nothing
-/// is committed, and whoever commits gets that status with err->message.
+/// Validates a change before it is committed. Any number except #TENURE_OK rejects the change, and
+/// is returned to the committer with `err->message`. An exception counts as
+/// #TENURE_ERR_SERVICE_FAILED.
 ///
-/// Each change is checked by one host: by that of the process that begins it or takes it from a
-/// client, else by that of another member. This holds for statements such as `CREATE COLLECTION` too.
-/// Hosts in clients are asked only about changes of their own process. Without an answer within the
-/// setting `request_timeout_ms` the change fails with #TENURE_UNAVAILABLE.
+/// One host validates each change, including DDL statements: the host in the process that starts
+/// the change or receives it from a client, or else that of another member. Hosts in clients
+/// validate only their own changes. Without a result within `request_timeout_ms`, the change fails
+/// with #TENURE_ERR_UNAVAILABLE.
 ///
-/// The function is called on the thread that commits for changes that were begun with this catalog,
-/// and on threads of the library, named tenure-check, for others: up to 16 at once, perhaps twice
-/// for one change. A function of the library that waits returns #TENURE_WOULD_DEADLOCK in it. It must
-/// not longjmp or end its thread. An exception counts as #TENURE_SERVICE_FAILED.
+/// The callback runs on the committing thread for this catalog's own changes. For other changes it
+/// runs on up to 16 library threads concurrently, possibly twice per change. Blocking functions
+/// return #TENURE_ERR_WOULD_DEADLOCK there. It must not call longjmp or exit its thread.
 pub type tenure_catalog_check_fn = Option<
     unsafe extern "C-unwind" fn(
         user: *mut c_void,
@@ -136,122 +154,124 @@ pub type tenure_catalog_check_fn = Option<
     ) -> i32,
 >;
 
-/// Options and functions of a host of the catalog. Start from TENURE_CATALOG_OPTS_INIT.
+/// Options and callbacks of a catalog host.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_catalog_opts {
-    /// sizeof(tenure_catalog_opts) of the header that the caller was compiled with.
+    /// Size of this struct in bytes.
     pub struct_size: u32,
-    /// 0.
+    /// Must be 0.
     pub reserved0: u32,
-    /// Position that the host has stored; empty for a host without data.
+    /// The position that the host has stored; empty if it has no data.
     pub position: tenure_bytes,
-    /// Kinds of objects that the host knows, such as `collection,index`. No others can be created
-    /// while it runs.
+    /// Supported object kinds, such as `collection,index`. No other kind can be created while the
+    /// host runs.
     pub kinds: tenure_bytes,
-    /// Passed to every function.
+    /// Passed to every callback.
     pub user: *mut c_void,
-    /// Applies a batch. Required.
+    /// Required.
     pub apply_batch: tenure_catalog_apply_fn,
-    /// Checks steps. May be NULL.
+    /// May be NULL.
     pub check_batch: tenure_catalog_check_fn,
-    /// Called once with `user`, on any thread, when the host is no longer used and its last call
-    /// has returned. Not called when the library has refused the host, nor in a forked child. May
-    /// be NULL.
+    /// Called once with `user`, on any thread, after the last callback has returned. Not called if
+    /// the library rejects this struct, nor in a forked child. May be NULL.
     pub free: Option<unsafe extern "C-unwind" fn(user: *mut c_void)>,
-    /// 0.
+    /// Must be 0.
     pub reserved: [u64; 4],
 }
 
-// SAFETY: the functions may be called on any thread, as the header says, and `user` is only passed
-// to them. The texts are read before the call that takes this struct returns.
-unsafe impl Send for tenure_catalog_opts {}
-// SAFETY: as above.
-unsafe impl Sync for tenure_catalog_opts {}
-
-/// Size of the struct in the first version that has it.
-pub(super) const CATALOG_OPTS_FIRST: usize = size_of::<tenure_catalog_opts>();
-
-const NOTHING: tenure_bytes = tenure_bytes { ptr: std::ptr::null(), len: 0 };
-
-/// Longest text of a step that is read, in bytes. The ledger's bounds are smaller.
-pub(super) const TEXT_MAX: usize = 4096;
-/// Longest definition that is read, in bytes.
-const DEFINITION_MAX: usize = 64 << 10;
-
-const CREATE: i32 = tenure_catalog_action::Create as i32;
-const ALTER: i32 = tenure_catalog_action::Alter as i32;
-const RENAME: i32 = tenure_catalog_action::Rename as i32;
-const DROP: i32 = tenure_catalog_action::Drop as i32;
-
-/// Reads a step.
+/// Converts a step.
 ///
 /// # Safety
-/// All texts of the step must be readable, as for [`text`].
+/// All strings of the step must satisfy [`text`].
 pub(super) unsafe fn read_step(given: &tenure_catalog_step) -> Result<CatalogStep> {
     reserved("step", &given.reserved)?;
-    // SAFETY: the caller's promise.
+    // SAFETY: guaranteed by the caller.
     let read = |given, argument| unsafe { text(given, argument, TEXT_MAX) };
     let name = ObjectName::new(read(given.kind, "kind")?, read(given.name, "name")?);
     let (kind, parent) = (read(given.parent_kind, "parent_kind")?, read(given.parent, "parent")?);
     let new_name = read(given.new_name, "new_name")?;
-    // SAFETY: as above.
+    // SAFETY: guaranteed by the caller.
     let payload = unsafe { bytes(given.payload, "payload", DEFINITION_MAX)? };
     let cascade = given.flags & TENURE_CATALOG_CASCADE != 0;
-    let is_lenient = given.flags & TENURE_CATALOG_LENIENT != 0;
+    let is_conditional = given.flags & TENURE_CATALOG_CONDITIONAL != 0;
     let known =
-        TENURE_CATALOG_LENIENT | if given.action == DROP { TENURE_CATALOG_CASCADE } else { 0 };
+        TENURE_CATALOG_CONDITIONAL | if given.action == DROP { TENURE_CATALOG_CASCADE } else { 0 };
     if given.flags & !known != 0 {
         return Err(Error::invalid("step", format_args!("flags {:#x} are unknown", given.flags)));
     }
+    let uses = |actions: &[i32]| actions.contains(&given.action);
+    reject_unused(
+        "the action",
+        &[
+            ("parent", !uses(&[CREATE]) && !parent.is_empty()),
+            ("parent_kind", parent.is_empty() && !kind.is_empty()),
+            ("payload", !uses(&[CREATE, ALTER]) && !payload.is_empty()),
+            ("new_name", !uses(&[RENAME]) && !new_name.is_empty()),
+            ("expected", !uses(&[ALTER, RENAME]) && given.expected != 0),
+        ],
+    )?;
     let edit = match given.action {
         CREATE => {
             let parent = (!parent.is_empty()).then(|| ObjectName::new(kind, parent));
             let payload = payload.into();
-            return Ok(CatalogStep::Create { name, parent, payload, if_not_exists: is_lenient });
+            return Ok(CatalogStep::Create {
+                name,
+                parent,
+                payload,
+                if_not_exists: is_conditional,
+            });
         }
-        DROP => return Ok(CatalogStep::Drop { name, cascade, if_exists: is_lenient }),
+        DROP => return Ok(CatalogStep::Drop { name, cascade, if_exists: is_conditional }),
         ALTER => ObjectEdit::Payload(payload.into()),
         RENAME => ObjectEdit::Rename(new_name.to_owned()),
-        other => return Err(Error::invalid("step", format_args!("{other} is no action"))),
+        other => return Err(out_of_range("step.action", other.into())),
     };
     let expected = (given.expected != 0).then_some(given.expected);
-    Ok(CatalogStep::Alter { name, edit, expected, if_exists: is_lenient })
+    Ok(CatalogStep::Alter { name, edit, expected, if_exists: is_conditional })
 }
 
-/// Makes a step for the host, which borrows from the argument; `None` for a step that is not about
-/// objects.
-fn plain_step(step: &CatalogStep) -> Option<tenure_catalog_step> {
+// SAFETY: the header requires thread-safe callbacks, and `user` is only passed to them. Other
+// pointers are read before the struct is shared.
+unsafe impl Send for tenure_catalog_opts {}
+
+// SAFETY: guaranteed by the caller.
+unsafe impl Sync for tenure_catalog_opts {}
+
+/// The result borrows from `step`. Returns `None` for a step that concerns no object.
+fn step_to_c(step: &CatalogStep) -> Option<tenure_catalog_step> {
     let flag = |is_set: bool, flag: u32| if is_set { flag } else { 0 };
     let empty = tenure_catalog_step {
         action: 0,
         flags: 0,
-        kind: lend(&step.name().kind),
-        name: lend(&step.name().name),
-        parent_kind: NOTHING,
-        parent: NOTHING,
-        payload: NOTHING,
-        new_name: NOTHING,
+        kind: borrow(&step.name().kind),
+        name: borrow(&step.name().name),
+        parent_kind: tenure_bytes::EMPTY,
+        parent: tenure_bytes::EMPTY,
+        payload: tenure_bytes::EMPTY,
+        new_name: tenure_bytes::EMPTY,
         expected: 0,
         reserved: [0; 3],
     };
     Some(match step {
         CatalogStep::Create { parent, payload, if_not_exists, .. } => tenure_catalog_step {
             action: CREATE,
-            flags: flag(*if_not_exists, TENURE_CATALOG_LENIENT),
-            parent_kind: parent.as_ref().map_or(NOTHING, |parent| lend(&parent.kind)),
-            parent: parent.as_ref().map_or(NOTHING, |parent| lend(&parent.name)),
+            flags: flag(*if_not_exists, TENURE_CATALOG_CONDITIONAL),
+            parent_kind: parent.as_ref().map_or(tenure_bytes::EMPTY, |parent| borrow(&parent.kind)),
+            parent: parent.as_ref().map_or(tenure_bytes::EMPTY, |parent| borrow(&parent.name)),
             payload: tenure_bytes::of(payload),
             ..empty
         },
         CatalogStep::Alter { edit, expected, if_exists, .. } => {
             let (action, payload, new_name) = match edit {
-                ObjectEdit::Payload(payload) => (ALTER, tenure_bytes::of(payload), NOTHING),
-                ObjectEdit::Rename(to) => (RENAME, NOTHING, lend(to)),
+                ObjectEdit::Payload(payload) => {
+                    (ALTER, tenure_bytes::of(payload), tenure_bytes::EMPTY)
+                }
+                ObjectEdit::Rename(to) => (RENAME, tenure_bytes::EMPTY, borrow(to)),
             };
             tenure_catalog_step {
                 action,
-                flags: flag(*if_exists, TENURE_CATALOG_LENIENT),
+                flags: flag(*if_exists, TENURE_CATALOG_CONDITIONAL),
                 payload,
                 new_name,
                 expected: expected.unwrap_or(0),
@@ -260,7 +280,7 @@ fn plain_step(step: &CatalogStep) -> Option<tenure_catalog_step> {
         }
         CatalogStep::Drop { cascade, if_exists, .. } => tenure_catalog_step {
             action: DROP,
-            flags: flag(*if_exists, TENURE_CATALOG_LENIENT)
+            flags: flag(*if_exists, TENURE_CATALOG_CONDITIONAL)
                 | flag(*cascade, TENURE_CATALOG_CASCADE),
             ..empty
         },
@@ -268,18 +288,18 @@ fn plain_step(step: &CatalogStep) -> Option<tenure_catalog_step> {
     })
 }
 
-/// Makes an effect for the host, which borrows from the argument.
-fn plain_effect(effect: &CatalogEffect) -> tenure_catalog_effect {
+/// The result borrows from `effect`.
+fn effect_to_c(effect: &CatalogEffect) -> tenure_catalog_effect {
     let empty = tenure_catalog_effect {
         action: DROP,
         reserved0: 0,
         id: 0,
         parent: 0,
         version: 0,
-        kind: lend(&effect.name().kind),
-        name: lend(&effect.name().name),
-        former_name: NOTHING,
-        payload: NOTHING,
+        kind: borrow(&effect.name().kind),
+        name: borrow(&effect.name().name),
+        former_name: tenure_bytes::EMPTY,
+        payload: tenure_bytes::EMPTY,
         reserved: [0; 2],
     };
     match effect {
@@ -295,17 +315,13 @@ fn plain_effect(effect: &CatalogEffect) -> tenure_catalog_effect {
             action: ALTER,
             id: *id,
             version: *version,
-            former_name: former_name.as_deref().map_or(NOTHING, lend),
-            payload: payload.as_deref().map_or(NOTHING, tenure_bytes::of),
+            former_name: former_name.as_deref().map_or(tenure_bytes::EMPTY, borrow),
+            payload: payload.as_deref().map_or(tenure_bytes::EMPTY, tenure_bytes::of),
             ..empty
         },
         CatalogEffect::Drop { id, .. } => tenure_catalog_effect { id: *id, ..empty },
     }
 }
-
-/// Host of the catalog behind its functions.
-#[derive(Clone)]
-pub(super) struct SchemaFunctions(pub(super) Arc<HostCallback<tenure_catalog_opts>>);
 
 impl SchemaFunctions {
     pub(super) fn new(given: tenure_catalog_opts) -> Result<SchemaFunctions> {
@@ -321,18 +337,17 @@ impl SchemaFunctions {
 impl SchemaHost for SchemaFunctions {
     fn apply_batch(&self, batch: &CatalogBatch) -> Result<()> {
         let position = batch.position.to_bytes();
-        let effects: Vec<_> = batch.effects.iter().map(plain_effect).collect();
-        let plain = tenure_catalog_batch {
+        let effects: Vec<_> = batch.effects.iter().map(effect_to_c).collect();
+        let converted = tenure_catalog_batch {
             struct_size: size_of::<tenure_catalog_batch>() as u32,
             is_reset: i32::from(batch.is_reset),
             position: tenure_bytes::of(&position),
             effects: effects.as_ptr(),
             effect_count: effects.len(),
         };
-        self.0.call("host of the catalog", |host, user, err| match host.apply_batch {
-            // SAFETY: the host's function, called as the header says. All that the arguments point
-            // to outlives the call.
-            Some(function) => unsafe { function(user, &plain, err) },
+        self.0.call("catalog host", |host, user, err| match host.apply_batch {
+            // SAFETY: the host provides the callback, and the arguments outlive the call.
+            Some(function) => unsafe { function(user, &converted, err) },
             None => Status::Unsupported as i32,
         })
     }
@@ -342,9 +357,9 @@ impl SchemaHost for SchemaFunctions {
     }
 
     fn check_batch(&self, steps: &[CatalogStep]) -> Result<()> {
-        let steps: Vec<_> = steps.iter().filter_map(plain_step).collect();
-        self.0.call("host of the catalog", |host, user, err| match host.check_batch {
-            // SAFETY: as above.
+        let steps: Vec<_> = steps.iter().filter_map(step_to_c).collect();
+        self.0.call("catalog host", |host, user, err| match host.check_batch {
+            // SAFETY: guaranteed by the caller.
             Some(function) => unsafe { function(user, steps.as_ptr(), steps.len(), err) },
             None => Status::Ok as i32,
         })

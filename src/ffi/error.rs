@@ -1,36 +1,85 @@
-//! Statuses and errors, as C sees them.
+//! Conversion of statuses and errors to their C forms.
 
 use std::ffi::{CStr, c_char};
 use std::sync::OnceLock;
 
+use super::base::tenure_error;
 use super::guard::guard_or;
-use super::types::tenure_error;
 use crate::base::status::{FATAL, MAYBE_APPLIED, RETRIABLE};
 use crate::base::text::truncated;
 use crate::base::{Error, Result, Status};
-
-/// The same call, with the same arguments, may succeed later.
-pub const TENURE_IS_RETRIABLE: u32 = 1;
-/// The operation may have taken effect although it did not report success.
-pub const TENURE_IS_MAYBE_APPLIED: u32 = 2;
-/// The object cannot be used any more.
-pub const TENURE_IS_FATAL: u32 = 4;
 
 const _: () = assert!(
     TENURE_IS_RETRIABLE == RETRIABLE
         && TENURE_IS_MAYBE_APPLIED == MAYBE_APPLIED
         && TENURE_IS_FATAL == FATAL
 );
+
 const _: () = assert!(size_of::<tenure_error>() == 256);
-/// Longest text in a `tenure_error`, bytes.
+
+/// Maximum length of a message, without the NUL.
 const MESSAGE_MAX: usize = 215;
-/// Length of the end of a statement's error, such as ` (SQLSTATE 42601)`, bytes.
+
+/// Length of a suffix such as ` (SQLSTATE 42601)`.
 const SQLSTATE_LENGTH: usize = 17;
 
-/// Turns the end of a call into its return value and fills in the caller's error, if there is one.
+/// Status property: the same call may succeed later.
+pub const TENURE_IS_RETRIABLE: u32 = 1;
+
+/// Status property: the operation may have taken effect despite the error.
+pub const TENURE_IS_MAYBE_APPLIED: u32 = 2;
+
+/// Status property: the object is no longer usable.
+pub const TENURE_IS_FATAL: u32 = 4;
+
+/// Returns the name of a status, such as "TENURE_ERR_BUSY".
+///
+/// @param status Any number.
+/// @return A static string; "TENURE_?" for an unknown status.
+/// @note Thread-safe and non-blocking. May be called from a callback and after fork().
+#[unsafe(no_mangle)]
+pub extern "C" fn tenure_status_name(status: i32) -> *const c_char {
+    static_text(status, |row| row.1.as_c_str(), c"TENURE_?")
+}
+
+/// Returns a short description of a status.
+///
+/// @param status Any number.
+/// @return A static string; "unknown status" for an unknown status.
+/// @note Thread-safe and non-blocking. May be called from a callback and after fork().
+#[unsafe(no_mangle)]
+pub extern "C" fn tenure_status_text(status: i32) -> *const c_char {
+    static_text(status, |row| row.2.as_c_str(), c"unknown status")
+}
+
+/// Tests the properties of a status, including one that is newer than this header.
+///
+/// @param status Any number.
+/// @param predicate One or more of TENURE_IS_RETRIABLE, TENURE_IS_MAYBE_APPLIED and
+///   TENURE_IS_FATAL.
+/// @return True if the status has all the properties; false if the library does not know it.
+/// @note Thread-safe and non-blocking. May be called from a callback and after fork().
+#[unsafe(no_mangle)]
+pub extern "C" fn tenure_status_is(status: i32, predicate: u32) -> bool {
+    guard_or(false, || predicate != 0 && Status::from_code(status).is_some_and(|s| s.is(predicate)))
+}
+
+fn names() -> &'static [(i32, std::ffi::CString, std::ffi::CString)] {
+    static NAMES: OnceLock<Vec<(i32, std::ffi::CString, std::ffi::CString)>> = OnceLock::new();
+    NAMES.get_or_init(|| {
+        let c = |text: String| std::ffi::CString::new(text).unwrap_or_default();
+        let row = |s: &Status| {
+            let prefix = if *s == Status::Ok { "TENURE_" } else { "TENURE_ERR_" };
+            (*s as i32, c(format!("{prefix}{}", s.spec().name)), c(s.spec().text.to_owned()))
+        };
+        Status::ALL.iter().map(row).collect()
+    })
+}
+
+/// Converts a result to a status, and fills in `err` unless it is NULL.
 #[inline]
-pub(super) fn report(err: *mut tenure_error, ended: Result<()>) -> i32 {
-    match ended {
+pub(super) fn report(err: *mut tenure_error, result: Result<()>) -> i32 {
+    match result {
         Ok(()) => {
             fill(err, Status::Ok, 0, 0, "");
             Status::Ok as i32
@@ -49,8 +98,7 @@ pub(super) fn failed(err: *mut tenure_error, e: &Error) -> i32 {
     e.status() as i32
 }
 
-/// Converts a result to a `tenure_error`.
-pub(super) fn plain(ended: &Result<()>) -> tenure_error {
+pub(super) fn error_to_c(result: &Result<()>) -> tenure_error {
     let mut out = tenure_error {
         struct_size: 256,
         status: 0,
@@ -61,7 +109,7 @@ pub(super) fn plain(ended: &Result<()>) -> tenure_error {
         reserved: 0,
         message: [0; 216],
     };
-    if let Err(e) = ended {
+    if let Err(e) = result {
         fill(&mut out, e.status(), e.os_errno(), e.token(), e.message());
         out.retry_after_ms = e.retry_after_ms();
     }
@@ -73,13 +121,12 @@ fn fill(err: *mut tenure_error, status: Status, os_errno: i32, token: u64, messa
     if err.is_null() || !err.is_aligned() {
         return;
     }
-    // A text that is too long keeps the code at its end, which statements have.
+    // Keep the SQLSTATE suffix when truncating.
     let code = message.len().checked_sub(SQLSTATE_LENGTH).and_then(|at| message.get(at..));
     let code = code.filter(|end| message.len() > MESSAGE_MAX && end.starts_with(" (SQLSTATE "));
     let code = code.unwrap_or("");
     let end = truncated(message, MESSAGE_MAX - code.len()).len();
-    // SAFETY: the header asks for NULL or a writable tenure_error, which need not be initialised;
-    // each write stays inside it.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         (&raw mut (*err).struct_size).write(256);
         (&raw mut (*err).status).write(status as i32);
@@ -95,17 +142,6 @@ fn fill(err: *mut tenure_error, status: Status, os_errno: i32, token: u64, messa
     }
 }
 
-fn names() -> &'static [(i32, std::ffi::CString, std::ffi::CString)] {
-    static NAMES: OnceLock<Vec<(i32, std::ffi::CString, std::ffi::CString)>> = OnceLock::new();
-    NAMES.get_or_init(|| {
-        let c = |text: String| std::ffi::CString::new(text).unwrap_or_default();
-        let row = |s: &Status| {
-            (*s as i32, c(format!("TENURE_{}", s.spec().name)), c(s.spec().text.to_owned()))
-        };
-        Status::ALL.iter().map(row).collect()
-    })
-}
-
 fn static_text(
     status: i32,
     pick: fn(&(i32, std::ffi::CString, std::ffi::CString)) -> &CStr,
@@ -114,42 +150,4 @@ fn static_text(
     guard_or(unknown.as_ptr(), || {
         names().iter().find(|row| row.0 == status).map_or(unknown, pick).as_ptr()
     })
-}
-
-/// Returns the name of a status, for example "TENURE_BUSY".
-///
-/// Parameters: status - any number.
-/// Returns: the name; "TENURE_?" for a number that this library does not know. Never NULL.
-/// Memory: static, not to be freed.
-/// Threads: any, also in callbacks and after fork().
-/// Since: 0.1.
-#[unsafe(no_mangle)]
-pub extern "C" fn tenure_status_name(status: i32) -> *const c_char {
-    static_text(status, |row| row.1.as_c_str(), c"TENURE_?")
-}
-
-/// Returns a short description of a status.
-///
-/// Parameters: status - any number.
-/// Returns: the text; "unknown status" for a number that this library does not know. Never NULL.
-/// Memory: static, not to be freed.
-/// Threads: any, also in callbacks and after fork().
-/// Since: 0.1.
-#[unsafe(no_mangle)]
-pub extern "C" fn tenure_status_text(status: i32) -> *const c_char {
-    static_text(status, |row| row.2.as_c_str(), c"unknown status")
-}
-
-/// Returns whether a status has certain properties. Use this for statuses that you do not know,
-/// and do not compare their numbers.
-///
-/// Parameters: status - any number; predicate - one or more of TENURE_IS_RETRIABLE,
-/// TENURE_IS_MAYBE_APPLIED, TENURE_IS_FATAL.
-/// Returns: true when the status has all of them; false for a number that this library does not
-/// know.
-/// Threads: any, also in callbacks and after fork().
-/// Since: 0.1.
-#[unsafe(no_mangle)]
-pub extern "C" fn tenure_status_is(status: i32, predicate: u32) -> bool {
-    guard_or(false, || predicate != 0 && Status::from_code(status).is_some_and(|s| s.is(predicate)))
 }

@@ -1,32 +1,170 @@
-//! Events of a node, delivered to callbacks of the host.
+//! Events and watches, delivered to the host's callbacks.
 
 use std::ffi::c_void;
 
-use super::args::{OutParameter, UserPointer};
-use super::foreign;
+use super::args::{OutParameter, UserPointer, borrow, bytes};
+use super::base::{TENURE_FOREVER, tenure_bytes, tenure_error};
 use super::guard::{guard_clone, guard_on};
-use super::inject;
-use super::node::NodeObject;
-use super::types::{
-    TENURE_FOREVER, tenure_bytes, tenure_error, tenure_event, tenure_event_fn, tenure_event_kind,
-    tenure_node,
-};
-use crate::base::{Error, Status};
-use crate::node::{Event, WatchEvent};
+use super::node::{NodeObject, tenure_node};
+use super::reason::{phase_to_c, tenure_reason};
+use super::{foreign, inject};
+use crate::base::Error;
+use crate::base::clock::NS_PER_MS;
+use crate::base::key::KEY_MAX;
+use crate::gate::GateEvent;
+use crate::node::{Event, LossReason, WatchEvent};
 
-const NONE: tenure_bytes = tenure_bytes { ptr: std::ptr::null(), len: 0 };
-
-/// Calls a function for each event of a node from now on: locks at risk or lost, gates,
-/// poisoning.
+/// Receives the result of an asynchronous operation.
 ///
-/// Parameters: node; on_event, user - see #tenure_event_fn; out_subscription - the number for
-/// tenure_node_unsubscribe(), may be NULL; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT; #TENURE_CLOSED; #TENURE_POISONED; #TENURE_IO;
-/// #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: `user` is the caller's and must live until tenure_node_unsubscribe() or
-/// tenure_node_close() has returned.
-/// Threads: any, also in callbacks.
-/// Since: 0.1.
+/// The callback runs exactly once, never inside the call that started the operation, and with no
+/// library lock held. It runs on the delivery thread or, with `delivery = fd`, inside
+/// tenure_node_dispatch() and tenure_node_close(). `token` is 0 unless a lock was granted. `err` is
+/// never NULL, and is valid until the callback returns.
+///
+/// Functions that block, close or dispatch return #TENURE_ERR_WOULD_DEADLOCK in a callback. A
+/// callback must not call longjmp or exit its thread. Exceptions are caught and logged.
+pub type tenure_done_fn = Option<
+    unsafe extern "C-unwind" fn(
+        user: *mut c_void,
+        status: i32,
+        token: u64,
+        err: *const tenure_error,
+    ),
+>;
+
+/// Kind of an event. Each kind lists the fields of #tenure_event that it sets. All gate events set
+/// `name` (the gate), `phase`, `reason`, `epoch` and `text` (a log line).
+#[repr(i32)]
+pub enum tenure_event_kind {
+    /// A grant expires soon unless it is renewed: key, token, session, remaining_ms.
+    AtRisk = 1,
+    /// A grant is lost: key, token, session, loss_reason. Sent once per grant.
+    Lost = 2,
+    /// The node is poisoned: text. Only status, close and free still work.
+    Poisoned = 3,
+    /// The holder is requested to release a grant: key, token, session, name (the requester), text
+    /// (the reason), remaining_ms (until the forced release, or TENURE_FOREVER).
+    RevokeRequested = 4,
+    /// A watched lock is held: key, token, session, name (the first holder), text (its metadata).
+    Held = 5,
+    /// A watched lock is free or in its lock delay: key.
+    Freed = 6,
+    /// A migration was resumed or has result: token (its ID), name ("resumed", "cleaned_up" or
+    /// "aborted"), text.
+    ShardMigration = 7,
+    /// The gate has opened: remaining_ms.
+    GateGranted = 16,
+    /// Only a third of the lease TTL remains: remaining_ms.
+    GateAtRisk = 17,
+    /// The gate has closed.
+    GateLost = 18,
+    /// A drain has started.
+    GateSteppingDown = 19,
+    /// All permits of the epoch have finished.
+    GateDrained = 20,
+    /// The lease was lost with writes in flight: count.
+    GateOverrun = 21,
+    /// The gate has switched from the TSC to CLOCK_BOOTTIME.
+    GateClockFallback = 22,
+    /// Summary of rejected and late writes, at most once a second: count (of rejected writes).
+    GateRejected = 23,
+}
+
+/// Why a grant was lost.
+#[repr(i32)]
+pub enum tenure_loss_reason {
+    /// The grant is held, was released, or is unknown.
+    None = 0,
+    /// The grant's TTL expired.
+    Expired = 1,
+    /// The session expired.
+    SessionExpired = 2,
+    /// The lock was released by force.
+    Forced = 3,
+    /// The session or node was closed.
+    Closed = 4,
+    /// The node is poisoned.
+    Poisoned = 5,
+    /// The deadline of a revocation passed.
+    Revoked = 6,
+    /// Another session took this one over.
+    Superseded = 7,
+    /// The holder's node was declared lost.
+    NodeLost = 8,
+    /// The holder's clock is unreliable.
+    Clock = 9,
+    /// This process is a forked child of the holder.
+    Forked = 10,
+    /// The machine was restored from a snapshot.
+    Restored = 11,
+}
+
+pub(super) fn loss_reason_to_c(reason: LossReason) -> tenure_loss_reason {
+    match reason {
+        LossReason::Expired => tenure_loss_reason::Expired,
+        LossReason::SessionExpired => tenure_loss_reason::SessionExpired,
+        LossReason::Forced => tenure_loss_reason::Forced,
+        LossReason::Closed => tenure_loss_reason::Closed,
+        LossReason::Poisoned => tenure_loss_reason::Poisoned,
+        LossReason::Revoked => tenure_loss_reason::Revoked,
+        LossReason::Superseded => tenure_loss_reason::Superseded,
+        LossReason::NodeLost => tenure_loss_reason::NodeLost,
+        LossReason::Clock => tenure_loss_reason::Clock,
+        LossReason::Forked => tenure_loss_reason::Forked,
+        LossReason::Restored => tenure_loss_reason::Restored,
+    }
+}
+
+/// Flag of tenure_node_watch(): watch every key that starts with `name`.
+pub const TENURE_WATCH_PREFIX: u32 = 1;
+
+/// An event. It is valid, with everything that it points to, until the callback returns. Fields
+/// that its kind does not set are zero or empty.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_event {
+    /// Size of this struct in bytes.
+    pub struct_size: u32,
+    /// A #tenure_event_kind. Ignore unknown kinds.
+    pub kind: i32,
+    /// Session ID.
+    pub session: u64,
+    /// Fencing token.
+    pub token: u64,
+    /// Remaining time in ms.
+    pub remaining_ms: u64,
+    /// Lock key.
+    pub key: tenure_bytes,
+    /// Name of the gate or session.
+    pub name: tenure_bytes,
+    /// Description or metadata.
+    pub text: tenure_bytes,
+    /// The epoch that a gate event concerns.
+    pub epoch: u64,
+    /// Number of writes.
+    pub count: u64,
+    /// The #tenure_gate_phase after a gate event.
+    pub phase: i32,
+    /// The #tenure_reason why the gate rejects writes.
+    pub reason: i32,
+    /// A #tenure_loss_reason.
+    pub loss_reason: i32,
+}
+
+/// Receives events. The rules of #tenure_done_fn apply, except that it runs any number of times.
+pub type tenure_event_fn =
+    Option<unsafe extern "C-unwind" fn(user: *mut c_void, event: *const tenure_event)>;
+
+/// Subscribes to the node's lock, gate and poisoning events.
+///
+/// @param node Node handle.
+/// @param on_event The callback.
+/// @param user Passed to the callback. Must remain valid until tenure_node_unsubscribe() or
+///   tenure_node_close() returns.
+/// @param out_subscription Receives the ID for tenure_node_unsubscribe(). May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_subscribe(
     node: tenure_node,
@@ -41,26 +179,25 @@ pub unsafe extern "C" fn tenure_node_subscribe(
         let user = UserPointer(user);
         let id = n.node.subscribe(Box::new(move |event| {
             inject::callback();
-            with_plain(event, |plain| {
-                // SAFETY: the host's function; the header says how long the event is valid.
-                foreign::call("an event callback", || unsafe { call(user.get(), plain) });
+            with_event(event, |event| {
+                // SAFETY: the host provides the callback, and the arguments outlive the call.
+                foreign::call("event callback", || unsafe { call(user.get(), event) });
             });
         }))?;
-        // SAFETY: the header asks for a writable place or NULL.
+        // SAFETY: guaranteed by the caller.
         unsafe { out.set(id) };
         Ok(())
     })
 }
 
-/// Ends a subscription. The callback does not run after this function has returned. If it is
-/// called inside that callback, the callback still runs to its end.
+/// Cancels a subscription. The callback does not start again after this call returns.
 ///
-/// Parameters: node; subscription - its number; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT when no subscription has that number;
-/// #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Threads: any, also in callbacks; waits for the callback if it is running on another thread. So
-/// two callbacks must not end each other's subscriptions.
-/// Since: 0.1.
+/// @param node Node handle.
+/// @param subscription Subscription ID.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_INVALID_ARGUMENT for an unknown ID. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback. Waits for the callback if another thread is
+///   running it, so two callbacks must not cancel each other's subscriptions.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_unsubscribe(
     node: tenure_node,
@@ -69,81 +206,175 @@ pub unsafe extern "C" fn tenure_node_unsubscribe(
 ) -> i32 {
     guard_clone(node.id, err, |n: NodeObject| match n.node.unsubscribe(subscription) {
         true => Ok(()),
-        false => Err(no_subscription(subscription)),
+        false => Err(Error::invalid("subscription", format_args!("unknown ID {subscription}"))),
     })
 }
 
-fn no_subscription(number: u64) -> Error {
-    Error::new(Status::InvalidArgument, format!("subscription: there is none of number {number}"))
+/// Watches the holder of a lock, or of all locks under a prefix, without polling.
+///
+/// The first events report the current state: #TENURE_EVENT_KIND_HELD or, for a single lock,
+/// #TENURE_EVENT_KIND_FREED. Changes follow in order for each key. A slow host may miss
+/// intermediate changes, but never the last one.
+///
+/// @param node Node handle.
+/// @param name A key or, with TENURE_WATCH_PREFIX, a possibly empty prefix.
+/// @param flags 0 or TENURE_WATCH_PREFIX.
+/// @param on_event The callback.
+/// @param user Passed to the callback. Must remain valid until tenure_node_unwatch() or
+///   tenure_node_close() returns.
+/// @param out_watch Receives the ID for tenure_node_unwatch(). May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_node_watch(
+    node: tenure_node,
+    name: tenure_bytes,
+    flags: u32,
+    on_event: tenure_event_fn,
+    user: *mut c_void,
+    out_watch: *mut u64,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_on(node.id, err, |n: &NodeObject| {
+        let out = OutParameter::optional(out_watch, "out_watch")?;
+        let call = on_event.ok_or_else(|| Error::invalid("on_event", "is NULL"))?;
+        if flags & !TENURE_WATCH_PREFIX != 0 {
+            return Err(Error::invalid("flags", format_args!("{flags:#x} has unknown bits")));
+        }
+        // SAFETY: guaranteed by the caller.
+        let name = unsafe { bytes(name, "name", KEY_MAX)? };
+        let user = UserPointer(user);
+        let listener = Box::new(move |change: &WatchEvent| {
+            inject::callback();
+            let event = watch_event_to_c(change);
+            // SAFETY: the host provides the callback, and the arguments outlive the call.
+            foreign::call("watch callback", || unsafe { call(user.get(), &event) });
+        });
+        let number =
+            n.add_watch(n.node.watch_with(name, flags & TENURE_WATCH_PREFIX != 0, listener)?);
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.set(number) };
+        Ok(())
+    })
 }
 
-const EMPTY: tenure_event = tenure_event {
+/// Cancels a watch. The callback does not start again after this call returns.
+///
+/// @param node Node handle.
+/// @param watch Watch ID.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_INVALID_ARGUMENT for an unknown ID. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback. Waits for the callback if another thread is
+///   running it.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_node_unwatch(
+    node: tenure_node,
+    watch: u64,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_clone(node.id, err, |n: NodeObject| match n.take_watch(watch) {
+        Some(watch) => {
+            watch.close();
+            Ok(())
+        }
+        None => Err(Error::invalid("watch", format_args!("unknown ID {watch}"))),
+    })
+}
+
+const BLANK: tenure_event = tenure_event {
     struct_size: size_of::<tenure_event>() as u32,
     kind: 0,
     session: 0,
     token: 0,
     remaining_ms: 0,
-    key: NONE,
-    name: NONE,
-    text: NONE,
+    key: tenure_bytes::EMPTY,
+    name: tenure_bytes::EMPTY,
+    text: tenure_bytes::EMPTY,
+    epoch: 0,
+    count: 0,
+    phase: 0,
+    reason: 0,
+    loss_reason: 0,
 };
 
-/// Calls `call` with the event of a watch in its C form.
-pub(super) fn with_watched(told: &WatchEvent, call: impl FnOnce(&tenure_event)) {
-    let mut plain = tenure_event {
-        kind: tenure_event_kind::Freed as i32,
-        key: tenure_bytes::of(told.key.as_bytes()),
-        ..EMPTY
-    };
-    if let Some(holder) = &told.holder {
-        plain.kind = tenure_event_kind::Held as i32;
-        (plain.session, plain.token) = (holder.session.0, holder.token.0);
-        plain.name = tenure_bytes::of(holder.node.as_bytes());
-        plain.text = tenure_bytes::of(&holder.metadata);
+/// The result borrows from `change`.
+fn watch_event_to_c(change: &WatchEvent) -> tenure_event {
+    let key = tenure_bytes::of(change.key.as_bytes());
+    let mut event = tenure_event { kind: tenure_event_kind::Freed as i32, key, ..BLANK };
+    if let Some(holder) = &change.holder {
+        event.kind = tenure_event_kind::Held as i32;
+        (event.session, event.token) = (holder.session.0, holder.token.0);
+        (event.name, event.text) = (borrow(&holder.node), tenure_bytes::of(&holder.metadata));
     }
-    call(&plain);
+    event
 }
 
-fn with_plain(event: &Event, call: impl FnOnce(&tenure_event)) {
-    let mut plain = EMPTY;
-    let gate_text;
-    match event {
+fn with_event(event: &Event, call: impl FnOnce(&tenure_event)) {
+    let mut out = BLANK;
+    let description;
+    let kind = match event {
         Event::AtRisk { session, key, token, remaining } => {
-            plain.kind = tenure_event_kind::AtRisk as i32;
-            (plain.session, plain.token) = (session.0, token.0);
-            plain.remaining_ms = remaining.as_millis() as u64;
-            plain.key = tenure_bytes::of(key.as_bytes());
+            (out.session, out.token, out.key) =
+                (session.0, token.0, tenure_bytes::of(key.as_bytes()));
+            out.remaining_ms = remaining.as_millis() as u64;
+            tenure_event_kind::AtRisk
         }
         Event::Lost { session, key, token, reason } => {
-            plain.kind = tenure_event_kind::Lost as i32;
-            (plain.session, plain.token) = (session.0, token.0);
-            plain.key = tenure_bytes::of(key.as_bytes());
-            plain.text = tenure_bytes::of(reason.as_str().as_bytes());
+            (out.session, out.token, out.key) =
+                (session.0, token.0, tenure_bytes::of(key.as_bytes()));
+            (out.loss_reason, out.text) =
+                (loss_reason_to_c(*reason) as i32, borrow(reason.as_str()));
+            tenure_event_kind::Lost
         }
         Event::RevokeRequested { session, key, token, by, why, force_after } => {
-            plain.kind = tenure_event_kind::RevokeRequested as i32;
-            (plain.session, plain.token) = (session.0, token.0);
-            plain.remaining_ms = force_after.map_or(TENURE_FOREVER, |t| t.as_millis() as u64);
-            plain.key = tenure_bytes::of(key.as_bytes());
-            plain.name = tenure_bytes::of(by.as_bytes());
-            plain.text = tenure_bytes::of(why.as_bytes());
+            (out.session, out.token, out.key) =
+                (session.0, token.0, tenure_bytes::of(key.as_bytes()));
+            out.remaining_ms = force_after.map_or(TENURE_FOREVER, |t| t.as_millis() as u64);
+            (out.name, out.text) = (borrow(by), borrow(why));
+            tenure_event_kind::RevokeRequested
         }
-        Event::Gate { name, event } => {
-            plain.kind = tenure_event_kind::Gate as i32;
-            plain.name = tenure_bytes::of(name.as_bytes());
-            gate_text = event.to_string();
-            plain.text = tenure_bytes::of(gate_text.as_bytes());
+        Event::Gate { name, event, phase, reason, epoch } => {
+            description = event.to_string();
+            (out.name, out.text, out.epoch) = (borrow(name), borrow(&description), *epoch);
+            out.phase = phase_to_c(*phase) as i32;
+            out.reason = reason.map_or(tenure_reason::None as i32, |reason| reason as i32);
+            fill_gate_event(&mut out, event)
         }
         Event::ShardMove { id, event, note } => {
-            plain.kind = tenure_event_kind::ShardMove as i32;
-            plain.token = *id;
-            plain.name = tenure_bytes::of(event.as_bytes());
-            plain.text = tenure_bytes::of(note.as_bytes());
+            (out.token, out.name, out.text) = (*id, borrow(event), borrow(note));
+            tenure_event_kind::ShardMigration
         }
         Event::Poisoned { message } => {
-            plain.kind = tenure_event_kind::Poisoned as i32;
-            plain.text = tenure_bytes::of(message.as_bytes());
+            out.text = borrow(message);
+            tenure_event_kind::Poisoned
         }
+    };
+    call(&tenure_event { kind: kind as i32, ..out });
+}
+
+/// Sets the fields that are specific to a gate event, and returns its kind.
+fn fill_gate_event(out: &mut tenure_event, event: &GateEvent) -> tenure_event_kind {
+    match event {
+        GateEvent::Granted { remaining_ns, .. } => {
+            out.remaining_ms = remaining_ns / NS_PER_MS;
+            tenure_event_kind::GateGranted
+        }
+        GateEvent::AtRisk { remaining_ns, .. } => {
+            out.remaining_ms = remaining_ns / NS_PER_MS;
+            tenure_event_kind::GateAtRisk
+        }
+        GateEvent::Overrun { in_flight, .. } => {
+            out.count = *in_flight;
+            tenure_event_kind::GateOverrun
+        }
+        GateEvent::Refused(counts) => {
+            out.count = counts.by_reason.iter().map(|(_, count)| count).sum();
+            tenure_event_kind::GateRejected
+        }
+        GateEvent::Lost { .. } => tenure_event_kind::GateLost,
+        GateEvent::SteppingDown { .. } => tenure_event_kind::GateSteppingDown,
+        GateEvent::Drained { .. } => tenure_event_kind::GateDrained,
+        GateEvent::ClockFallback => tenure_event_kind::GateClockFallback,
     }
-    call(&plain);
 }

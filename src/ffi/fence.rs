@@ -1,5 +1,4 @@
-//! Epoch fences: a resource refuses writes under an epoch lower than the highest that it has
-//! admitted.
+//! Epoch fences: a resource rejects writes whose epoch is below the highest one it has admitted.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -7,18 +6,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::args::{OutParameter, bytes, text};
+use super::base::{check_abi_version, tenure_bytes, tenure_error};
 use super::guard::{guard, guard_clone, guard_free, guard_on};
-use super::log;
-use super::table::{self, HandleObject};
-use super::types::{
-    tenure_bytes, tenure_epoch_fence, tenure_epoch_pass, tenure_epoch_record, tenure_error,
-};
+use super::log::check_may_block;
+use super::table;
+use super::table::HandleObject;
 use crate::base::{Error, Result};
-use crate::fence::{self, EpochFence, FencePass};
+use crate::fence;
+use crate::fence::{EpochFence, FencePass};
 
-/// Longest path.
 const PATH_MAX: usize = 4096;
-/// Longest record and longest name of a resource that are read, in bytes.
+
 const TEXT_MAX: usize = 1024;
 
 #[derive(Clone)]
@@ -38,30 +36,41 @@ impl HandleObject for PassObject {
     fn poison(&self, _why: &str) {}
 }
 
-/// # Safety
-/// As [`bytes`].
-unsafe fn path<'a>(given: tenure_bytes) -> Result<&'a Path> {
-    // SAFETY: the caller's promise.
-    let bytes = unsafe { bytes(given, "path", PATH_MAX)? };
-    if bytes.is_empty() || bytes.contains(&0) {
-        return Err(Error::invalid("path", "is empty or holds a NUL"));
-    }
-    Ok(Path::new(OsStr::from_bytes(bytes)))
+/// A file that stores the highest epoch of each resource.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_epoch_fence {
+    /// Opaque.
+    pub id: u64,
 }
 
-/// Decides whether a write under `epoch` may be done, for a resource that has transactions. Read
-/// `stored` and store the new record in the same transaction as the write, or under a lock that
-/// every writer takes.
+/// A write in progress that a fence has admitted. Any thread may free it.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_epoch_pass {
+    /// Opaque.
+    pub id: u64,
+}
+
+/// The highest epoch of a resource, with a checksum. Store it unchanged.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_epoch_record {
+    /// Opaque and portable between machines.
+    pub bytes: [u8; 24],
+}
+
+/// Decides whether a transactional resource may accept a write. Read `stored` and store the new
+/// record in the same transaction as the write, or under a lock that every writer takes.
 ///
-/// Parameters: stored - the record that was stored last; empty when there is none; epoch - the
-/// write's, from its permit or record; out_record - the record to store; out_raised - true when
-/// the record has to be stored; may be NULL; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_FENCED when a higher epoch was admitted: do not write,
-/// err->token is that epoch; #TENURE_DATA_CORRUPT when `stored` is no record: do not write;
-/// #TENURE_INVALID_ARGUMENT, also for an epoch outside 1 to 2^63 - 1.
-/// Memory: nothing is kept.
-/// Threads: any, also in callbacks; never waits.
-/// Since: 0.1.
+/// @param stored The last stored record; empty if there is none.
+/// @param epoch Epoch of the write, 1 to 2^63 - 1.
+/// @param out_record Receives the record to store.
+/// @param out_raised Receives true if the record has changed and must be stored. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK if the write may proceed; #TENURE_ERR_FENCED if a higher epoch (`err->token`)
+///   was admitted; #TENURE_ERR_DATA_CORRUPT if `stored` is not a valid record.
+/// @note Thread-safe and non-blocking. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_epoch_admit(
     stored: tenure_bytes,
@@ -73,10 +82,10 @@ pub unsafe extern "C" fn tenure_epoch_admit(
     guard(err, || {
         let record = OutParameter::required(out_record, "out_record")?;
         let raised = OutParameter::optional(out_raised, "out_raised")?;
-        // SAFETY: the header asks for readable bytes.
+        // SAFETY: guaranteed by the caller.
         let stored = unsafe { bytes(stored, "stored", TEXT_MAX)? };
         let admission = fence::admit(stored, epoch)?;
-        // SAFETY: the header asks for writable places, or NULL for the second.
+        // SAFETY: guaranteed by the caller.
         unsafe {
             record.set(tenure_epoch_record { bytes: admission.record });
             raised.set(admission.raised);
@@ -85,13 +94,13 @@ pub unsafe extern "C" fn tenure_epoch_admit(
     })
 }
 
-/// Reads the epoch from a record that tenure_epoch_admit() has made.
+/// Returns the epoch in a record from tenure_epoch_admit().
 ///
-/// Parameters: stored - the record; empty gives 0; out_epoch - where it goes; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_DATA_CORRUPT; #TENURE_INVALID_ARGUMENT.
-/// Memory: nothing is kept.
-/// Threads: any, also in callbacks; never waits.
-/// Since: 0.1.
+/// @param stored The record. An empty record has epoch 0.
+/// @param out_epoch Receives the epoch.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_DATA_CORRUPT. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_epoch_read(
     stored: tenure_bytes,
@@ -100,76 +109,76 @@ pub unsafe extern "C" fn tenure_epoch_read(
 ) -> i32 {
     guard(err, || {
         let out = OutParameter::required(out_epoch, "out_epoch")?;
-        // SAFETY: the header asks for readable bytes.
+        // SAFETY: guaranteed by the caller.
         let stored = unsafe { bytes(stored, "stored", TEXT_MAX)? };
         let epoch = fence::read(stored)?;
-        // SAFETY: the header asks for a writable place.
+        // SAFETY: guaranteed by the caller.
         unsafe { out.set(epoch) };
         Ok(())
     })
 }
 
-/// Creates the file of a fence, for a resource without transactions. Do this once, when the
-/// resource itself is created: a new fence knows no epoch, and would admit writes under old
-/// ones.
+/// Creates a fence file for a resource without transactions. Do this only when the resource itself
+/// is created: a new fence would admit writes from old epochs.
 ///
-/// Parameters: path - the file, in a directory that exists; a lock file `<path>.lock` is created
-/// beside it; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_MISUSE when the file exists; #TENURE_DATA_LOCKED;
-/// #TENURE_INVALID_ARGUMENT; #TENURE_IO; #TENURE_WOULD_DEADLOCK in a callback.
-/// Memory: nothing is kept.
-/// Threads: any; waits for the disk.
-/// Since: 0.1.
+/// @param path File in an existing directory. A lock file `PATH.lock` is created next to it.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_MISUSE if the file exists; #TENURE_ERR_DATA_LOCKED; #TENURE_ERR_IO.
+///   Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_epoch_fence_create(
     path: tenure_bytes,
     err: *mut tenure_error,
 ) -> i32 {
     guard(err, || {
-        log::check_may_wait()?;
-        // SAFETY: the header asks for readable bytes.
+        check_may_block()?;
+        // SAFETY: guaranteed by the caller.
         EpochFence::create(unsafe { self::path(path)? })
     })
 }
 
-/// Opens the fence in a file that tenure_epoch_fence_create() has created. One process at a time
-/// can have the file open.
+/// Opens an existing fence file. Only one process at a time can have it open.
 ///
-/// Parameters: path; out_fence - where the handle goes; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_DATA_LOST when there is no file: none is created in its place;
-/// #TENURE_DATA_CORRUPT; #TENURE_DATA_VERSION; #TENURE_DATA_LOCKED when the file is already
-/// open; #TENURE_INVALID_ARGUMENT; #TENURE_IO; #TENURE_LIMIT; #TENURE_WOULD_DEADLOCK in a
-/// callback.
-/// Memory: free the handle with tenure_epoch_fence_free().
-/// Threads: any; waits for the disk.
-/// Since: 0.1.
+/// Call it through the macro tenure_epoch_fence_open(), which supplies the first argument.
+///
+/// @param abi_version TENURE_ABI_VERSION.
+/// @param path File created by tenure_epoch_fence_create().
+/// @param out_fence Receives the handle. Free it with tenure_epoch_fence_free().
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_ABI_MISMATCH; #TENURE_ERR_DATA_LOST if the file is missing;
+///   #TENURE_ERR_DATA_LOCKED if it is already open; #TENURE_ERR_DATA_CORRUPT;
+///   #TENURE_ERR_DATA_VERSION; #TENURE_ERR_IO. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_epoch_fence_open(
+pub unsafe extern "C" fn tenure_epoch_fence_open_abi(
+    abi_version: u32,
     path: tenure_bytes,
     out_fence: *mut tenure_epoch_fence,
     err: *mut tenure_error,
 ) -> i32 {
     guard(err, || {
+        check_abi_version(abi_version)?;
         let out = OutParameter::required(out_fence, "out_fence")?;
-        log::check_may_wait()?;
-        // SAFETY: the header asks for readable bytes.
+        check_may_block()?;
+        // SAFETY: guaranteed by the caller.
         let fence = EpochFence::open(unsafe { self::path(path)? })?;
         let id = table::insert(FenceObject(fence))?;
-        // SAFETY: the header asks for a writable place.
+        // SAFETY: guaranteed by the caller.
         unsafe { out.set(tenure_epoch_fence { id }) };
         Ok(())
     })
 }
 
-/// Reads the highest epoch that was admitted to a resource; 0 for none.
+/// Returns the highest epoch admitted to a resource.
 ///
-/// Parameters: fence; resource - its name, at most 256 bytes of UTF-8, may be empty; out_epoch -
-/// where it goes; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_POISONED once a write of the file has failed;
-/// #TENURE_INVALID_ARGUMENT; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: nothing is kept.
-/// Threads: any, also in callbacks.
-/// Since: 0.1.
+/// @param fence Fence handle.
+/// @param resource Resource name, at most 256 bytes of UTF-8. May be empty.
+/// @param out_epoch Receives the epoch, or 0 if there is none.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_POISONED after a failed write to the file. Otherwise #TENURE_OK or a common
+///   error.
+/// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_epoch_fence_highest(
     fence: tenure_epoch_fence,
@@ -179,31 +188,31 @@ pub unsafe extern "C" fn tenure_epoch_fence_highest(
 ) -> i32 {
     guard_on(fence.id, err, |f: &FenceObject| {
         let out = OutParameter::required(out_epoch, "out_epoch")?;
-        // SAFETY: the header asks for readable bytes.
+        // SAFETY: guaranteed by the caller.
         let epoch = f.0.highest(unsafe { text(resource, "resource", TEXT_MAX)? })?;
-        // SAFETY: the header asks for a writable place.
+        // SAFETY: guaranteed by the caller.
         unsafe { out.set(epoch) };
         Ok(())
     })
 }
 
-/// Lets a write under `epoch` begin. The write is under way until tenure_epoch_pass_free().
-/// Checking the epoch and writing are one atomic step: a higher epoch is stored durably before
-/// this function returns, lower epochs are refused from then on, and the first pass under the
-/// higher epoch is given only when all writes under lower epochs have ended.
+/// Admits a write, which is in progress until tenure_epoch_pass_free().
 ///
-/// Parameters: fence; resource - its name, at most 256 bytes of UTF-8, may be empty; epoch - 1
-/// to 2^63 - 1; timeout_ms - how long to wait for writes under lower epochs; out_pass - where
-/// the handle goes; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_FENCED when a higher epoch was admitted: do not write,
-/// err->token is that epoch; #TENURE_TIMEOUT while writes under lower epochs are under way: no
-/// new ones can begin, so ask again; #TENURE_LIMIT for too many resources or handles; #TENURE_IO
-/// when the epoch cannot be made durable, and #TENURE_POISONED from then on;
-/// #TENURE_INVALID_ARGUMENT; #TENURE_WOULD_DEADLOCK in a callback; #TENURE_BAD_HANDLE;
-/// #TENURE_FORKED.
-/// Memory: free the pass.
-/// Threads: any; waits for the disk when the epoch is new.
-/// Since: 0.1.
+/// A higher epoch is persisted before this call returns, and lower epochs are rejected from then
+/// on. The first pass of the higher epoch is issued only after all writes of lower epochs have
+/// finished.
+///
+/// @param fence Fence handle.
+/// @param resource Resource name, at most 256 bytes of UTF-8. May be empty.
+/// @param epoch Epoch of the write, 1 to 2^63 - 1.
+/// @param timeout_ms Maximum wait for writes of lower epochs, in ms.
+/// @param out_pass Receives the pass. Free it with tenure_epoch_pass_free().
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_FENCED if a higher epoch (`err->token`) was admitted; #TENURE_ERR_TIMEOUT if
+///   older writes are still in progress, in which case retry; #TENURE_ERR_LIMIT for too many
+///   resources; #TENURE_ERR_IO if the epoch cannot be persisted, and #TENURE_ERR_POISONED from then
+///   on. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_epoch_fence_enter(
     fence: tenure_epoch_fence,
@@ -215,35 +224,44 @@ pub unsafe extern "C" fn tenure_epoch_fence_enter(
 ) -> i32 {
     guard_clone(fence.id, err, |f: FenceObject| {
         let out = OutParameter::required(out_pass, "out_pass")?;
-        log::check_may_wait()?;
-        // SAFETY: the header asks for readable bytes.
+        check_may_block()?;
+        // SAFETY: guaranteed by the caller.
         let resource = unsafe { text(resource, "resource", TEXT_MAX)? };
         let pass = f.0.enter(resource, epoch, Duration::from_millis(timeout_ms))?;
         let id = table::insert(PassObject(pass))?;
-        // SAFETY: the header asks for a writable place.
+        // SAFETY: guaranteed by the caller.
         unsafe { out.set(tenure_epoch_pass { id }) };
         Ok(())
     })
 }
 
-/// Ends a write that tenure_epoch_fence_enter() has let begin, whether or not it was done.
+/// Finishes an admitted write, whether or not it succeeded. Does not block.
 ///
-/// Parameters: pass - may be 0 or already freed.
-/// Returns: nothing.
-/// Threads: any, also in callbacks; never waits. In a forked child it does nothing.
-/// Since: 0.1.
+/// @param pass Handle to free. May be zero or already freed.
+/// @note Thread-safe, even during other calls on the handle. May be called from a callback. Does
+///   nothing in a forked child.
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_epoch_pass_free(pass: tenure_epoch_pass) {
     guard_free::<PassObject>(pass.id);
 }
 
-/// Frees the handle. The file is unlocked once the passes of this fence are freed as well.
+/// Frees the handle without blocking. The file is unlocked once all its passes are freed too.
 ///
-/// Parameters: fence - may be 0 or already freed. Other threads may be inside calls on it.
-/// Returns: nothing.
-/// Threads: any, also in callbacks; never waits. In a forked child it does nothing.
-/// Since: 0.1.
+/// @param fence Handle to free. May be zero or already freed.
+/// @note Thread-safe, even during other calls on the handle. May be called from a callback. Does
+///   nothing in a forked child.
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_epoch_fence_free(fence: tenure_epoch_fence) {
     guard_free::<FenceObject>(fence.id);
+}
+
+/// # Safety
+/// As [`bytes`].
+unsafe fn path<'a>(given: tenure_bytes) -> Result<&'a Path> {
+    // SAFETY: guaranteed by the caller.
+    let bytes = unsafe { bytes(given, "path", PATH_MAX)? };
+    if bytes.is_empty() || bytes.contains(&0) {
+        return Err(Error::invalid("path", "is empty or contains a NUL"));
+    }
+    Ok(Path::new(OsStr::from_bytes(bytes)))
 }

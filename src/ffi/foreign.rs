@@ -1,55 +1,54 @@
-//! Catches exceptions that callbacks of the host throw.
+//! Catches exceptions thrown by host callbacks.
 //!
-//! An exception that reached Rust code would end the process, and Rust's runtime would first
-//! write to descriptor 2, which may be any file of the host. So each callback is called through
-//! a frame whose personality routine catches exceptions (Itanium C++ ABI, "Exception Handling",
-//! level I). A thread that is cancelled or that ends inside a callback goes on unwinding: that
-//! must not be stopped.
+//! An exception that unwound into Rust would abort the process, after the runtime had written to
+//! descriptor 2, which may be any of the host's files. Callbacks therefore run below a frame whose
+//! personality routine catches exceptions (Itanium C++ ABI, "Exception Handling", level I). Forced
+//! unwinding, caused by thread cancellation or exit, must not be stopped and passes through.
 
 use std::ffi::{CStr, c_int, c_void};
 
-/// Calls a function of the host. If it throws, the exception is logged and the result is `None`.
+/// Runs a host callback. If it throws, logs the exception and returns `None`.
 pub(super) fn call<R>(what: &str, function: impl FnOnce() -> R) -> Option<R> {
-    let answer = silently(function);
-    if answer.is_none() {
-        tracing::error!("{what} of the host threw an exception; the library goes on");
+    let result = silently(function);
+    if result.is_none() {
+        tracing::error!("ignoring an exception thrown by the host's {what}");
     }
-    answer
+    result
 }
 
-/// As [`call`], but logs nothing: for the function that receives the log.
+/// Like [`call`], but without logging. Used for the log callback itself.
 pub(super) fn silently<F: FnOnce() -> R, R>(function: F) -> Option<R> {
-    let mut job = ForeignCall { function: Some(function), answer: None };
+    let mut job = ForeignCall { function: Some(function), result: None };
     let thrown = frame::enter(run::<F, R>, (&raw mut job).cast());
     if !thrown.is_null() {
-        forget(thrown);
+        destroy_exception(thrown);
     }
-    job.answer
+    job.result
 }
 
 struct ForeignCall<F, R> {
     function: Option<F>,
-    answer: Option<R>,
+    result: Option<R>,
 }
 
 extern "C-unwind" fn run<F: FnOnce() -> R, R>(job: *mut c_void) {
-    // SAFETY: `silently` passes its own job, and waits for this function.
+    // SAFETY: `silently` passes its own job, which outlives this call.
     let job = unsafe { &mut *job.cast::<ForeignCall<F, R>>() };
-    job.answer = job.function.take().map(|function| function());
+    job.result = job.function.take().map(|function| function());
 }
 
-/// Destroys an exception that was caught. If there is a C++ runtime, it does this, so that its
-/// count of uncaught exceptions stays right.
+/// Destroys a caught exception. Uses the C++ runtime if there is one, to keep its count of uncaught
+/// exceptions correct.
 #[cold]
-fn forget(exception: *mut c_void) {
+fn destroy_exception(exception: *mut c_void) {
     unsafe extern "C" {
         fn _Unwind_DeleteException(exception: *mut c_void);
     }
-    // SAFETY: looks a name up.
+    // SAFETY: `name` is NUL-terminated.
     let find = |name: &CStr| unsafe { libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr()) };
     let (begin, end) = (find(c"__cxa_begin_catch"), find(c"__cxa_end_catch"));
-    // SAFETY: the exception was caught and is nobody else's; the two functions have these types
-    // (Itanium C++ ABI, 2.5.3).
+    // SAFETY: this frame caught the exception and owns it. The function types are those of the
+    // Itanium C++ ABI, 2.5.3.
     unsafe {
         if begin.is_null() || end.is_null() {
             return _Unwind_DeleteException(exception);
@@ -68,7 +67,7 @@ mod frame {
     use super::{CallTrampoline, c_int, c_void};
     use std::arch::naked_asm;
 
-    /// Calls `run(job)`. Returns the exception that it threw, or null.
+    /// Calls `run(job)`, and returns the exception that it threw, or null.
     #[cfg(target_arch = "x86_64")]
     #[unsafe(naked)]
     pub(super) extern "C-unwind" fn enter(run: CallTrampoline, job: *mut c_void) -> *mut c_void {
@@ -79,8 +78,7 @@ mod frame {
             ".popsection",
             ".cfi_startproc",
             ".cfi_personality 0x9b, .Ltenure_personality",
-            // The address at which execution continues after an exception. It stands in the
-            // place of a table.
+            // The LSDA is not a table, but the address of the landing pad.
             ".cfi_lsda 0x1b, .Ltenure_thrown",
             "push rbp",
             ".cfi_def_cfa_offset 16",
@@ -98,7 +96,7 @@ mod frame {
         )
     }
 
-    /// Calls `run(job)`. Returns the exception that it threw, or null.
+    /// Calls `run(job)`, and returns the exception that it threw, or null.
     #[cfg(target_arch = "aarch64")]
     #[unsafe(naked)]
     pub(super) extern "C-unwind" fn enter(run: CallTrampoline, job: *mut c_void) -> *mut c_void {
@@ -109,8 +107,7 @@ mod frame {
             ".popsection",
             ".cfi_startproc",
             ".cfi_personality 0x9b, .Ltenure_personality",
-            // The address at which execution continues after an exception. It stands in the
-            // place of a table.
+            // The LSDA is not a table, but the address of the landing pad.
             ".cfi_lsda 0x1b, .Ltenure_thrown",
             "stp x29, x30, [sp, #-16]!",
             ".cfi_def_cfa_offset 16",
@@ -138,12 +135,10 @@ mod frame {
     const HANDLER_FOUND: c_int = 6;
     const INSTALL_CONTEXT: c_int = 7;
     const CONTINUE_UNWIND: c_int = 8;
-    /// The exception class of Rust's panics. A [`std::panic::catch_unwind`] further up catches
-    /// them.
+    /// Exception class of Rust panics, which an outer [`std::panic::catch_unwind`] handles.
     const PANIC: u64 = u64::from_be_bytes(*b"MOZ\0RUST");
 
-    /// Personality routine of the frame: it catches everything except Rust's panics and forced
-    /// unwinding.
+    /// Catches everything except Rust panics and forced unwinding.
     unsafe extern "C" fn personality(
         _version: c_int,
         actions: c_int,
@@ -165,8 +160,7 @@ mod frame {
         if actions & HANDLER == 0 {
             return CONTINUE_UNWIND;
         }
-        // SAFETY: the unwinder's own context. Register 0, in DWARF's counting, is the one that a
-        // function returns its value in.
+        // SAFETY: the unwinder provides the context. DWARF register 0 holds the return value.
         unsafe {
             _Unwind_SetGR(context, 0, exception as usize);
             _Unwind_SetIP(context, _Unwind_GetLanguageSpecificData(context) as usize);
@@ -179,7 +173,7 @@ mod frame {
 mod frame {
     use super::{CallTrampoline, c_void};
 
-    /// Calls `run(job)`. Nothing is caught on this processor.
+    /// Calls `run(job)`. Exceptions are not caught on this architecture.
     pub(super) fn enter(run: CallTrampoline, job: *mut c_void) -> *mut c_void {
         run(job);
         std::ptr::null_mut()

@@ -1,26 +1,27 @@
-//! Write gates. The hot path is inline in `tenure_gate.h`; everything else is here.
+//! Write gates: opening, leases, draining and status. The write path is in tenure/permit.h.
 
 use std::ffi::c_char;
 use std::mem::offset_of;
 use std::time::Duration;
 
-use super::args::{OutParameter, SizedOut, TextOut, bytes, reserved, sized, text};
-use super::config::settings;
-use super::guard::{guard_blocking, guard_clone, guard_on, guard_or};
-use super::log;
-use super::node::{NodeObject, json};
-use super::session::key;
-use super::table::{self, HandleObject};
-use super::types::{
-    TENURE_HEARTBEAT_NONCE, tenure_bytes, tenure_config, tenure_error, tenure_gate,
-    tenure_gate_state, tenure_heartbeat, tenure_heartbeat_reply, tenure_node,
+use super::args::{
+    OutParameter, SizedOut, array, bytes, options, out_of_range, reserved, sized, text,
 };
-use crate::base::Error;
+use super::base::{check_abi, tenure_bytes, tenure_error, tenure_pair};
+use super::guard::{guard_blocking, guard_clone, guard_on, guard_or};
+use super::log::check_may_block;
+use super::node::{NodeObject, apply_settings, tenure_node};
+use super::owned::{OwnedOut, TextOut, json};
+use super::reason::phase_to_c;
+use super::session::key_from_c;
+use super::table;
+use super::table::HandleObject;
 use crate::base::clock::NS_PER_MS;
-use crate::gate::{GateCell, GateMode, GatePhase, Heartbeat, HeartbeatRefusal};
+use crate::base::{Config, Error, Result};
+use crate::gate::{CounterSlot, GateCell, GateMode, Heartbeat, HeartbeatRefusal, RawPermit};
 use crate::node::{Gate, METADATA_MAX};
 
-/// Longest name that is read, in bytes. The gate itself allows less.
+/// Maximum length of a name argument. The core enforces a tighter limit.
 const NAME_MAX: usize = 256;
 
 #[derive(Clone)]
@@ -29,127 +30,269 @@ pub(super) struct GateObject(Gate);
 impl HandleObject for GateObject {
     const TYPE: u8 = 4;
     const NAME: &'static str = "gate";
-    fn poison(&self, why: &str) {
-        self.0.poison_node(why);
+    fn poison(&self, reason: &str) {
+        self.0.poison_node(reason);
     }
 }
 
-/// Makes a gate. It refuses writes until its first lease is granted, by tenure_gate_hold() or
-/// tenure_gate_heartbeat().
+/// A write gate.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_gate {
+    /// Opaque.
+    pub id: u64,
+}
+
+/// How a gate treats writes while it has no valid lease.
+#[repr(i32)]
+pub enum tenure_gate_mode {
+    /// Writes are rejected.
+    BlockWrite = 0,
+    /// Unsafe option: writes are admitted, and counted as `passed`.
+    LogOnly = 1,
+    /// Unsafe option: writes are admitted without a check.
+    Disabled = 2,
+}
+
+/// Why a valid heartbeat did not renew the lease.
+#[repr(i32)]
+pub enum tenure_heartbeat_rejection {
+    /// The heartbeat was accepted.
+    None = 0,
+    /// The heartbeat has no nonce, and `gate.trust_receipt` is off.
+    NoNonce = 1,
+    /// The nonce was not issued by this gate, or is no longer valid.
+    UnknownNonce = 2,
+    /// The TTL had already elapsed since the nonce was issued.
+    Expired = 3,
+    /// The epoch is draining or drained.
+    Draining = 4,
+    /// The host missed its watchdog ping.
+    WatchdogExpired = 5,
+}
+
+/// Options of a gate.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_gate_opts {
+    /// Size of this struct in bytes.
+    pub struct_size: u32,
+    /// Must be 0.
+    pub reserved0: u32,
+    /// `gate.*` settings that override the node's. Other settings are rejected.
+    pub settings: *const tenure_pair,
+    /// Number of elements in `settings`.
+    pub setting_count: usize,
+}
+
+/// Heartbeat flag: `nonce` is set.
+pub const TENURE_HEARTBEAT_NONCE: u32 = 1;
+
+/// A heartbeat, with which a controller grants or renews a gate's lease.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_heartbeat {
+    /// Size of this struct in bytes.
+    pub struct_size: u32,
+    /// 0 or TENURE_HEARTBEAT_NONCE.
+    pub flags: u32,
+    /// Epoch of the lease. A new holder needs a higher epoch than the previous one.
+    pub epoch: u64,
+    /// Lease TTL in ms, from `gate.ttl_min_ms` to `gate.ttl_max_ms`. It counts from the time the
+    /// nonce was issued or, with the unsafe option `gate.trust_receipt` and no nonce, from receipt.
+    pub ttl_ms: u64,
+    /// A nonce issued by this gate.
+    pub nonce: u64,
+    /// Must be 0.
+    pub reserved: [u64; 4],
+}
+
+/// The reply to a heartbeat.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_heartbeat_reply {
+    /// Size of this struct in bytes.
+    pub struct_size: u32,
+    /// 1 if the lease was granted or renewed, otherwise 0.
+    pub accepted: i32,
+    /// Epoch of the lease, or the highest known epoch if there is no lease.
+    pub epoch: u64,
+    /// Time until the lease expires; 0 without a lease.
+    pub remaining_ms: u64,
+    /// Nonce for the next heartbeat, whose TTL counts from now.
+    pub next_nonce: u64,
+    /// A #tenure_heartbeat_rejection.
+    pub rejection: i32,
+}
+
+/// State of a gate, and its counters since it was opened.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_gate_state {
+    /// Size of this struct in bytes.
+    pub struct_size: u32,
+    /// The #tenure_reason why the gate is not open.
+    pub reason: i32,
+    /// A #tenure_gate_phase.
+    pub phase: i32,
+    /// A #tenure_gate_mode.
+    pub mode: i32,
+    /// Epoch of the latest lease; 0 if there never was one.
+    pub epoch: u64,
+    /// Highest epoch seen from any node.
+    pub epoch_seen: u64,
+    /// Time until the lease expires; 0 without a lease.
+    pub remaining_ms: u64,
+    /// Leases granted.
+    pub grants: u64,
+    /// Lease renewals.
+    pub renewals: u64,
+    /// Leases lost.
+    pub losses: u64,
+    /// Permits issued.
+    pub permits: u64,
+    /// Permits not yet finished.
+    pub in_flight: u64,
+    /// Writes rejected.
+    pub rejected: u64,
+    /// Writes admitted only because of log-only mode.
+    pub passed: u64,
+    /// Writes that finished without a provably valid lease.
+    pub uncertain: u64,
+}
+
+/// The holder of a gate's lease.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_leader {
+    /// Node ID.
+    pub node: tenure_bytes,
+    /// Metadata passed to tenure_gate_hold().
+    pub value: tenure_bytes,
+    /// Fencing token, which is the holder's epoch.
+    pub token: u64,
+}
+
+/// Opens a gate. It rejects writes until tenure_gate_hold() or tenure_gate_heartbeat() provides a
+/// lease.
 ///
-/// Parameters: node; name - 1 to 64 printable ASCII characters, unique among the node's open
-/// gates; config - `gate.*` settings that override the node's, or 0; out_gate - where the handle
-/// goes; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_MISUSE when a gate of that name is open;
-/// #TENURE_INVALID_ARGUMENT; #TENURE_LIMIT; #TENURE_IO; #TENURE_CLOSED; #TENURE_POISONED;
-/// #TENURE_WOULD_DEADLOCK in a callback; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: end it with tenure_gate_close(), free the handle with tenure_gate_free().
-/// Threads: any; waits for the disk of a durable node.
-/// Since: 0.1.
+/// @param node Node handle.
+/// @param name Gate name: 1 to 64 printable ASCII characters.
+/// @param opts Options, or NULL for the defaults.
+/// @param out_gate Receives the handle. Free it with tenure_gate_free().
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_MISUSE if the node has an open gate of this name;
+///   #TENURE_ERR_UNKNOWN_OPTION. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_gate_open(
     node: tenure_node,
     name: tenure_bytes,
-    config: tenure_config,
+    opts: *const tenure_gate_opts,
     out_gate: *mut tenure_gate,
     err: *mut tenure_error,
 ) -> i32 {
     guard_clone(node.id, err, |n: NodeObject| {
         let out = OutParameter::required(out_gate, "out_gate")?;
-        log::check_may_wait()?;
-        // SAFETY: the header asks for readable bytes.
+        check_may_block()?;
+        // SAFETY: guaranteed by the caller.
         let name = unsafe { text(name, "name", NAME_MAX)? };
-        let gate = n.node.gate(name, &settings(config)?)?;
+        // SAFETY: guaranteed by the caller.
+        let config = unsafe { gate_settings(opts)? };
+        let gate = n.node.gate(name, &config)?;
         let object = GateObject(gate);
         let id = table::insert(object.clone()).inspect_err(|_| drop(object.0.close()))?;
-        // SAFETY: the header asks for a writable place.
+        // SAFETY: guaranteed by the caller.
         unsafe { out.set(tenure_gate { id }) };
         Ok(())
     })
 }
 
-/// Gets the cell that the inline functions of tenure_gate.h work on. Ask for it once, and keep
-/// the pointer beside the handle.
+/// Returns the cell on which the inline functions of tenure/permit.h operate, after checking that
+/// they use the library's memory layout.
 ///
-/// Parameters: gate; out_cell - where the pointer goes; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: the cell is the library's. It stays readable for as long as the process lives. Once
-/// the gate is closed, and in a forked child, it reads as closed.
-/// Threads: any, also in callbacks.
-/// Since: 0.1.
+/// Call it through the macro tenure_gate_cell_of(), which supplies the first argument.
+///
+/// @param gate_layout TENURE_GATE_LAYOUT_ID.
+/// @param gate Gate handle.
+/// @param out_cell Receives the cell. It remains readable for the lifetime of the process, and
+///   rejects all writes after the gate is closed and in a forked child.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_ABI_MISMATCH. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_cell_of(
+pub unsafe extern "C" fn tenure_gate_cell_of_abi(
+    gate_layout: u64,
     gate: tenure_gate,
     out_cell: *mut *const GateCell,
     err: *mut tenure_error,
 ) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| {
+        check_abi("gate layout", gate_layout, GATE_LAYOUT_ID)?;
         let out = OutParameter::required(out_cell, "out_cell")?;
-        // SAFETY: the header asks for a writable place.
+        // SAFETY: guaranteed by the caller.
         unsafe { out.set(g.0.cell().as_ptr()) };
         Ok(())
     })
 }
 
-/// Gets the gate's mode, which says what a closed gate does with writes: "disabled", "log-only"
-/// or "block-write".
+/// Changes the gate's mode immediately.
 ///
-/// Parameters: gate; out_mode - where the word goes; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: static, not to be freed.
-/// Threads: any, also in callbacks.
-/// Since: 0.1.
+/// @param gate Gate handle.
+/// @param mode A #tenure_gate_mode.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_mode(
+pub unsafe extern "C" fn tenure_gate_set_mode(
     gate: tenure_gate,
-    out_mode: *mut *const c_char,
+    mode: i32,
     err: *mut tenure_error,
 ) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| {
-        let out = OutParameter::required(out_mode, "out_mode")?;
-        // SAFETY: the header asks for a writable place.
-        unsafe { out.set(mode_text(g.0.mode())) };
+        let modes = [GateMode::Block, GateMode::LogOnly, GateMode::Disabled];
+        let found = modes.into_iter().find(|known| mode_to_c(*known) as i32 == mode);
+        g.0.set_mode(found.ok_or_else(|| out_of_range("mode", mode.into()))?)
+    })
+}
+
+/// Waits until the gate admits writes. Use tenure_node_subscribe() to learn when it closes.
+///
+/// @param gate Gate handle.
+/// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+/// @param out_epoch Receives the epoch; 0 if only an unsafe option admits writes. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_TIMEOUT, with the rejection reason in the message. Otherwise #TENURE_OK or a
+///   common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_gate_wait(
+    gate: tenure_gate,
+    timeout_ms: u64,
+    out_epoch: *mut u64,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_blocking(gate.id, err, |g: GateObject| {
+        let out = OutParameter::optional(out_epoch, "out_epoch")?;
+        let epoch = g.0.wait(Duration::from_millis(timeout_ms))?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.set(epoch) };
         Ok(())
     })
 }
 
-/// Changes the gate's mode at once. "disabled" and "log-only" let every write pass; the status
-/// of the node lists them as weaker modes.
+/// Applies a controller's heartbeat. Writers cannot delay this call.
 ///
-/// Parameters: gate; mode - one of the words of tenure_gate_mode(); err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT; #TENURE_CLOSED; #TENURE_POISONED;
-/// #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: nothing is kept.
-/// Threads: any, also in callbacks.
-/// Since: 0.1.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_set_mode(
-    gate: tenure_gate,
-    mode: tenure_bytes,
-    err: *mut tenure_error,
-) -> i32 {
-    guard_on(gate.id, err, |g: &GateObject| {
-        // SAFETY: the header asks for readable bytes.
-        let word = unsafe { text(mode, "mode", NAME_MAX)? };
-        g.0.set_mode(word.parse()?)
-    })
-}
-
-/// Grants or renews the lease by a heartbeat of a controller. No writer can delay this call.
-///
-/// A heartbeat that is well-formed and not stale is answered with #TENURE_OK, whether or not it
-/// renewed the lease: see `accepted` in the reply.
-///
-/// Parameters: gate; heartbeat - start from TENURE_HEARTBEAT_INIT; out_reply - start from
-/// TENURE_HEARTBEAT_REPLY_INIT; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_FENCED when its epoch is below the highest seen, which is
-/// err->token, or belongs to another node: the lease does not change; #TENURE_INVALID_ARGUMENT
-/// for a ttl out of bounds, or an epoch too far above the last; #TENURE_IO when a new epoch
-/// cannot be made durable: the lease does not change; #TENURE_CLOSED; #TENURE_POISONED;
-/// #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: nothing is kept.
-/// Threads: any, also in callbacks; waits for the disk of a durable node when the epoch is new.
-/// Since: 0.1.
+/// @param gate Gate handle.
+/// @param heartbeat The heartbeat.
+/// @param out_reply Receives the reply. Initialize it with TENURE_HEARTBEAT_REPLY_INIT.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK for a valid heartbeat, even if `out_reply->accepted` is 0; #TENURE_ERR_FENCED
+///   if the epoch is below the highest seen (`err->token`) or belongs to another node;
+///   #TENURE_ERR_INVALID_ARGUMENT for a TTL out of range or too large an epoch increase;
+///   #TENURE_ERR_IO if a new epoch cannot be persisted. An error leaves the lease unchanged.
+/// @note Thread-safe. May be called from a callback. A durable node waits for the disk if the epoch
+///   is new.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_gate_heartbeat(
     gate: tenure_gate,
@@ -157,21 +300,15 @@ pub unsafe extern "C" fn tenure_gate_heartbeat(
     out_reply: *mut tenure_heartbeat_reply,
     err: *mut tenure_error,
 ) -> i32 {
-    const FIRST_VERSION: usize = offset_of!(tenure_heartbeat, reserved) + size_of::<[u64; 4]>();
     guard_on(gate.id, err, |g: &GateObject| {
         if heartbeat.is_null() {
             return Err(Error::invalid("heartbeat", "is NULL"));
         }
-        // SAFETY: the header asks for a writable struct of the size that it says.
-        let reply = unsafe {
-            SizedOut::new(
-                out_reply,
-                "out_reply",
-                offset_of!(tenure_heartbeat_reply, reason) + size_of::<*const c_char>(),
-            )?
-        };
-        // SAFETY: not NULL; the header asks for a readable struct of the size that it says.
-        let h = unsafe { sized(heartbeat, "heartbeat", FIRST_VERSION)? };
+        // SAFETY: guaranteed by the caller.
+        let reply =
+            unsafe { SizedOut::new(out_reply, "out_reply", size_of::<tenure_heartbeat_reply>())? };
+        // SAFETY: guaranteed by the caller.
+        let h = unsafe { sized(heartbeat, "heartbeat", size_of::<tenure_heartbeat>())? };
         if h.flags & !TENURE_HEARTBEAT_NONCE != 0 {
             return Err(Error::invalid(
                 "heartbeat.flags",
@@ -180,50 +317,52 @@ pub unsafe extern "C" fn tenure_gate_heartbeat(
         }
         reserved("heartbeat", &h.reserved)?;
         let nonce = (h.flags & TENURE_HEARTBEAT_NONCE != 0).then_some(h.nonce);
-        let answer = g.0.heartbeat(&Heartbeat {
+        let response = g.0.heartbeat(&Heartbeat {
             epoch: h.epoch,
             ttl_ns: h.ttl_ms.saturating_mul(NS_PER_MS),
             nonce,
         })?;
-        // SAFETY: checked above.
+        // SAFETY: guaranteed by the caller.
         unsafe {
             reply.set(tenure_heartbeat_reply {
                 struct_size: 0,
-                accepted: i32::from(answer.grant.accepted),
-                epoch: answer.grant.epoch,
-                remaining_ms: answer.grant.remaining_ns / NS_PER_MS,
-                next_nonce: answer.next_nonce,
-                reason: reason_text(answer.grant.refusal),
+                accepted: i32::from(response.grant.accepted),
+                epoch: response.grant.epoch,
+                remaining_ms: response.grant.remaining_ns / NS_PER_MS,
+                next_nonce: response.next_nonce,
+                rejection: rejection_to_c(response.grant.refusal) as i32,
             });
         }
         Ok(())
     })
 }
 
-/// Reports that the host is alive: see the setting `gate.beat_timeout_ms`. Call it from a place
-/// that stands still when the host hangs, such as its main loop.
+/// Reports that the host is alive; see `gate.watchdog_timeout_ms`. Call it from code that stops if
+/// the host hangs, such as its main loop.
 ///
-/// Parameters: gate; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Threads: any, also in callbacks; never waits.
-/// Since: 0.1.
+/// @param gate Gate handle.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_beat(gate: tenure_gate, err: *mut tenure_error) -> i32 {
+pub unsafe extern "C" fn tenure_gate_ping_watchdog(
+    gate: tenure_gate,
+    err: *mut tenure_error,
+) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| {
         g.0.beat();
         Ok(())
     })
 }
 
-/// Makes a nonce for the controller's next heartbeat. The lease of that heartbeat counts from
-/// now. This is for a controller that asks for a nonce before it sends; each reply to a
-/// heartbeat carries one too.
+/// Issues a nonce for the controller's next heartbeat, whose TTL counts from now. Every heartbeat
+/// reply also carries one.
 ///
-/// Parameters: gate; out_nonce - where it goes; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT; #TENURE_CLOSED; #TENURE_POISONED;
-/// #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Threads: any, also in callbacks.
-/// Since: 0.1.
+/// @param gate Gate handle.
+/// @param out_nonce Receives the nonce.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_gate_next_nonce(
     gate: tenure_gate,
@@ -233,22 +372,23 @@ pub unsafe extern "C" fn tenure_gate_next_nonce(
     guard_on(gate.id, err, |g: &GateObject| {
         let out = OutParameter::required(out_nonce, "out_nonce")?;
         let nonce = g.0.next_nonce()?;
-        // SAFETY: the header asks for a writable place.
+        // SAFETY: guaranteed by the caller.
         unsafe { out.set(nonce) };
         Ok(())
     })
 }
 
-/// Reports an epoch that was seen elsewhere, such as in a record from another node or in the
-/// cluster's topology. A higher epoch of another node closes the gate at once.
+/// Reports an epoch seen elsewhere, such as in a replicated record. A higher epoch of another node
+/// closes the gate immediately.
 ///
-/// Parameters: gate; epoch; holder - the node that the epoch belongs to, 1 to 64 printable ASCII
-/// characters; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT, also for an epoch too far above the last;
-/// #TENURE_IO; #TENURE_CLOSED; #TENURE_POISONED; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: nothing of the caller's is kept.
-/// Threads: any, also in callbacks; waits for the disk of a durable node when the epoch is new.
-/// Since: 0.1.
+/// @param gate Gate handle.
+/// @param epoch The observed epoch.
+/// @param holder The node that owns the epoch: 1 to 64 printable ASCII characters.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_INVALID_ARGUMENT for too large an epoch increase; #TENURE_ERR_IO. Otherwise
+///   #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback. A durable node waits for the disk if the epoch
+///   is new.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_gate_observe(
     gate: tenure_gate,
@@ -257,65 +397,42 @@ pub unsafe extern "C" fn tenure_gate_observe(
     err: *mut tenure_error,
 ) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| {
-        // SAFETY: the header asks for readable bytes.
+        // SAFETY: guaranteed by the caller.
         let holder = unsafe { text(holder, "holder", NAME_MAX)? };
         g.0.observe(epoch, holder)
     })
 }
 
-/// Drops the lease, for a node that has become a replica. The gate remembers the epochs that it
-/// has seen. This also ends the campaign of tenure_gate_hold(): call that function again to
-/// campaign again. The office is given back once no write is in flight.
+/// Drops the lease of a node that has become a replica, and stops the campaign of
+/// tenure_gate_hold(). The gate remembers the epochs it has seen. Its lease key is released once no
+/// write is in flight.
 ///
-/// Parameters: gate; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_CLOSED; #TENURE_POISONED; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Threads: any, also in callbacks.
-/// Since: 0.1.
+/// @param gate Gate handle.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_gate_reset(gate: tenure_gate, err: *mut tenure_error) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| g.0.reset())
 }
 
-/// Campaigns for an office: the library tries to take a lock in the node's own session, and
-/// renews it. While the lock is held the gate is open, and the grant's fencing token is the
-/// epoch. The library keeps trying until tenure_gate_resign(), tenure_gate_reset() or
-/// tenure_gate_close().
+/// Campaigns for a lease: a lock that the node's default session acquires and renews. The gate is
+/// open while the lock is held, and uses its fencing token as the epoch. The campaign continues
+/// until tenure_gate_resign(), tenure_gate_reset() or tenure_gate_close(). Returns immediately; see
+/// tenure_gate_wait().
 ///
-/// Parameters: gate; key - the office's lock, 1 to 1024 bytes; ttl_ms - 100 to 86400000; err -
-/// may be NULL.
-/// Returns: #TENURE_OK, the gate opens when the lock is granted; #TENURE_MISUSE when the gate
-/// already campaigns for an office; #TENURE_UNSUPPORTED over a lock service without fencing
-/// tokens, unless the setting `service_unfenced_gates` allows it; #TENURE_INVALID_ARGUMENT;
-/// #TENURE_CLOSED; #TENURE_POISONED; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: the key is copied.
-/// Threads: any, also in callbacks; never waits.
-/// Since: 0.1.
+/// @param gate Gate handle.
+/// @param key Lease key, 1 to 1024 bytes.
+/// @param ttl_ms Lease TTL in ms, from 100 to the setting `session_ttl_ms`.
+/// @param metadata Published through tenure_gate_leader(), such as the service address; at most
+///   1024 bytes.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_MISUSE if the gate is already campaigning; #TENURE_ERR_UNSUPPORTED on a lock
+///   service if there is metadata, or if it has no fencing tokens and `service_unfenced_gates` is
+///   off. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_gate_hold(
-    gate: tenure_gate,
-    key: tenure_bytes,
-    ttl_ms: u64,
-    err: *mut tenure_error,
-) -> i32 {
-    guard_on(gate.id, err, |g: &GateObject| {
-        // SAFETY: the header asks for readable bytes.
-        let key = unsafe { self::key(key)? };
-        g.0.hold(key, Duration::from_millis(ttl_ms))
-    })
-}
-
-/// As tenure_gate_hold(), with metadata that tenure_gate_leader() gives to all nodes while this
-/// node is in office, such as the address of its service.
-///
-/// Parameters: gate; key - the office's lock, 1 to 1024 bytes; ttl_ms - 100 to 86400000;
-/// metadata - at most 1024 bytes; err - may be NULL.
-/// Returns: as tenure_gate_hold(); #TENURE_UNSUPPORTED for metadata over a lock service, which
-/// keeps none.
-/// Memory: key and metadata are copied.
-/// Threads: any, also in callbacks; never waits.
-/// Since: 0.1.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_hold_as(
     gate: tenure_gate,
     key: tenure_bytes,
     ttl_ms: u64,
@@ -323,59 +440,52 @@ pub unsafe extern "C" fn tenure_gate_hold_as(
     err: *mut tenure_error,
 ) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| {
-        // SAFETY: the header asks for readable bytes.
+        // SAFETY: guaranteed by the caller.
         let (key, metadata) =
-            unsafe { (self::key(key)?, bytes(metadata, "metadata", METADATA_MAX)?) };
+            // SAFETY: guaranteed by the caller.
+            unsafe { (key_from_c(key)?, bytes(metadata, "metadata", METADATA_MAX)?) };
         g.0.hold_as(key, Duration::from_millis(ttl_ms), metadata)
     })
 }
 
-/// Gets the metadata and the token of the node in office, which may be this node. The office is
-/// the one that this gate campaigns for by tenure_gate_hold(), or did last. The answer is what
-/// this node knows, and may be old: use it for redirects, not for decisions. `holder_hint` of
-/// tenure_gate_status() is the node's name, if it is another node.
+/// Returns the holder of the lease most recently passed to tenure_gate_hold(), which may be this
+/// node. The result is a local view that may be stale: use it only to redirect clients.
 ///
-/// Parameters: gate; buf, len - the buffer for the metadata given to tenure_gate_hold_as(),
-/// which may hold NULs; out_needed - the size needed, with the NUL at its end; out_token - the
-/// token, or 0 when the office is free or its holder is not known, may be NULL; err - may be
-/// NULL.
-/// Returns: #TENURE_OK; #TENURE_BUFFER_TOO_SMALL, only *out_needed is written;
-/// #TENURE_INVALID_ARGUMENT; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: the caller's.
-/// Threads: any, also in callbacks; never waits.
-/// Since: 0.1.
+/// @param gate Gate handle.
+/// @param out_leader Receives the holder, or NULL if there is none or it is unknown. Free it with
+///   tenure_free().
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_gate_leader(
     gate: tenure_gate,
-    buf: *mut c_char,
-    len: usize,
-    out_needed: *mut usize,
-    out_token: *mut u64,
+    out_leader: *mut *mut tenure_leader,
     err: *mut tenure_error,
 ) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| {
-        let out = TextOut::new(buf, len, out_needed)?;
-        let token = OutParameter::optional(out_token, "out_token")?;
-        let leader = g.0.leader();
-        // SAFETY: the header asks for writable places.
+        let out = OwnedOut::object(out_leader, "out_leader")?;
+        // SAFETY: guaranteed by the caller.
         unsafe {
-            out.put(leader.as_ref().map_or(&[][..], |l| &l.value))?;
-            token.set(leader.as_ref().map_or(0, |l| l.token.0));
+            out.put(g.0.leader(), |arena, leader| tenure_leader {
+                node: arena.bytes(leader.node),
+                value: arena.bytes(leader.value),
+                token: leader.token.0,
+            })
         }
-        Ok(())
     })
 }
 
-/// Stops admitting writes, and waits until none is in flight. After #TENURE_OK no permit of the
-/// old epoch exists or will be given: the gate opens again under a later one. An office of
-/// tenure_gate_hold() stays taken until tenure_gate_resign(), which also drains.
+/// Stops admitting writes and waits for those in flight. On success, no permit of the old epoch
+/// exists or will be issued. A lease from tenure_gate_hold() is kept until tenure_gate_resign().
 ///
-/// Parameters: gate; timeout_ms - how long to wait; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_TIMEOUT, writes are still in flight, and no new ones are
-/// admitted; #TENURE_WOULD_DEADLOCK in a callback; #TENURE_CLOSED; #TENURE_POISONED;
-/// #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Threads: any that holds no permit of this gate; waits.
-/// Since: 0.1.
+/// @param gate Gate handle.
+/// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_TIMEOUT if writes are still in flight; the gate keeps draining. Otherwise
+///   #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. The calling
+///   thread must not hold a permit of this gate.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_gate_drain(
     gate: tenure_gate,
@@ -385,14 +495,13 @@ pub unsafe extern "C" fn tenure_gate_drain(
     guard_blocking(gate.id, err, |g: GateObject| g.0.drain(Duration::from_millis(timeout_ms)))
 }
 
-/// Ends a drain that timed out, or that another thread waits for. Writes are admitted again for the
-/// rest of the lease.
+/// Cancels a drain that timed out or is in progress. The gate admits writes for the rest of its
+/// lease.
 ///
-/// Parameters: gate; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_MISUSE when no drain is under way; #TENURE_CLOSED;
-/// #TENURE_POISONED; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Threads: any, also in callbacks.
-/// Since: 0.1.
+/// @param gate Gate handle.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_MISUSE if the gate is not draining. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_gate_cancel_drain(
     gate: tenure_gate,
@@ -401,20 +510,20 @@ pub unsafe extern "C" fn tenure_gate_cancel_drain(
     guard_on(gate.id, err, |g: &GateObject| g.0.cancel_drain())
 }
 
-/// Waits until every write that was in flight at the call has ended, while new writes are
-/// admitted. Call this after a change that new writes take notice of, such as a key range that is
-/// closed to them: then no write that overlooked the change is left.
+/// Waits for the writes that are in flight now, while still admitting new ones. Call it after
+/// publishing a change that new writes check, such as a blocked key range.
 ///
-/// Not waited for, because they are not counted: writes of the classes #TENURE_GATE_REPLICATION and
-/// #TENURE_GATE_BOOTSTRAP, and writes that a weaker mode let pass before the mode was changed.
+/// It does not wait for uncounted writes: replication, bootstrap, and writes admitted by an unsafe
+/// option before the mode changed.
 ///
-/// Parameters: gate; timeout_ms - how long to wait; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_TIMEOUT, such a write is still in flight. The next call begins
-/// anew, so the timeout has to be longer than the longest write; #TENURE_UNSAFE in the modes
-/// "disabled" and "log-only"; #TENURE_IO; #TENURE_WOULD_DEADLOCK in a callback; #TENURE_CLOSED;
-/// #TENURE_POISONED; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Threads: any that holds no permit of this gate; waits.
-/// Since: 0.1.
+/// @param gate Gate handle.
+/// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_TIMEOUT if such a write is still in flight, so the timeout must exceed the
+///   longest write; #TENURE_ERR_UNSAFE in disabled and log-only mode. Otherwise #TENURE_OK or a
+///   common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. The calling
+///   thread must not hold a permit of this gate.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_gate_grace(
     gate: tenure_gate,
@@ -424,14 +533,16 @@ pub unsafe extern "C" fn tenure_gate_grace(
     guard_blocking(gate.id, err, |g: GateObject| g.0.grace(Duration::from_millis(timeout_ms)))
 }
 
-/// Drains the gate, and then gives up the office that tenure_gate_hold() took. The next holder
-/// need not wait for the lease to end.
+/// Drains the gate and releases the lease of tenure_gate_hold(), so that a successor need not wait
+/// for it to expire.
 ///
-/// Parameters: gate; timeout_ms - how long to wait; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_MISUSE without tenure_gate_hold(); #TENURE_TIMEOUT, the office
-/// is not given up; otherwise as tenure_gate_drain().
-/// Threads: any that holds no permit of this gate; waits.
-/// Since: 0.1.
+/// @param gate Gate handle.
+/// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_MISUSE without a campaign; #TENURE_ERR_TIMEOUT, in which case the lease is
+///   kept. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. The calling
+///   thread must not hold a permit of this gate.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_gate_resign(
     gate: tenure_gate,
@@ -441,16 +552,18 @@ pub unsafe extern "C" fn tenure_gate_resign(
     guard_blocking(gate.id, err, |g: GateObject| g.0.resign(Duration::from_millis(timeout_ms)))
 }
 
-/// As tenure_gate_resign(), but the successor is the node or session with the given name, which
-/// must be campaigning for the same office. Nodes that have waited longer keep waiting.
+/// Like tenure_gate_resign(), but transfers the lease to a specific candidate. Candidates ahead of
+/// it keep waiting.
 ///
-/// Parameters: gate; to - the successor's name; timeout_ms - how long to wait; err - may be
-/// NULL.
-/// Returns: #TENURE_OK; #TENURE_UNAVAILABLE when no node or session of that name waits for the
-/// office: nothing was drained, or, if it left during the drain, the office was released;
-/// #TENURE_INVALID_ARGUMENT for the name; otherwise as tenure_gate_resign().
-/// Threads: any that holds no permit of this gate; waits.
-/// Since: 0.1.
+/// @param gate Gate handle.
+/// @param to Name of a node or session that is campaigning for the same key.
+/// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_UNAVAILABLE if `to` is not a candidate: the gate is not drained or, if `to`
+///   withdrew during the drain, the lease is released. Otherwise #TENURE_OK or an error of
+///   tenure_gate_resign().
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. The calling
+///   thread must not hold a permit of this gate.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_gate_resign_to(
     gate: tenure_gate,
@@ -459,46 +572,42 @@ pub unsafe extern "C" fn tenure_gate_resign_to(
     err: *mut tenure_error,
 ) -> i32 {
     guard_blocking(gate.id, err, |g: GateObject| {
-        // SAFETY: the header asks for readable bytes.
+        // SAFETY: guaranteed by the caller.
         let to = unsafe { text(to, "to", NAME_MAX)? };
         g.0.resign_to(to, Duration::from_millis(timeout_ms))
     })
 }
 
-/// Writes the gate's state and counts as JSON: `{"name", "mode", "phase", "reason", "epoch",
-/// "remaining_ms", ...}`. The text may grow between two calls: repeat the call until it fits.
+/// Returns the gate's state and all its counters as a JSON object.
 ///
-/// Parameters: gate; buf, len - the buffer; out_needed - the size needed, with the NUL; err -
-/// may be NULL.
-/// Returns: #TENURE_OK; #TENURE_BUFFER_TOO_SMALL, only *out_needed is written;
-/// #TENURE_INVALID_ARGUMENT; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: the caller's.
-/// Threads: any, also in callbacks.
-/// Since: 0.1.
+/// @param gate Gate handle.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_gate_status(
     gate: tenure_gate,
-    buf: *mut c_char,
-    len: usize,
-    out_needed: *mut usize,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
     err: *mut tenure_error,
 ) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| {
-        let out = TextOut::new(buf, len, out_needed)?;
+        let out = TextOut::new(out_text, out_len)?;
         let text = json(&g.0.status())?;
-        // SAFETY: the header asks for a writable buffer.
+        // SAFETY: guaranteed by the caller.
         unsafe { out.put(&text) }
     })
 }
 
-/// Gets the gate's state and its most important counts without JSON, for a host's own status
-/// page and metrics. tenure_gate_status() has the rest.
+/// Returns the gate's state and main counters.
 ///
-/// Parameters: gate; out_state - start from TENURE_GATE_STATE_INIT; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: the texts are static.
-/// Threads: any, also in callbacks; never waits.
-/// Since: 0.1.
+/// @param gate Gate handle.
+/// @param out_state Receives the state. Initialize it with TENURE_GATE_STATE_INIT.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_gate_state_of(
     gate: tenure_gate,
@@ -506,25 +615,14 @@ pub unsafe extern "C" fn tenure_gate_state_of(
     err: *mut tenure_error,
 ) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| {
-        // SAFETY: the header asks for a writable struct of the size that it says.
-        let out = unsafe {
-            SizedOut::new(
-                out_state,
-                "out_state",
-                offset_of!(tenure_gate_state, uncertain) + size_of::<u64>(),
-            )?
-        };
+        // SAFETY: guaranteed by the caller.
+        let out = unsafe { SizedOut::new(out_state, "out_state", size_of::<tenure_gate_state>())? };
         let s = g.0.status();
-        let phase = match s.phase {
-            GatePhase::Open => c"open",
-            GatePhase::Draining => c"draining",
-            GatePhase::Closed => c"closed",
-        };
         let state = tenure_gate_state {
             struct_size: 0,
             reason: s.reason.map_or(0, |r| r as i32),
-            phase: phase.as_ptr(),
-            mode: mode_text(s.mode),
+            phase: phase_to_c(s.phase) as i32,
+            mode: mode_to_c(s.mode) as i32,
             epoch: s.epoch,
             epoch_seen: s.epoch_seen,
             remaining_ms: s.remaining_ms,
@@ -533,67 +631,91 @@ pub unsafe extern "C" fn tenure_gate_state_of(
             losses: s.losses,
             permits: s.permits,
             in_flight: s.in_flight,
-            refused: s.refused.iter().map(|(_, n)| n).sum(),
+            rejected: s.refused.iter().map(|(_, n)| n).sum(),
             passed: s.passed,
             uncertain: s.uncertain,
         };
-        // SAFETY: checked above.
+        // SAFETY: guaranteed by the caller.
         unsafe { out.set(state) };
         Ok(())
     })
 }
 
-/// Closes the gate for good. Writes in flight are not waited for, and finish as uncertain. The
-/// office of tenure_gate_hold() is released when the last of them has finished, at the latest when
-/// the lease ends. Closing twice is no error.
+/// Closes the gate permanently, without waiting. In-flight writes finish as uncertain. The lease is
+/// released after the last of them, or expires. Idempotent.
 ///
-/// Parameters: gate; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: the handle stays until tenure_gate_free().
-/// Threads: any, also in callbacks.
-/// Since: 0.1.
+/// @param gate Gate handle.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_gate_close(gate: tenure_gate, err: *mut tenure_error) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| g.0.close())
 }
 
-/// Frees the handle. A gate that was not closed is closed first.
+/// Closes the gate and frees the handle. Writes may still be in flight.
 ///
-/// Parameters: gate - may be 0 or already freed. Other threads may be inside calls on it, and
-/// writes may be in flight.
-/// Returns: nothing.
-/// Threads: any, also in callbacks. In a forked child it does nothing.
-/// Since: 0.1.
+/// @param gate Handle to free. May be zero or already freed.
+/// @note Thread-safe, even during other calls on the handle. May be called from a callback. Does
+///   nothing in a forked child.
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_gate_free(gate: tenure_gate) {
     guard_or((), || {
         if let Ok(object) = table::pin::<GateObject>(gate.id).map(|g| g.clone()) {
-            // An error means that the node is closed or poisoned. Then the gate is closed
-            // already.
+            // This fails only if the node is closed or poisoned, which also closes the gate.
             let _ = object.0.close();
         }
         table::remove::<GateObject>(gate.id);
     });
 }
 
-fn mode_text(mode: GateMode) -> *const c_char {
-    let word = match mode {
-        GateMode::Disabled => c"disabled",
-        GateMode::LogOnly => c"log-only",
-        GateMode::Block => c"block-write",
-    };
-    word.as_ptr()
+/// Fingerprint of the layout that inline code reads. Must equal `TENURE_GATE_LAYOUT_ID`.
+pub(super) const GATE_LAYOUT_ID: u64 = u64::from_be_bytes([
+    2,
+    offset_of!(GateCell, epoch) as u8,
+    offset_of!(GateCell, boottime) as u8,
+    offset_of!(GateCell, phase) as u8,
+    offset_of!(GateCell, tsc) as u8,
+    offset_of!(GateCell, epoch_seen) as u8,
+    size_of::<CounterSlot>() as u8,
+    size_of::<RawPermit>() as u8,
+]);
+
+/// # Safety
+/// As [`options`].
+unsafe fn gate_settings(opts: *const tenure_gate_opts) -> Result<Config> {
+    let mut config = Config::new();
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        let Some(opts) = options(opts, "opts")? else { return Ok(config) };
+        reserved("opts", &[opts.reserved0.into()])?;
+        let settings = array(opts.settings, opts.setting_count, "opts.settings")?;
+        apply_settings(&mut config, settings)?;
+        for pair in settings {
+            let name = text(pair.name, "setting name", NAME_MAX)?;
+            if !name.starts_with("gate.") {
+                return Err(Error::invalid(name, "is not a gate setting; set it on the node"));
+            }
+        }
+    }
+    Ok(config)
 }
 
-/// Returns the name of the reason for which a heartbeat was refused; empty for none.
-fn reason_text(reason: Option<HeartbeatRefusal>) -> *const c_char {
-    let word = match reason {
-        None => c"",
-        Some(HeartbeatRefusal::NoNonce) => c"no_nonce",
-        Some(HeartbeatRefusal::UnknownNonce) => c"unknown_nonce",
-        Some(HeartbeatRefusal::Expired) => c"expired",
-        Some(HeartbeatRefusal::Draining) => c"draining",
-        Some(HeartbeatRefusal::HostSilent) => c"host_silent",
-    };
-    word.as_ptr()
+fn mode_to_c(mode: GateMode) -> tenure_gate_mode {
+    match mode {
+        GateMode::Block => tenure_gate_mode::BlockWrite,
+        GateMode::LogOnly => tenure_gate_mode::LogOnly,
+        GateMode::Disabled => tenure_gate_mode::Disabled,
+    }
+}
+
+fn rejection_to_c(rejection: Option<HeartbeatRefusal>) -> tenure_heartbeat_rejection {
+    match rejection {
+        None => tenure_heartbeat_rejection::None,
+        Some(HeartbeatRefusal::NoNonce) => tenure_heartbeat_rejection::NoNonce,
+        Some(HeartbeatRefusal::UnknownNonce) => tenure_heartbeat_rejection::UnknownNonce,
+        Some(HeartbeatRefusal::Expired) => tenure_heartbeat_rejection::Expired,
+        Some(HeartbeatRefusal::Draining) => tenure_heartbeat_rejection::Draining,
+        Some(HeartbeatRefusal::HostSilent) => tenure_heartbeat_rejection::WatchdogExpired,
+    }
 }

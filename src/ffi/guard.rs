@@ -1,16 +1,16 @@
-//! Guards against panics. The body of every exported function runs in one: no panic reaches C,
-//! and the node in which it happened is poisoned.
+//! Panic guards. Every exported function runs inside one, so a panic poisons its node instead of
+//! unwinding into C.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use super::base::tenure_error;
 use super::error::{failed, report};
 use super::table::{self, HandleObject};
-use super::types::tenure_error;
 use super::{inject, log};
 use crate::base::{Error, Result, Status};
 
-/// Runs a body that needs no object, and reports its end in the return value and in `err`.
+/// Runs a body that needs no handle, and reports its result as a status and in `err`.
 #[inline]
 pub(super) fn guard(err: *mut tenure_error, body: impl FnOnce() -> Result<()>) -> i32 {
     let run = || {
@@ -20,20 +20,20 @@ pub(super) fn guard(err: *mut tenure_error, body: impl FnOnce() -> Result<()>) -
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|payload| failed(err, &panicked(payload)))
 }
 
-/// Runs a body on the object that `handle` names. After a panic the object's node is poisoned.
+/// Runs a body on the object behind `handle`. A panic poisons the object's node.
 #[inline]
 pub(super) fn guard_on<T: HandleObject>(
     handle: u64,
     err: *mut tenure_error,
     body: impl FnOnce(&T) -> Result<()>,
 ) -> i32 {
-    // The lookup cannot panic, so one `catch_unwind` is enough for the whole call.
+    // The lookup cannot panic, so one `catch_unwind` covers the whole call.
     let object = match table::pin::<T>(handle) {
         Ok(object) => object,
         Err(e) => return failed(err, &e),
     };
-    // The closure returns the status and not the `Result`: that is large, and moving it would
-    // cost more than the rest of this function.
+    // Return the status, because moving the large `Result` would cost more than the rest of this
+    // function.
     let run = || {
         inject::call();
         report(err, body(&object))
@@ -41,8 +41,8 @@ pub(super) fn guard_on<T: HandleObject>(
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|payload| poisoned(&*object, payload, err))
 }
 
-/// As [`guard_on`], for bodies that wait or that run callbacks: works on a clone, so that the
-/// object can be freed meanwhile.
+/// Like [`guard_on`], but on a clone, so that the handle can be freed while the body blocks or runs
+/// callbacks.
 pub(super) fn guard_clone<T: HandleObject + Clone>(
     handle: u64,
     err: *mut tenure_error,
@@ -59,27 +59,25 @@ pub(super) fn guard_clone<T: HandleObject + Clone>(
     };
     let status = catch_unwind(AssertUnwindSafe(run))
         .unwrap_or_else(|payload| poisoned(&object, payload, err));
-    // This is the last clone if the handle was freed meanwhile. Dropping it then ends the
-    // object.
+    // If the handle was freed meanwhile, this drop runs the object's destructor.
     contained(|| drop(object));
     status
 }
 
-/// As [`guard_clone`], for bodies that block: fails inside a callback, where they would deadlock.
+/// Like [`guard_clone`], but fails inside a callback, where blocking could deadlock.
 pub(super) fn guard_blocking<T: HandleObject + Clone>(
     handle: u64,
     err: *mut tenure_error,
     body: impl FnOnce(T) -> Result<()>,
 ) -> i32 {
-    guard_clone(handle, err, |object| log::check_may_wait().and_then(|()| body(object)))
+    guard_clone(handle, err, |object| log::check_may_block().and_then(|()| body(object)))
 }
 
-/// Frees a handle whose object needs nothing but to be dropped.
 pub(super) fn guard_free<T: HandleObject>(handle: u64) {
     guard_or(false, || table::remove::<T>(handle));
 }
 
-/// Runs a body that cannot fail; `fallback` is the answer after a panic.
+/// Runs an infallible body, and returns `fallback` after a panic.
 pub(super) fn guard_or<R>(fallback: R, body: impl FnOnce() -> R) -> R {
     let run = AssertUnwindSafe(|| {
         inject::call();
@@ -91,7 +89,7 @@ pub(super) fn guard_or<R>(fallback: R, body: impl FnOnce() -> R) -> R {
     })
 }
 
-/// Runs `body` and drops any panic, for a caller that has no guard around it.
+/// Runs `body` and discards any panic.
 pub(super) fn contained(body: impl FnOnce()) {
     if let Err(payload) = catch_unwind(AssertUnwindSafe(body)) {
         discard(payload);
@@ -105,7 +103,7 @@ fn poisoned<T: HandleObject>(
     err: *mut tenure_error,
 ) -> i32 {
     let error = panicked(payload);
-    // This may panic too. Then the node stays as far poisoned as it is.
+    // A second panic leaves the node partly poisoned.
     contained(|| object.poison(error.message()));
     failed(err, &error)
 }
@@ -116,16 +114,13 @@ fn panicked(payload: Box<dyn Any + Send>) -> Error {
         .downcast_ref::<&str>()
         .copied()
         .or_else(|| payload.downcast_ref::<String>().map(String::as_str));
-    let error = Error::new(
-        Status::Panic,
-        format!("a panic was caught: {}", text.unwrap_or("without a message")),
-    );
+    let error =
+        Error::new(Status::Panic, format!("internal panic: {}", text.unwrap_or("no message")));
     discard(payload);
     error
 }
 
-/// Drops the payload of a panic. Its destructor is foreign code and may panic again; the payload
-/// of that second panic is leaked.
+/// Drops a panic payload. If its destructor panics too, the second payload is leaked.
 fn discard(payload: Box<dyn Any + Send>) {
     if let Err(second) = catch_unwind(AssertUnwindSafe(|| drop(payload))) {
         std::mem::forget(second);

@@ -1,14 +1,11 @@
-//! Hazard pointers: a thread keeps an object alive that another thread frees. The handle table
-//! uses this protocol. Its atomics and barriers are parameters, so that the model checker runs
-//! the very code that ships.
-//!
-//! Source: Michael, "Hazard pointers", IEEE TPDS 2004.
+//! Hazard pointers (Michael, IEEE TPDS 2004) for the handle table: a reader keeps an object alive
+//! while another thread frees it. Atomics and barriers are parameters, so that the model checker
+//! runs the production code.
 
 use std::ptr::null_mut;
 use std::sync::atomic::Ordering::{self, Acquire, Relaxed, Release, SeqCst};
 use std::sync::atomic::{AtomicPtr, AtomicUsize};
 
-/// A pointer that threads share.
 pub(super) trait Pointer<T> {
     fn load(&self, order: Ordering) -> *mut T;
     fn store(&self, object: *mut T, order: Ordering);
@@ -54,11 +51,10 @@ macro_rules! shared_words {
 }
 shared_words!(AtomicPtr, AtomicUsize);
 
-/// Marks the object of `source` as in use, by writing its address to `using`, and returns it.
-/// The object is not destroyed before [`leave`].
+/// Loads `source` and publishes the result in the hazard slot `using`, which protects the object
+/// until [`leave`].
 ///
-/// `fence` is for the model checker, which orders sequentially consistent accesses only by
-/// fences.
+/// `fence` is for the model checker, which orders sequentially consistent accesses only at fences.
 #[inline(always)]
 pub(super) fn protect<T>(
     source: &impl Pointer<T>,
@@ -67,7 +63,7 @@ pub(super) fn protect<T>(
 ) -> *mut T {
     let mut object = source.load(Acquire);
     loop {
-        // The swap is a full fence: the address is visible before the object is looked up again.
+        // The swap is a full fence, so the hazard pointer is visible before `source` is reread.
         using.swap(object, SeqCst);
         fence();
         let now = source.load(SeqCst);
@@ -78,10 +74,10 @@ pub(super) fn protect<T>(
     }
 }
 
-/// Ends the use of an object. Returns true when unlinked objects wait to be destroyed. The
-/// caller then has to [`collect`], because the object may have waited for this use to end.
+/// Clears the hazard slot. Returns true if objects are retired, in which case the caller must call
+/// [`collect`], because it may have been their last reader.
 ///
-/// `light` is the cheap side of a barrier whose expensive side is `heavy` in [`collect`].
+/// `light` is the cheap side of an asymmetric barrier. The other side is `heavy` in [`collect`].
 #[inline(always)]
 pub(super) fn leave<T>(using: &impl Pointer<T>, waiting: &impl Count, light: impl Fn()) -> bool {
     using.store(null_mut(), Release);
@@ -89,15 +85,14 @@ pub(super) fn leave<T>(using: &impl Pointer<T>, waiting: &impl Count, light: imp
     waiting.load(Relaxed) != 0
 }
 
-/// Takes the object out of `source`, to be destroyed once no thread uses it.
+/// Retires the object in `source`.
 pub(super) fn unlink<T>(source: &impl Pointer<T>, retired: &mut Vec<*mut T>, waiting: &impl Count) {
     retired.push(source.load(Relaxed));
     source.store(null_mut(), SeqCst);
     waiting.add(1);
 }
 
-/// Takes the objects that no thread uses out of `retired`, and returns them. The caller destroys
-/// them.
+/// Removes and returns the retired objects that have no reader. The caller destroys them.
 pub(super) fn collect<T>(
     retired: &mut Vec<*mut T>,
     waiting: &impl Count,
@@ -108,8 +103,8 @@ pub(super) fn collect<T>(
     fence();
     let mut free: Vec<*mut T> = retired.extract_if(.., |o| !used(*o)).collect();
     if !retired.is_empty() {
-        // A thread that ends its use does so either before this barrier, and is seen now, or
-        // after it, and then sees that objects wait and collects them itself.
+        // A reader that leaves before this barrier is seen below. A reader that leaves after it
+        // sees the retired count, and collects the objects itself.
         heavy();
         free.extend(retired.extract_if(.., |o| !used(*o)));
     }

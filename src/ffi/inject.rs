@@ -29,13 +29,11 @@ mod armed {
         );
     }
 
-    /// Makes the library panic, to test how the host sees it. Only in test builds.
+    /// Makes the library panic, to test how the host handles it. Only in test builds.
     ///
-    /// Parameters: calls - n: the n-th call of this thread from now on panics inside the
-    /// library, 0 for none; callbacks - the same for callbacks, counted over all threads.
-    /// Returns: nothing.
-    /// Threads: any.
-    /// Since: 0.1.
+    /// @param calls The n-th call on this thread from now on panics; 0 for none.
+    /// @param callbacks The n-th callback on any thread from now on panics; 0 for none.
+    /// @note Thread-safe.
     #[unsafe(no_mangle)]
     pub extern "C" fn tenure_test_inject(calls: u32, callbacks: u32) {
         CALL.set(calls);

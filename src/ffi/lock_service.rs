@@ -1,81 +1,83 @@
-//! Lock services that a host provides as a table of functions.
+//! Runs a node on an external lock service that the host provides. See docs/plug-ins.md.
 
 use std::ffi::{c_char, c_void};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::args::{OutParameter, ms_up, reserved, sized, text};
+use super::base::{TENURE_FOREVER, tenure_bytes, tenure_error};
 use super::callback::{HostCallback, host_call, require_functions};
-use super::config::settings;
 use super::guard::guard;
-use super::log;
-use super::node::published;
-use super::types::{TENURE_FOREVER, tenure_bytes, tenure_config, tenure_error, tenure_node};
+use super::node::{open_serving, prepare_open, register_node, tenure_node, tenure_node_opts};
 use crate::base::ids::NODE_ID_MAX;
 use crate::base::{Error, Result, Status};
 use crate::node::Node;
 use crate::plug::{AcquireOutcome, Capabilities, LockService, ReportedHolder};
 
-/// Every grant has a fencing token, 1 to 2^63-1. It is larger than those of all earlier grants
-/// of the key, and never the same as another key's.
+/// Adapts the C callbacks to [`LockService`].
+pub(super) struct HostLockService {
+    node_id: String,
+    caps: Capabilities,
+    pub(super) host: Arc<HostCallback<tenure_lock_service>>,
+}
+
+/// Capability: every grant has a fencing token from 1 to 2^63 - 1, higher than all earlier tokens
+/// of its key and distinct from those of other keys.
 pub const TENURE_LOCK_SERVICE_FENCING: u32 = 1;
-/// Callers that wait in `acquire`, on all nodes, get the lock in the order in which they came.
+
+/// Capability: callers of `acquire` on all nodes are served in FIFO order.
 pub const TENURE_LOCK_SERVICE_FAIR: u32 = 2;
-/// `holder` is linearizable: its answer reflects every call that has returned before.
+
+/// Capability: `holder` is linearizable.
 pub const TENURE_LOCK_SERVICE_LINEARIZABLE_READS: u32 = 4;
 
-/// The holder of a lock, as a lock service reports it.
+/// The holder of a lock, for a lock service to fill in.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_lock_holder {
-    /// sizeof(tenure_lock_holder) of the library, which sets it before the call.
+    /// Size of this struct in bytes.
     pub struct_size: u32,
-    /// 0.
+    /// Must be 0.
     pub reserved0: u32,
-    /// The holder's token. Set to 0 before the call, which stands for "not known".
+    /// The holder's token. Preset to 0, which means unknown.
     pub token: u64,
-    /// Time until the grant ends, in ms. Set to TENURE_FOREVER before the call, which stands for
-    /// "not known".
+    /// Time until the grant expires. Preset to TENURE_FOREVER, which means unknown.
     pub remaining_ms: u64,
-    /// The holder's node id, 1 to 64 characters, ended by a NUL.
+    /// The holder's node ID: 1 to 64 characters and a NUL.
     pub node: [c_char; 72],
 }
 
-/// A lock service that the host provides. Start from TENURE_LOCK_SERVICE_INIT. The library
-/// copies the struct. docs/plug-ins.md explains each part.
+/// Callbacks of a lock service. The library copies this struct.
 ///
-/// The functions are called on threads of the library, with all signals blocked and 2 MiB of
-/// stack. Several calls may run at once, but for one key never two of try_acquire, acquire,
-/// renew and release, with one exception: a call that takes longer than its timeout_ms is given
-/// up, and may go on beside the next one. Its thread is left to it, and a grant that it still
-/// gets is released. An exception counts as a failure. The functions must not longjmp, end their
-/// thread or close the node. `key` and `err` are valid until the function returns.
+/// Callbacks run on library threads with all signals blocked and 2 MiB of stack. They may run
+/// concurrently, but `try_acquire`, `acquire`, `renew` and `release` are serialized per key. The
+/// exception is a call that exceeds its timeout: it is abandoned and may overlap the next one, and
+/// a grant that it still obtains is released. Callbacks must not call longjmp, exit their thread or
+/// close the node. `key` and `err` are valid until the callback returns.
 ///
-/// Each function returns a #tenure_status: #TENURE_OK; a status named at the function;
-/// #TENURE_UNAVAILABLE when the answer cannot be known, and the library tries again; or another
-/// status, which is passed on to the caller of the node. A number that is no status counts as
-/// #TENURE_SERVICE_FAILED. The function may write a text to err->message, which is empty at
-/// first; the library ignores the rest of *err.
+/// Each callback returns #TENURE_OK, a status that it documents, or #TENURE_ERR_UNAVAILABLE if the
+/// outcome is unknown, in which case the library retries. Any other status is passed to the node's
+/// caller. An exception or an unknown number counts as #TENURE_ERR_SERVICE_FAILED. A callback may
+/// describe a failure in `err->message`, which is initially empty; the other fields are ignored.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_lock_service {
-    /// sizeof(tenure_lock_service) of the header that the caller was compiled with.
+    /// Size of this struct in bytes.
     pub struct_size: u32,
-    /// Any of the TENURE_LOCK_SERVICE_... flags. Unknown flags are refused.
+    /// `TENURE_LOCK_SERVICE_*` flags.
     pub capabilities: u32,
-    /// The service's ttl is a multiple of this, in ms; the library rounds up to it. 0 stands for 1.
+    /// TTLs are rounded up to a multiple of this, in ms. 0 means 1.
     pub ttl_granularity_ms: u64,
-    /// The shortest ttl that the service accepts, in ms; the library asks for at least this.
+    /// TTLs are raised to at least this, in ms.
     pub ttl_min_ms: u64,
-    /// The longest ttl that the service accepts, in ms; 0 stands for a day.
+    /// Maximum TTL in ms. 0 means one day.
     pub ttl_max_ms: u64,
-    /// The name under which the service knows this node: 1 to 64 printable ASCII characters.
+    /// This node's name in the service: 1 to 64 printable ASCII characters.
     pub node_id: tenure_bytes,
-    /// Passed to every function.
+    /// Passed to every callback.
     pub user: *mut c_void,
-    /// Takes the lock for ttl_ms if it is free. #TENURE_OK: *out_token is the grant's token, 0
-    /// without fencing. #TENURE_BUSY: the lock is not free; *out_token is the holder's token, or
-    /// stays 0. Required.
+    /// Required. Acquires the lock if it is free, and stores the token, or 0 without fencing.
+    /// Otherwise returns #TENURE_ERR_BUSY, and may store the holder's token.
     pub try_acquire: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
@@ -86,8 +88,8 @@ pub struct tenure_lock_service {
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Releases the lock. If `token` is not the current grant's, it does nothing and returns
-    /// #TENURE_NOT_HOLDER. Required.
+    /// Required. Releases the lock. Returns #TENURE_ERR_NOT_HOLDER, with no effect, if `token` is
+    /// not the current grant.
     pub release: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
@@ -97,7 +99,7 @@ pub struct tenure_lock_service {
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Gets the holder of the lock. #TENURE_NOT_HOLDER: the lock is free. Required.
+    /// Required. Reports the holder, or returns #TENURE_ERR_NOT_HOLDER if the lock is free.
     pub holder: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
@@ -107,8 +109,8 @@ pub struct tenure_lock_service {
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Extends the grant to ttl_ms from now. If `token` is not the current grant's, it does
-    /// nothing and returns #TENURE_NOT_HOLDER. NULL: grants are not renewed.
+    /// Extends the grant to `ttl_ms` from now. Returns #TENURE_ERR_NOT_HOLDER, with no effect, if
+    /// `token` is not the current grant. If NULL, grants are not renewed.
     pub renew: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
@@ -119,8 +121,7 @@ pub struct tenure_lock_service {
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// As try_acquire, but waits for the lock for at most wait_ms. NULL: the library calls
-    /// try_acquire again and again.
+    /// Like `try_acquire`, but waits for up to `wait_ms`. If NULL, the library polls `try_acquire`.
     pub acquire: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
@@ -131,36 +132,69 @@ pub struct tenure_lock_service {
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Called once with `user`, on any thread, when the service is no longer used and its last
-    /// call has returned. Not called when the library has refused the service, nor in a forked
-    /// child. May be NULL.
+    /// Called once with `user`, on any thread, after the last callback has returned. Not called if
+    /// the library rejects this struct, nor in a forked child. May be NULL.
     pub free: Option<unsafe extern "C-unwind" fn(user: *mut c_void)>,
-    /// 0.
+    /// Must be 0.
     pub reserved: [u64; 4],
 }
 
-/// Size of the struct in the first version that has it.
-pub(super) const FIRST: usize = size_of::<tenure_lock_service>();
-
-/// A lock service of the host, with its capabilities.
-pub(super) struct HostLockService {
-    node_id: String,
-    caps: Capabilities,
-    pub(super) host: Arc<HostCallback<tenure_lock_service>>,
+/// Opens a node whose locks, renewals, events and gates use a lock service.
+///
+/// Call it through the macro tenure_node_open_with_service(), which supplies the first argument.
+///
+/// @param abi_version TENURE_ABI_VERSION.
+/// @param opts Options, or NULL for the defaults.
+/// @param service The callbacks. On success the library owns `service->user` until it calls
+///   `service->free`.
+/// @param out_node Receives the handle. Call tenure_node_close() and then tenure_node_free() on it.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_ABI_MISMATCH; #TENURE_ERR_INVALID_ARGUMENT for a missing callback, an
+///   unknown capability, a `data_dir`, or a `node_id` that differs from the service's. Otherwise
+///   #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_node_open_with_service_abi(
+    abi_version: u32,
+    opts: *const tenure_node_opts,
+    service: *const tenure_lock_service,
+    out_node: *mut tenure_node,
+    err: *mut tenure_error,
+) -> i32 {
+    guard(err, || {
+        // SAFETY: guaranteed by the caller.
+        let config = unsafe { prepare_open(abi_version, opts)? };
+        let out = OutParameter::required(out_node, "out_node")?;
+        if service.is_null() {
+            return Err(Error::invalid("service", "is NULL"));
+        }
+        // SAFETY: guaranteed by the caller.
+        let service = unsafe {
+            HostLockService::new(&sized(service, "service", size_of::<tenure_lock_service>())?)?
+        };
+        service.host.clone().register(|| {
+            let service = Arc::new(service);
+            let node = open_serving(&config, || Node::open_with_service(&config, service))?;
+            let handle = register_node(node)?;
+            // SAFETY: guaranteed by the caller.
+            unsafe { out.set(handle) };
+            Ok(())
+        })
+    })
 }
 
-// SAFETY: the functions may be called on any thread, as the header says, and `user` is only passed
-// to them. `node_id` is read once, before the struct is shared.
+// SAFETY: the header requires thread-safe callbacks, and `user` is only passed to them. Other
+// pointers are read before the struct is shared.
 unsafe impl Send for tenure_lock_service {}
-// SAFETY: as above.
+
+// SAFETY: guaranteed by the caller.
 unsafe impl Sync for tenure_lock_service {}
 
 impl HostLockService {
-    /// Name of the host in error messages.
     const NAME: &str = "lock service";
 
     /// # Safety
-    /// What `given` points to must be readable.
+    /// Everything that the arguments point to must be readable.
     pub(super) unsafe fn new(given: &tenure_lock_service) -> Result<HostLockService> {
         let known = TENURE_LOCK_SERVICE_FENCING
             | TENURE_LOCK_SERVICE_FAIR
@@ -168,7 +202,7 @@ impl HostLockService {
         if given.capabilities & !known != 0 {
             return Err(Error::invalid(
                 "service",
-                format_args!("capabilities {:#x} are not known", given.capabilities & !known),
+                format_args!("unknown capabilities {:#x}", given.capabilities & !known),
             ));
         }
         reserved("service", &given.reserved)?;
@@ -178,22 +212,22 @@ impl HostLockService {
             ("holder", given.holder.is_some()),
         ];
         require_functions("service", &required)?;
-        let of = |flag| given.capabilities & flag != 0;
-        let least = Capabilities::default();
+        let has = |flag| given.capabilities & flag != 0;
+        let defaults = Capabilities::default();
         let caps = Capabilities {
-            fencing: of(TENURE_LOCK_SERVICE_FENCING),
+            fencing: has(TENURE_LOCK_SERVICE_FENCING),
             renew: given.renew.is_some(),
             wait: given.acquire.is_some(),
-            fair: of(TENURE_LOCK_SERVICE_FAIR),
-            linearizable_reads: of(TENURE_LOCK_SERVICE_LINEARIZABLE_READS),
+            fair: has(TENURE_LOCK_SERVICE_FAIR),
+            linearizable_reads: has(TENURE_LOCK_SERVICE_LINEARIZABLE_READS),
             ttl_granularity: Duration::from_millis(given.ttl_granularity_ms.max(1)),
             ttl_min: Duration::from_millis(given.ttl_min_ms.max(1)),
             ttl_max: match given.ttl_max_ms {
-                0 => least.ttl_max,
+                0 => defaults.ttl_max,
                 ms => Duration::from_millis(ms),
             },
         };
-        // SAFETY: the caller's promise.
+        // SAFETY: guaranteed by the caller.
         let node_id = unsafe { text(given.node_id, "service.node_id", NODE_ID_MAX)? }.to_owned();
         Ok(HostLockService {
             node_id,
@@ -203,7 +237,6 @@ impl HostLockService {
     }
 }
 
-/// Converts the result of an acquisition, which has set `token`.
 fn acquire_outcome(result: Result<()>, token: u64) -> Result<AcquireOutcome> {
     match result {
         Ok(()) => Ok(AcquireOutcome::Acquired { token }),
@@ -212,7 +245,7 @@ fn acquire_outcome(result: Result<()>, token: u64) -> Result<AcquireOutcome> {
     }
 }
 
-/// Converts the result of a call that needs a holder: false if there was none.
+/// Maps `NotHolder` to false.
 fn had_holder(result: Result<()>) -> Result<bool> {
     match result {
         Ok(()) => Ok(true),
@@ -261,7 +294,10 @@ impl LockService for HostLockService {
         if node.is_empty() || node.len() > NODE_ID_MAX {
             return Err(Error::new(
                 Status::ServiceFailed,
-                format!("holder: a node id of {} bytes", node.len()),
+                format!(
+                    "the lock service reported a holder ID of {} bytes; expected 1 to 64",
+                    node.len()
+                ),
             ));
         }
         let remaining =
@@ -278,45 +314,4 @@ impl LockService for HostLockService {
         let result = host_call!(self.acquire(key, ms_up(ttl), ms_up(wait), &mut token));
         acquire_outcome(result, token)
     }
-}
-
-/// Opens a node over a lock service of the host: the node's sessions, renewals, events and gates
-/// use that service. See docs/plug-ins.md.
-///
-/// Parameters: config - the settings, copied; 0 for the defaults; service - copied; out_node -
-/// where the handle goes; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT for a function that is missing, an unknown
-/// capability, a `data_dir`, or another `node_id` than the service's; #TENURE_IO; #TENURE_LIMIT;
-/// #TENURE_WOULD_DEADLOCK in a callback; #TENURE_BAD_HANDLE.
-/// Memory: as tenure_node_open(). `user` is the library's after success, until it calls `free`.
-/// After a failure it stays the caller's.
-/// Threads: any.
-/// Since: 0.1.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_node_open_with_service(
-    config: tenure_config,
-    service: *const tenure_lock_service,
-    out_node: *mut tenure_node,
-    err: *mut tenure_error,
-) -> i32 {
-    guard(err, || {
-        log::install_panic_hook();
-        log::check_may_wait()?;
-        let out = OutParameter::required(out_node, "out_node")?;
-        if service.is_null() {
-            return Err(Error::invalid("service", "is NULL"));
-        }
-        // SAFETY: the header asks for a readable struct of its stated size.
-        let service = unsafe { HostLockService::new(&sized(service, "service", FIRST)?)? };
-        service.host.clone().hand(|| {
-            let config = settings(config)?;
-            let service = Arc::new(service);
-            let node =
-                super::node::open_serving(&config, || Node::open_with_service(&config, service))?;
-            let handle = published(node)?;
-            // SAFETY: the header asks for a writable place.
-            unsafe { out.set(handle) };
-            Ok(())
-        })
-    })
 }

@@ -1,10 +1,9 @@
-//! Passes the library's log to the host. Lines go through a bounded queue to one thread, so that
-//! a slow function of the host delays no other thread.
+//! Delivers the library's log to the host. Lines pass through a bounded queue to one thread, so a
+//! slow callback delays no other thread.
 //!
-//! The lines are `tracing` events. The subscriber becomes the default of the copy of `tracing`
-//! that is linked into this library, and only when the host asks for a log. A Rust program that
-//! uses the crate directly and never calls tenure_log_set() keeps its own subscriber. Nothing is
-//! ever written to a file descriptor.
+//! Lines are `tracing` events. The subscriber is installed only by `tenure_log_set`, and only in
+//! the copy of `tracing` that this library links, so a Rust program that uses the crate keeps its
+//! own. Nothing is written to a file descriptor.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -14,21 +13,20 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Condvar, Mutex, Once, PoisonError};
 
 use tracing::level_filters::LevelFilter;
-use tracing::span;
 use tracing::subscriber::Interest;
-use tracing::{Event, Level, Metadata, Subscriber};
+use tracing::{Event, Level, Metadata, Subscriber, span};
 
-use super::args::{UserPointer, lend};
-use super::foreign;
+use super::args::{UserPointer, borrow};
+use super::base::{tenure_bytes, tenure_error};
 use super::guard::guard;
-use super::inject;
-use super::types::{tenure_bytes, tenure_error, tenure_log_fn, tenure_log_level};
+use super::{foreign, inject};
 use crate::base::log_level::{record_level, record_text};
+use crate::base::process;
 use crate::base::sync::lock;
-use crate::base::{Error, Result, Status, process};
+use crate::base::{Error, Result, Status};
 use crate::node;
 
-/// Most lines that wait in the queue. Further lines are dropped, and counted.
+/// Queue capacity. Further lines are dropped and counted.
 const WAITING_MAX: usize = 1024;
 
 struct LogLine {
@@ -48,19 +46,17 @@ struct LogQueue {
     lines: VecDeque<LogLine>,
     dropped: u64,
     receiver: Option<LogCallback>,
-    /// Most verbose level wanted.
+    /// Most verbose level to deliver.
     level: i32,
     started: bool,
 }
 
-/// The log of one process. A forked child starts with a new one, because it may inherit this one
-/// locked.
+/// Per-process log state. A forked child creates a new one, because it may inherit this one locked.
 struct ProcessLog {
     generation: u64,
     queue: Mutex<LogQueue>,
     filled: Condvar,
-    /// Held while the receiver runs, so that a call that replaces the receiver can wait for its
-    /// end.
+    /// Held while the callback runs, so that `tenure_log_set` can wait for it.
     running: Mutex<()>,
 }
 
@@ -70,74 +66,50 @@ thread_local! {
     static IN_LOG_CALLBACK: Cell<bool> = const { Cell::new(false) };
 }
 
-fn log() -> &'static ProcessLog {
-    let now = process::generation();
-    let mut current = LOG.load(SeqCst);
-    loop {
-        // SAFETY: logs are published whole and never freed.
-        if let Some(log) = unsafe { current.as_ref() }
-            && log.generation == now
-        {
-            return log;
-        }
-        let fresh = Box::new(ProcessLog {
-            generation: now,
-            queue: Mutex::default(),
-            filled: Condvar::new(),
-            running: Mutex::default(),
-        });
-        let fresh = Box::into_raw(fresh);
-        match LOG.compare_exchange(current, fresh, SeqCst, SeqCst) {
-            Ok(_) => current = fresh,
-            Err(other) => {
-                // SAFETY: nobody else has seen it.
-                drop(unsafe { Box::from_raw(fresh) });
-                current = other;
-            }
-        }
-    }
+/// Turns `tracing` events into log lines. Spans are ignored.
+struct LogSubscriber;
+
+/// Log level. Each level includes the ones before it.
+#[repr(i32)]
+pub enum tenure_log_level {
+    /// Nothing.
+    Off = 0,
+    /// Failures that need an operator.
+    Error = 1,
+    /// Conditions that may become failures.
+    Warn = 2,
+    /// State changes.
+    Info = 3,
+    /// Details for troubleshooting.
+    Debug = 4,
+    /// Everything.
+    Trace = 5,
 }
 
-/// Returns an error inside a callback, where a call that waits, closes or dispatches could wait
-/// for itself.
-pub(super) fn check_may_wait() -> Result<()> {
-    if node::in_callback() || IN_LOG_CALLBACK.get() {
-        return Err(Error::new(
-            Status::WouldDeadlock,
-            "a call that waits, closes or dispatches, inside a callback",
-        ));
-    }
-    Ok(())
-}
+/// Receives log lines one at a time, on a library thread that holds no lock. `target` names the
+/// module, and `message` has no newline. Both are valid until the callback returns. If more than
+/// 1024 lines are queued, further lines are dropped and their number is logged. The rules of
+/// #tenure_done_fn apply otherwise.
+pub type tenure_log_fn = Option<
+    unsafe extern "C-unwind" fn(
+        user: *mut c_void,
+        level: i32,
+        target: tenure_bytes,
+        message: tenure_bytes,
+    ),
+>;
 
-/// Sends panics to the log. Without this hook std would write them to descriptor 2, which may be
-/// any file of the host. It affects only the copy of std in this library.
-pub(super) fn install_panic_hook() {
-    static HOOK: Once = Once::new();
-    HOOK.call_once(|| {
-        if cfg!(test) {
-            return;
-        }
-        std::panic::set_hook(Box::new(|info| {
-            let mut text = info.to_string();
-            text.retain(|c| c != '\n');
-            push(LogLine { level: tenure_log_level::Error as i32, target: "tenure::panic", text });
-        }));
-    });
-}
-
-/// Sets the function that receives the library's log, for the whole process. Without one nothing
-/// is logged anywhere.
+/// Sets the process-wide log callback. Nothing is logged without one, and a forked child must set
+/// its own.
 ///
-/// Parameters: level - a #tenure_log_level, the most verbose one wanted; on_line, user - see
-/// #tenure_log_fn; NULL ends the log. The previous function does not run after this call has
-/// returned, unless the call is made inside that function; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT; #TENURE_IO when the system gives no thread.
-/// Memory: `user` is the caller's and must live until another call has replaced it. A forked
-/// child logs nothing until it calls this.
-/// Threads: any, also in callbacks; waits for the previous function if it is running on another
-/// thread.
-/// Since: 0.1.
+/// @param level The most verbose #tenure_log_level to deliver.
+/// @param on_line The callback, or NULL to disable logging.
+/// @param user Passed to the callback. Must remain valid until another call replaces it.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_IO if the log thread cannot be started. Otherwise #TENURE_OK or a common
+///   error.
+/// @note Thread-safe. May be called from a callback. Waits for the previous callback if another
+///   thread is running it, and never calls it afterwards.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_log_set(
     level: i32,
@@ -149,7 +121,7 @@ pub unsafe extern "C" fn tenure_log_set(
         process::watch_forks();
         install_panic_hook();
         if !(tenure_log_level::Off as i32..=tenure_log_level::Trace as i32).contains(&level) {
-            return Err(Error::invalid("level", format_args!("{level} is no log level")));
+            return Err(Error::invalid("level", format_args!("{level} is not a tenure_log_level")));
         }
         let log = log();
         let receiver = on_line.map(|call| LogCallback { call, user: UserPointer(user) });
@@ -170,10 +142,65 @@ pub unsafe extern "C" fn tenure_log_set(
     })
 }
 
+/// Fails inside a callback, where a blocking call could wait for itself.
+pub(super) fn check_may_block() -> Result<()> {
+    if node::in_callback() || IN_LOG_CALLBACK.get() {
+        return Err(Error::new(
+            Status::WouldDeadlock,
+            "cannot block, close or dispatch inside a callback; use another thread",
+        ));
+    }
+    Ok(())
+}
+
+fn log() -> &'static ProcessLog {
+    let now = process::generation();
+    let mut current = LOG.load(SeqCst);
+    loop {
+        // SAFETY: a log is fully initialized before it is published, and is never freed.
+        if let Some(log) = unsafe { current.as_ref() }
+            && log.generation == now
+        {
+            return log;
+        }
+        let fresh = Box::new(ProcessLog {
+            generation: now,
+            queue: Mutex::default(),
+            filled: Condvar::new(),
+            running: Mutex::default(),
+        });
+        let fresh = Box::into_raw(fresh);
+        match LOG.compare_exchange(current, fresh, SeqCst, SeqCst) {
+            Ok(_) => current = fresh,
+            Err(other) => {
+                // SAFETY: it was never published.
+                drop(unsafe { Box::from_raw(fresh) });
+                current = other;
+            }
+        }
+    }
+}
+
+/// Redirects panic messages from descriptor 2, which may be any of the host's files, to the log.
+/// Affects only this library's copy of std.
+pub(super) fn install_panic_hook() {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        if cfg!(test) {
+            return;
+        }
+        std::panic::set_hook(Box::new(|info| {
+            let mut text = info.to_string();
+            text.retain(|c| c != '\n');
+            push(LogLine { level: tenure_log_level::Error as i32, target: "tenure::panic", text });
+        }));
+    });
+}
+
 fn start(log: &'static ProcessLog) -> Result<()> {
     let mut queue = lock(&log.queue);
     if !queue.started {
-        process::spawn("tenure-say", move || run(log))?;
+        process::spawn("tenure-logger", move || run(log))?;
         queue.started = true;
     }
     Ok(())
@@ -182,7 +209,7 @@ fn start(log: &'static ProcessLog) -> Result<()> {
 fn subscribe() {
     static DEFAULT: Once = Once::new();
     DEFAULT.call_once(|| {
-        // Fails in a Rust program that already has a default subscriber. That one then gets the
+        // This fails if a Rust program already has a default subscriber, which then receives the
         // log.
         let _ = tracing::dispatcher::set_global_default(tracing::Dispatch::from(Arc::new(
             LogSubscriber,
@@ -199,8 +226,8 @@ fn run(log: &'static ProcessLog) {
             queue = log.filled.wait(queue).unwrap_or_else(PoisonError::into_inner);
         }
         drop(queue);
-        // `running` is locked first: a call that replaces the receiver locks it afterwards, and
-        // so waits for the old receiver.
+        // Lock `running` before reading the callback, so that `tenure_log_set` waits for the old
+        // one.
         let _running = lock(&log.running);
         let mut queue = lock(&log.queue);
         let (line, dropped, receiver) =
@@ -209,7 +236,7 @@ fn run(log: &'static ProcessLog) {
         let (Some(line), Some(receiver)) = (line, receiver) else { continue };
         IN_LOG_CALLBACK.set(true);
         if dropped > 0 {
-            let text = format!("{dropped} lines were dropped");
+            let text = format!("dropped {dropped} log lines");
             deliver(
                 receiver,
                 &LogLine { level: tenure_log_level::Warn as i32, target: "tenure::log", text },
@@ -223,8 +250,8 @@ fn run(log: &'static ProcessLog) {
 fn deliver(receiver: LogCallback, line: &LogLine) {
     let call = std::panic::AssertUnwindSafe(|| {
         inject::callback();
-        let (target, text) = (lend(line.target), lend(&line.text));
-        // SAFETY: the host's function; the header says how long the texts are valid.
+        let (target, text) = (borrow(line.target), borrow(&line.text));
+        // SAFETY: the host provides the callback, and the arguments outlive the call.
         foreign::silently(|| unsafe {
             (receiver.call)(receiver.user.get(), line.level, target, text)
         });
@@ -258,9 +285,6 @@ fn number(level: &Level) -> i32 {
     };
     level as i32
 }
-
-/// Turns `tracing` events into log lines. Spans are ignored.
-struct LogSubscriber;
 
 impl LogSubscriber {
     fn level() -> i32 {

@@ -1,17 +1,16 @@
-//! The C interface, which `include/tenure.h` declares. It holds no logic: each function checks
-//! its arguments, calls the node layer, and reports the result.
+//! The C API. Each function validates its arguments, calls the node layer and reports the result.
+//! The headers in `include/tenure` are generated from these modules.
 //!
-//! The body of every function runs in a [`guard`], so that no panic reaches C. Every object is
-//! named by a number that [`table`] looks up, so that a wrong handle never reaches memory.
-//! Results are written only after success. `docs/c-api.md` says how to use the interface.
+//! Every function runs inside a [`guard`], so no panic reaches C. Objects are identified by handles
+//! from [`table`], so an invalid handle is never dereferenced. `docs/c-api.md` is the user guide.
 
 #![allow(unsafe_code, non_camel_case_types)]
-// The contract of each function stands in its C documentation, not under `# Safety`.
+// Each function's contract is in its Doxygen comment, not under `# Safety`.
 #![allow(clippy::missing_safety_doc)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod args;
-mod asynchronous;
+mod base;
 mod callback;
 #[cfg(feature = "cluster")]
 mod catalog;
@@ -19,31 +18,37 @@ mod catalog;
 mod catalog_host;
 #[cfg(feature = "cluster")]
 mod cluster;
-mod config;
+mod election;
 mod error;
 mod event;
 mod fence;
 mod foreign;
 mod gate;
-mod gate_cold;
+mod gate_slow_path;
 mod granter;
 mod guard;
 mod hazard;
+mod holders;
 mod inject;
+mod lock;
 mod lock_service;
 mod log;
 mod node;
-mod once;
 #[cfg(feature = "cluster")]
 mod ops;
-mod options;
 #[cfg(feature = "cluster")]
 mod orchestrator;
 #[cfg(feature = "cluster")]
 mod orchestrator_host;
+mod owned;
 #[cfg(feature = "cluster")]
 mod peers;
+mod reason;
+#[cfg(feature = "cluster")]
+mod schedule;
 mod session;
+#[cfg(feature = "cluster")]
+mod shard_commands;
 #[cfg(feature = "cluster")]
 mod shard_host;
 #[cfg(feature = "cluster")]
@@ -55,9 +60,7 @@ mod statements;
 mod table;
 #[cfg(feature = "cluster")]
 mod task;
-mod types;
+#[cfg(feature = "cluster")]
+mod themis;
 #[cfg(not(feature = "cluster"))]
 mod unsupported;
-mod verbs;
-mod version;
-mod watch;

@@ -1,26 +1,25 @@
-//! Nodes: opening, closing, status, and the delivery of callbacks.
+//! Nodes: opening, closing, status, events and watches.
 
 use std::collections::HashMap;
 use std::ffi::{c_char, c_int};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::args::{OutParameter, TextOut, bytes, text};
-use super::config::settings;
+use super::args::{OutParameter, array, options, reserved, text};
+use super::base::{check_abi_version, tenure_bytes, tenure_error, tenure_pair};
 use super::guard::{guard, guard_blocking, guard_clone, guard_on, guard_or};
-use super::log;
+use super::log::check_may_block;
+use super::owned::{TextOut, json};
 use super::session::SessionObject;
-use super::table::{self, HandleObject};
-use super::types::{tenure_bytes, tenure_config, tenure_error, tenure_node, tenure_session};
+use super::table::HandleObject;
+use super::{log, table};
 use crate::base::sync::lock;
 use crate::base::{Config, Error, Result, Status};
-use crate::node::{Holder, LockInfo, LockMode, Node, Watch};
+use crate::node::{Node, Watch};
 
-/// Longest list of addresses, in bytes.
 const ADDRESSES_MAX: usize = 1 << 16;
-/// Most locks in one listing.
-const LISTING_MAX: usize = 1 << 20;
 
 #[derive(Clone)]
 pub(super) struct NodeObject {
@@ -29,14 +28,13 @@ pub(super) struct NodeObject {
 }
 
 struct NodeHandleState {
-    /// Handle of the node's own session. It is valid as long as the node's handle.
+    /// Handle of the default session, which is freed with the node's handle.
     session: u64,
     closed: AtomicBool,
     watches: Mutex<HashMap<u64, Box<dyn OpenWatch>>>,
     next_watch: AtomicU64,
 }
 
-/// A watch of any kind.
 pub(super) trait OpenWatch: Send + Sync {
     /// As [`Watch::close`].
     fn close(&self);
@@ -49,6 +47,10 @@ impl<E: Send + Sync + 'static> OpenWatch for Watch<E> {
 }
 
 impl NodeObject {
+    pub(super) fn default_session(&self) -> u64 {
+        self.shared.session
+    }
+
     pub(super) fn add_watch(&self, watch: impl OpenWatch + 'static) -> u64 {
         let number = self.shared.next_watch.fetch_add(1, SeqCst) + 1;
         lock(&self.shared.watches).insert(number, Box::new(watch));
@@ -63,112 +65,158 @@ impl NodeObject {
 impl HandleObject for NodeObject {
     const TYPE: u8 = 2;
     const NAME: &'static str = "node";
-    fn poison(&self, why: &str) {
-        self.node.poison(why);
+    fn poison(&self, reason: &str) {
+        self.node.poison(reason);
     }
 }
 
-/// Opens a node together with the HTTP listener that `ops_listen` configures.
-pub(super) fn open_serving(config: &Config, open: impl FnOnce() -> Result<Node>) -> Result<Node> {
-    #[cfg(feature = "cluster")]
-    return crate::ops::open(config, open);
-    #[cfg(not(feature = "cluster"))]
-    match config.get("ops_listen")? {
-        "off" => open(),
-        _ => Err(Error::not_in_minimal_build("use the setting ops_listen")),
+/// A node: in memory, durable, a cluster member or a client.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_node {
+    /// Opaque.
+    pub id: u64,
+}
+
+/// Options of a node. docs/configuration.md lists the settings.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_node_opts {
+    /// Size of this struct in bytes.
+    pub struct_size: u32,
+    /// Must be 0.
+    pub reserved0: u32,
+    /// Settings as `name = value` lines, at most 1 MiB. A line that starts with `#` is a comment.
+    pub config: tenure_bytes,
+    /// Settings that are applied in order, after `config`.
+    pub settings: *const tenure_pair,
+    /// Number of elements in `settings`.
+    pub setting_count: usize,
+}
+
+/// Applies settings in order.
+///
+/// # Safety
+/// Each pair must satisfy [`text`].
+pub(super) unsafe fn apply_settings(config: &mut Config, settings: &[tenure_pair]) -> Result<()> {
+    for pair in settings {
+        // SAFETY: guaranteed by the caller.
+        let (name, value) = unsafe {
+            (text(pair.name, "setting name", 256)?, text(pair.value, "setting value", 1 << 16)?)
+        };
+        config.set(name, value)?;
     }
+    Ok(())
 }
 
-/// Makes a handle for an open node.
-pub(super) fn published(node: Node) -> Result<tenure_node> {
-    let session = table::insert(SessionObject::own(node.session()))?;
-    let shared = Arc::new(NodeHandleState {
-        session,
-        closed: AtomicBool::new(false),
-        watches: Mutex::default(),
-        next_watch: AtomicU64::new(0),
-    });
-    Ok(tenure_node { id: table::insert(NodeObject { node, shared })? })
+/// Performs the checks that precede opening a node, and returns its settings.
+///
+/// # Safety
+/// As [`options`].
+pub(super) unsafe fn prepare_open(
+    abi_version: u32,
+    opts: *const tenure_node_opts,
+) -> Result<Config> {
+    log::install_panic_hook();
+    check_abi_version(abi_version)?;
+    check_may_block()?;
+    let mut config = Config::new();
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        if let Some(opts) = options(opts, "opts")? {
+            reserved("opts", &[opts.reserved0.into()])?;
+            config.load(text(opts.config, "opts.config", 1 << 20)?)?;
+            apply_settings(
+                &mut config,
+                array(opts.settings, opts.setting_count, "opts.settings")?,
+            )?;
+        }
+    }
+    Ok(config)
 }
 
-/// Opens a node: in memory, or, with `data_dir`, durable in that directory.
+/// Opens a node. It is in memory by default, and durable with the setting `data_dir`.
 ///
-/// A program that daemonises opens its node after the fork: see #TENURE_FORKED.
+/// Call it through the macro tenure_node_open(), which supplies the first argument.
 ///
-/// Parameters: config - the settings, copied; 0 for the defaults: a node in memory; out_node -
-/// where the handle goes; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT for settings that contradict each other;
-/// #TENURE_DATA_LOST, #TENURE_DATA_CORRUPT, #TENURE_DATA_FOREIGN, #TENURE_DATA_LOCKED,
-/// #TENURE_DATA_VERSION for a directory that is refused, the message names the file; #TENURE_IO;
-/// #TENURE_LIMIT; #TENURE_WOULD_DEADLOCK in a callback; #TENURE_BAD_HANDLE.
-/// Memory: close the node with tenure_node_close(), then free the handle with
-/// tenure_node_free().
-/// Threads: any; waits for the disk.
-/// Since: 0.1.
+/// @param abi_version TENURE_ABI_VERSION.
+/// @param opts Options, or NULL for the defaults.
+/// @param out_node Receives the handle. Call tenure_node_close() and then tenure_node_free() on it.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_ABI_MISMATCH; #TENURE_ERR_UNKNOWN_OPTION; #TENURE_ERR_INVALID_ARGUMENT for
+///   invalid or conflicting settings; #TENURE_ERR_DATA_LOST, #TENURE_ERR_DATA_CORRUPT,
+///   #TENURE_ERR_DATA_FOREIGN, #TENURE_ERR_DATA_LOCKED or #TENURE_ERR_DATA_VERSION if the data
+///   directory is rejected. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_node_open(
-    config: tenure_config,
+pub unsafe extern "C" fn tenure_node_open_abi(
+    abi_version: u32,
+    opts: *const tenure_node_opts,
     out_node: *mut tenure_node,
     err: *mut tenure_error,
 ) -> i32 {
     guard(err, || {
-        log::install_panic_hook();
-        log::check_may_wait()?;
+        // SAFETY: guaranteed by the caller.
+        let config = unsafe { prepare_open(abi_version, opts)? };
         let out = OutParameter::required(out_node, "out_node")?;
-        let config = settings(config)?;
-        let node = open_serving(&config, || Node::open(&config))?;
-        // SAFETY: the header asks for a writable place.
-        unsafe { out.set(published(node)?) };
+        let node = register_node(open_serving(&config, || Node::open(&config))?)?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.set(node) };
         Ok(())
     })
 }
 
-/// Opens a node as a client: it uses a cluster without being a member, with all the calls of a
-/// node. A client keeps nothing on disk. Opening does not wait for a member; the first call that
-/// needs one does.
+/// Opens a client of a cluster. A client supports all node calls, is not a member, and stores
+/// nothing on disk. This call does not wait for a connection; the first call that needs one does.
 ///
-/// Parameters: addresses - of members, `host:port,...`: one that can be reached is enough, the
-/// client learns the others from it; config - more settings, copied, or 0; out_node - where the
-/// handle goes; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT for an address or settings that contradict each
-/// other; #TENURE_IO; #TENURE_LIMIT; #TENURE_WOULD_DEADLOCK in a callback; #TENURE_BAD_HANDLE.
-/// Memory: as tenure_node_open().
-/// Threads: any.
-/// Since: 0.1.
+/// Call it through the macro tenure_connect(), which supplies the first argument.
+///
+/// @param abi_version TENURE_ABI_VERSION.
+/// @param addresses Member addresses, as `host:port,...`. One reachable member is enough.
+/// @param opts Options, or NULL for the defaults. They must not contain the setting `connect`.
+/// @param out_node Receives the handle. Call tenure_node_close() and then tenure_node_free() on it.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_ABI_MISMATCH; #TENURE_ERR_UNKNOWN_OPTION. Otherwise #TENURE_OK or a common
+///   error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_client_open(
+pub unsafe extern "C" fn tenure_connect_abi(
+    abi_version: u32,
     addresses: tenure_bytes,
-    config: tenure_config,
+    opts: *const tenure_node_opts,
     out_node: *mut tenure_node,
     err: *mut tenure_error,
 ) -> i32 {
     guard(err, || {
-        log::install_panic_hook();
-        log::check_may_wait()?;
+        // SAFETY: guaranteed by the caller.
+        let mut config = unsafe { prepare_open(abi_version, opts)? };
         let out = OutParameter::required(out_node, "out_node")?;
-        // SAFETY: the header asks for readable memory.
+        // SAFETY: guaranteed by the caller.
         let addresses = unsafe { text(addresses, "addresses", ADDRESSES_MAX)? };
         if addresses.is_empty() {
-            return Err(Error::invalid("addresses", "names no address"));
+            return Err(Error::invalid("addresses", "must not be empty"));
         }
-        let mut config = settings(config)?;
+        if !config.get("connect")?.is_empty() {
+            return Err(Error::invalid("connect", "conflicts with the argument addresses"));
+        }
         config.set("connect", addresses)?;
-        // SAFETY: the header asks for a writable place.
-        unsafe { out.set(published(open_serving(&config, || Node::open(&config))?)?) };
+        let node = register_node(open_serving(&config, || Node::open(&config))?)?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.set(node) };
         Ok(())
     })
 }
 
-/// Waits until a node can be used. A member of a cluster can be used once a majority is
-/// connected and the node's session is open. Any other node can be used as soon as it is opened.
+/// Waits until the node is usable. A cluster member or client needs a quorum and an open session.
+/// Other nodes are usable immediately.
 ///
-/// Parameters: node; timeout_ms - how long to wait; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_TIMEOUT; #TENURE_FORBIDDEN for a client without rights;
-/// #TENURE_LIMIT for one whose share of sessions is used up; #TENURE_POISONED when the cluster
-/// has refused this node, the message says why; #TENURE_CLOSED; #TENURE_WOULD_DEADLOCK in a
-/// callback; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Threads: any; waits.
-/// Since: 0.1.
+/// @param node Node handle.
+/// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_TIMEOUT; #TENURE_ERR_FORBIDDEN for a client without permissions;
+///   #TENURE_ERR_LIMIT if its session quota is exhausted; #TENURE_ERR_POISONED if the cluster
+///   rejected the node. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_wait_ready(
     node: tenure_node,
@@ -180,18 +228,18 @@ pub unsafe extern "C" fn tenure_node_wait_ready(
     })
 }
 
-/// Closes a node. Its orchestrators are closed first, which may take half of `timeout_ms`, but
-/// at most 30 s. Then its gates close, its sessions end, which frees their locks, its threads
-/// end, and all callbacks that are due are called. No callback runs after this function has
-/// returned. Closing twice is no error; a poisoned node can be closed.
+/// Closes a node. Idempotent, and allowed on a poisoned node.
 ///
-/// Parameters: node; timeout_ms - how long to wait for the end of the sessions to be recorded,
-/// or TENURE_FOREVER; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_TIMEOUT, the node is closed, but its locks are free only when
-/// they have run out; #TENURE_WOULD_DEADLOCK in a callback; #TENURE_FORKED; #TENURE_BAD_HANDLE.
-/// Memory: the handle stays until tenure_node_free().
-/// Threads: any; waits. With `delivery` = `fd` this function runs callbacks.
-/// Since: 0.1.
+/// Orchestrators close first, within half of `timeout_ms` and at most 30 s. Then the gates close,
+/// the sessions close and release their locks, the threads exit, and pending callbacks run. No
+/// callback runs after this call returns. With `delivery = fd`, callbacks run inside this call.
+///
+/// @param node Node handle.
+/// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_TIMEOUT if the node is closed but its locks remain until they expire.
+///   Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_close(
     node: tenure_node,
@@ -199,21 +247,20 @@ pub unsafe extern "C" fn tenure_node_close(
     err: *mut tenure_error,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
-        let ended = n.node.close(Duration::from_millis(timeout_ms));
-        if !matches!(&ended, Err(e) if e.status() == Status::WouldDeadlock) {
+        let result = n.node.close(Duration::from_millis(timeout_ms));
+        if !matches!(&result, Err(e) if e.status() == Status::WouldDeadlock) {
             n.shared.closed.store(true, SeqCst);
         }
-        ended
+        result
     })
 }
 
-/// Frees the handle, and that of the node's own session. If the node was not closed, a thread of
-/// the library closes it: its locks are released, or run out.
+/// Frees the handle and that of the node's default session, without blocking. If the node is still
+/// open, a library thread closes it, and its locks are released or expire.
 ///
-/// Parameters: node - may be 0 or already freed. Other threads may be inside calls on it.
-/// Returns: nothing.
-/// Threads: any, also in callbacks; never waits. In a forked child it does nothing.
-/// Since: 0.1.
+/// @param node Handle to free. May be zero or already freed.
+/// @note Thread-safe, even during other calls on the handle. May be called from a callback. Does
+///   nothing in a forked child.
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_node_free(node: tenure_node) {
     guard_or((), || {
@@ -224,153 +271,84 @@ pub extern "C" fn tenure_node_free(node: tenure_node) {
         table::remove::<NodeObject>(node.id);
         table::remove::<SessionObject>(object.shared.session);
         if !object.shared.closed.load(SeqCst) {
-            // Without a thread the node is dropped here, which waits.
+            // If no worker is available, the node is dropped here, which blocks.
             let workers = object.node.workers();
             let _ = workers.submit(Box::new(move || drop(object)));
         }
     });
 }
 
-/// Reports to all gates of the node that the host is alive, as tenure_gate_beat() does to one.
+/// Pings the watchdog of every gate of the node. See tenure_gate_ping_watchdog().
 ///
-/// Parameters: node; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Threads: any, also in callbacks; never waits.
-/// Since: 0.1.
+/// @param node Node handle.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_node_beat(node: tenure_node, err: *mut tenure_error) -> i32 {
+pub unsafe extern "C" fn tenure_node_ping_watchdog(
+    node: tenure_node,
+    err: *mut tenure_error,
+) -> i32 {
     guard_on(node.id, err, |n: &NodeObject| {
         n.node.beat();
         Ok(())
     })
 }
 
-/// Gets the node's own session, which holds the node's locks. Its name is the node's id.
+/// Returns the node ID: the setting `node_id`, or a generated ID.
 ///
-/// Parameters: node; out_session - where the handle goes, the same at each call; err - may be
-/// NULL.
-/// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: the handle is the node's, and is freed with it; tenure_session_free() does nothing to
-/// it.
-/// Threads: any, also in callbacks.
-/// Since: 0.1.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_node_session(
-    node: tenure_node,
-    out_session: *mut tenure_session,
-    err: *mut tenure_error,
-) -> i32 {
-    guard_on(node.id, err, |n: &NodeObject| {
-        let out = OutParameter::required(out_session, "out_session")?;
-        // SAFETY: the header asks for a writable place.
-        unsafe { out.set(tenure_session { id: n.shared.session }) };
-        Ok(())
-    })
-}
-
-/// Gets the node's id: the setting `node_id`, or one that the node has made up.
-///
-/// Parameters: node; buf, len - the buffer; out_needed - the size needed, with the NUL; at most
-/// 65; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_BUFFER_TOO_SMALL, only *out_needed is written;
-/// #TENURE_INVALID_ARGUMENT; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: the caller's.
-/// Threads: any, also in callbacks.
-/// Since: 0.1.
+/// @param node Node handle.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_id(
     node: tenure_node,
-    buf: *mut c_char,
-    len: usize,
-    out_needed: *mut usize,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
     err: *mut tenure_error,
 ) -> i32 {
     guard_on(node.id, err, |n: &NodeObject| {
-        let out = TextOut::new(buf, len, out_needed)?;
-        // SAFETY: the header asks for a writable buffer.
+        let out = TextOut::new(out_text, out_len)?;
+        // SAFETY: guaranteed by the caller.
         unsafe { out.put(n.node.id().as_str().as_bytes()) }
     })
 }
 
-/// Writes the node's state as JSON: `{"version", "node_id", "form", "state", "weaker_modes",
-/// ..., "gates": [...]}`. The text may grow between two calls: repeat the call until it fits.
+/// Returns the node's status as a JSON object. Also works on a closed or poisoned node.
 ///
-/// Parameters: node; buf, len - the buffer; out_needed - the size needed, with the NUL; err -
-/// may be NULL.
-/// Returns: #TENURE_OK, also of a node that is closed or poisoned; #TENURE_BUFFER_TOO_SMALL,
-/// only *out_needed is written; #TENURE_INVALID_ARGUMENT; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: the caller's.
-/// Threads: any, also in callbacks.
-/// Since: 0.1.
+/// @param node Node handle.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_status(
     node: tenure_node,
-    buf: *mut c_char,
-    len: usize,
-    out_needed: *mut usize,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
     err: *mut tenure_error,
 ) -> i32 {
     guard_on(node.id, err, |n: &NodeObject| {
-        let out = TextOut::new(buf, len, out_needed)?;
+        let out = TextOut::new(out_text, out_len)?;
         let text = json(&n.node.status())?;
-        // SAFETY: the header asks for a writable buffer.
+        // SAFETY: guaranteed by the caller.
         unsafe { out.put(&text) }
     })
 }
 
-/// Lists the locks whose names begin with a prefix, sorted by name, as JSON: `[{"key",
-/// "holders": [{"node", "session", "token", "mode", "remaining_ms", "held_ms", "waiters",
-/// "metadata"}]}]`. In keys and metadata a backslash stands before a backslash or a quotation
-/// mark; `\t`, `\r`, `\n` stand for tab, carriage return and line feed, and `\xNN` for any other
-/// byte that is not printable ASCII.
+/// Returns a descriptor that is readable while callbacks are pending, for use in an event loop.
 ///
-/// Parameters: node; prefix - at most 1024 bytes, may be empty; limit - most locks to list, 1 to
-/// 1048576; buf, len - the buffer; out_needed - the size needed, with the NUL; err - may be
-/// NULL.
-/// Returns: #TENURE_OK; #TENURE_BUFFER_TOO_SMALL, only *out_needed is written;
-/// #TENURE_INVALID_ARGUMENT; #TENURE_CLOSED; #TENURE_POISONED; #TENURE_BAD_HANDLE;
-/// #TENURE_FORKED.
-/// Memory: the caller's.
-/// Threads: any, also in callbacks.
-/// Since: 0.1.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_node_locks(
-    node: tenure_node,
-    prefix: tenure_bytes,
-    limit: usize,
-    buf: *mut c_char,
-    len: usize,
-    out_needed: *mut usize,
-    err: *mut tenure_error,
-) -> i32 {
-    guard_on(node.id, err, |n: &NodeObject| {
-        let out = TextOut::new(buf, len, out_needed)?;
-        // SAFETY: the header asks for readable bytes.
-        let prefix = unsafe { bytes(prefix, "prefix", crate::base::key::KEY_MAX)? };
-        if !(1..=LISTING_MAX).contains(&limit) {
-            return Err(Error::invalid(
-                "limit",
-                format_args!("{limit} is not in 1..={LISTING_MAX}"),
-            ));
-        }
-        let rows: Vec<_> = n.node.locks(prefix, limit)?.iter().map(lock_json).collect();
-        let text = json(&rows)?;
-        // SAFETY: the header asks for a writable buffer.
-        unsafe { out.put(&text) }
-    })
-}
-
-/// Gets a descriptor that is readable while callbacks wait for tenure_node_dispatch(), for a
-/// host with an event loop.
-///
-/// Parameters: node - opened with `delivery` = `fd`; out_fd - where it goes, 3 or above; err -
-/// may be NULL.
-/// Returns: #TENURE_OK; #TENURE_MISUSE for another `delivery`; #TENURE_INVALID_ARGUMENT;
-/// #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: the descriptor is the library's: wait for it, but do not read or close it. It is
-/// closed after tenure_node_free().
-/// Threads: any, also in callbacks.
-/// Since: 0.1.
+/// @param node Node handle.
+/// @param out_fd Receives the descriptor. Poll it, but do not read or close it. It is closed after
+///   tenure_node_free().
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_MISUSE unless the node was opened with `delivery = fd`. Otherwise #TENURE_OK
+///   or a common error.
+/// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_event_fd(
     node: tenure_node,
@@ -380,22 +358,22 @@ pub unsafe extern "C" fn tenure_node_event_fd(
     guard_on(node.id, err, |n: &NodeObject| {
         let out = OutParameter::required(out_fd, "out_fd")?;
         let fd = n.node.event_fd()?;
-        // SAFETY: the header asks for a writable place.
+        // SAFETY: guaranteed by the caller.
         unsafe { out.set(fd) };
         Ok(())
     })
 }
 
-/// Runs callbacks that are due, on the calling thread.
+/// Runs pending callbacks on the calling thread, without waiting for more.
 ///
-/// Parameters: node - opened with `delivery` = `fd`; max - most callbacks to run; out_done - how
-/// many were run, may be NULL; err - may be NULL.
-/// Returns: #TENURE_OK, also when none was due; #TENURE_MISUSE for another `delivery`;
-/// #TENURE_WOULD_DEADLOCK in a callback; #TENURE_INVALID_ARGUMENT; #TENURE_BAD_HANDLE;
-/// #TENURE_FORKED.
-/// Threads: any; does not wait. Two threads may dispatch at once, and callbacks then run at
-/// once.
-/// Since: 0.1.
+/// @param node Node handle.
+/// @param max Maximum number of callbacks to run.
+/// @param out_done Receives the number of callbacks run. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_MISUSE unless the node was opened with `delivery = fd`. Otherwise #TENURE_OK
+///   or a common error.
+/// @note Thread-safe: concurrent calls run callbacks concurrently. Returns
+///   #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_dispatch(
     node: tenure_node,
@@ -405,41 +383,33 @@ pub unsafe extern "C" fn tenure_node_dispatch(
 ) -> i32 {
     guard_clone(node.id, err, |n: NodeObject| {
         let out = OutParameter::optional(out_done, "out_done")?;
-        log::check_may_wait()?;
+        check_may_block()?;
         let done = n.node.dispatch(max)?;
-        // SAFETY: the header asks for a writable place or NULL.
+        // SAFETY: guaranteed by the caller.
         unsafe { out.set(done) };
         Ok(())
     })
 }
 
-pub(super) fn json<T: serde::Serialize>(value: &T) -> Result<Vec<u8>> {
-    serde_json::to_vec(value)
-        .map_err(|e| Error::new(Status::Internal, format!("writing JSON: {e}")))
-}
-
-fn lock_json(lock: &LockInfo) -> serde_json::Value {
-    let holders: Vec<_> = lock.holders.iter().map(holder_json).collect();
-    serde_json::json!({ "key": lock.key.as_bytes().escape_ascii().to_string(), "holders": holders })
-}
-
-pub(super) fn mode_text(mode: LockMode) -> String {
-    match mode {
-        LockMode::Exclusive => "exclusive".to_owned(),
-        LockMode::Shared => "shared".to_owned(),
-        LockMode::Permits { count, limit } => format!("{count} of {limit} permits"),
+/// Opens a node and the HTTP listener that `ops_listen` configures.
+pub(super) fn open_serving(config: &Config, open: impl FnOnce() -> Result<Node>) -> Result<Node> {
+    #[cfg(feature = "cluster")]
+    return crate::ops::open(config, open);
+    #[cfg(not(feature = "cluster"))]
+    match config.get("ops_listen")? {
+        "off" => open(),
+        _ => Err(Error::not_in_minimal_build("use the setting ops_listen")),
     }
 }
 
-pub(super) fn holder_json(h: &Holder) -> serde_json::Value {
-    serde_json::json!({
-        "node": h.node,
-        "session": h.session.0,
-        "token": h.token.0,
-        "mode": mode_text(h.mode),
-        "remaining_ms": h.remaining.as_millis() as u64,
-        "held_ms": h.held_for.as_millis() as u64,
-        "waiters": h.waiters,
-        "metadata": h.metadata.escape_ascii().to_string(),
-    })
+/// Creates the handles of an open node and its default session.
+pub(super) fn register_node(node: Node) -> Result<tenure_node> {
+    let session = table::insert(SessionObject { session: node.session(), is_default: true })?;
+    let shared = Arc::new(NodeHandleState {
+        session,
+        closed: AtomicBool::new(false),
+        watches: Mutex::default(),
+        next_watch: AtomicU64::new(0),
+    });
+    Ok(tenure_node { id: table::insert(NodeObject { node, shared })? })
 }

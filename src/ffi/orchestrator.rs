@@ -1,37 +1,24 @@
-//! The maintenance orchestrator: its schedules, runs and queries.
+//! The maintenance orchestrator: schedules, runs and task handlers. See docs/orchestrator.md.
+//!
+//! @warning Experimental: this API may change in any release.
 
 use std::ffi::c_char;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::args::{OutParameter, TextOut, sized, text};
+use super::args::{OutParameter, options, sized, text};
+use super::base::{tenure_bytes, tenure_error, tenure_pair};
 use super::guard::{guard_blocking, guard_clone, guard_free};
-use super::lock_service::{FIRST, HostLockService, tenure_lock_service};
-use super::log;
-use super::node::{NodeObject, json};
-use super::table::{self, HandleObject};
-use super::types::{tenure_bytes, tenure_error, tenure_node};
+use super::lock_service::{HostLockService, tenure_lock_service};
+use super::log::check_may_block;
+use super::node::{NodeObject, tenure_node};
+use super::owned::{OwnedOut, TextOut, json};
+use super::schedule::{map_from_c, schedule_from_c, string_from_c, tenure_schedule};
+use super::table;
+use super::table::HandleObject;
 use crate::base::Result;
 use crate::node::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
 
-/// An orchestrator. 0 names none. Any thread may use it.
-#[repr(C)]
-#[derive(Clone, Copy)]
-pub struct tenure_orchestrator {
-    /// Opaque.
-    pub id: u64,
-}
-
-/// Stands for a revision: the schedule may have any revision, or not exist yet.
-pub const TENURE_ANY_REVISION: u64 = u64::MAX;
-/// Stands for an instant that never comes.
-pub const TENURE_NEVER: i64 = i64::MAX;
-
-const _: () = assert!(TENURE_NEVER == i64::MAX && TENURE_ANY_REVISION == u64::MAX);
-
-/// Longest JSON argument, in bytes.
-const JSON_MAX: usize = 1 << 20;
-/// Longest name, id, key or note, in bytes.
 const NAME_MAX: usize = 1024;
 
 #[derive(Clone)]
@@ -40,65 +27,111 @@ pub(super) struct OrchestratorObject(pub(super) Orchestrator);
 impl HandleObject for OrchestratorObject {
     const TYPE: u8 = 23;
     const NAME: &'static str = "orchestrator";
-    fn poison(&self, why: &str) {
-        self.0.poison_node(why);
+    fn poison(&self, reason: &str) {
+        self.0.poison_node(reason);
     }
 }
 
-/// # Safety
-/// As [`text`].
-unsafe fn id<'a>(given: tenure_bytes) -> Result<&'a str> {
-    // SAFETY: the caller's promise.
-    unsafe { text(given, "schedule", NAME_MAX) }
+/// An orchestrator.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_orchestrator {
+    /// Opaque.
+    pub id: u64,
 }
 
-/// Opens an orchestrator, which works under the node's name. All orchestrators that share the
-/// node's ledger share its schedules. Each tick is started once, on one of the orchestrators
-/// that have handlers for it.
+/// Expected revision that matches any schedule, including a missing one.
+pub const TENURE_ANY_REVISION: u64 = u64::MAX;
+
+/// A time that never arrives.
+pub const TENURE_NEVER: i64 = i64::MAX;
+
+/// Options of an orchestrator.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_orchestrator_opts {
+    /// Size of this struct in bytes.
+    pub struct_size: u32,
+    /// Version of this node, compared with a schedule's `min_version`.
+    pub version: u32,
+    /// Labels of this node, matched against a schedule's `required_labels`.
+    pub labels: *const tenure_pair,
+    /// Number of labels.
+    pub label_count: usize,
+    /// Time after this node becomes the driver during which it limits the start rate; at most one
+    /// day. Default: 30000.
+    pub ramp_up_ms: u64,
+    /// Unsafe option: offset added to the wall clock to simulate skew; at most one day.
+    pub wall_offset_ms: i64,
+    /// Maximum number of concurrent runs on this node; 0 for no limit.
+    pub capacity: u32,
+    /// Whether this node may become the driver, which dispatches work. Default: true.
+    pub drive: bool,
+    /// Unsafe option: keep schedules in memory and coordinate only through the lock of
+    /// tenure_orchestrator_set_lock(). A tick can then run on several nodes.
+    pub lock_only: bool,
+}
+
+/// Options of a requested run.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_run_opts {
+    /// Size of this struct in bytes.
+    pub struct_size: u32,
+    /// Ignore the schedule's windows. Blackouts, pauses, overlap, budgets and locks still apply.
+    pub force: bool,
+    /// Target of the run; empty for a singleton.
+    pub target: tenure_bytes,
+    /// Idempotency key. Requests with the same key share one run while it is in the history.
+    pub key: tenure_bytes,
+    /// Handler parameters. If `ptr` is NULL, the task's or schedule's parameters apply.
+    pub params: tenure_bytes,
+    /// Tick of the run in Unix ms, or TENURE_NEVER for the current time. Default: TENURE_NEVER.
+    pub tick_ms: i64,
+}
+
+/// Opens an orchestrator under the node's name. Orchestrators that share a ledger share its
+/// schedules. Each tick starts once, on an orchestrator that has handlers for it.
 ///
-/// Parameters: node; options - JSON, or empty: `{"labels": {"name": "value"}, "version": 0,
-/// "capacity": 0, "drive": true, "ramp_up_ms": 30000, "lock_only": false, "wall_offset_ms": 0}`,
-/// see docs/orchestrator.md; out_orchestrator - where the handle goes; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT naming the option; #TENURE_MISUSE for a node
-/// over a lock service, or while another orchestrator of the node is open; #TENURE_IO;
-/// #TENURE_LIMIT; #TENURE_CLOSED; #TENURE_POISONED; #TENURE_WOULD_DEADLOCK in a callback;
-/// #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: end it with tenure_orchestrator_close(), free the handle with
-/// tenure_orchestrator_free().
-/// Threads: any.
-/// Since: 0.1.
+/// @param node Node handle.
+/// @param opts Options, or NULL for the defaults.
+/// @param out_orchestrator Receives the handle. Call tenure_orchestrator_close() and then
+///   tenure_orchestrator_free() on it.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_MISUSE on a lock service, or if the node already has an orchestrator.
+///   Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_orchestrator_open(
     node: tenure_node,
-    options: tenure_bytes,
+    opts: *const tenure_orchestrator_opts,
     out_orchestrator: *mut tenure_orchestrator,
     err: *mut tenure_error,
 ) -> i32 {
     guard_clone(node.id, err, |n: NodeObject| {
         let out = OutParameter::required(out_orchestrator, "out_orchestrator")?;
-        log::check_may_wait()?;
-        // SAFETY: the header asks for readable bytes.
+        check_may_block()?;
+        // SAFETY: guaranteed by the caller.
         let options =
-            OrchestratorOptions::from_json(unsafe { text(options, "options", JSON_MAX)? })?;
+            // SAFETY: guaranteed by the caller.
+            unsafe { options_from_c(opts)? };
         let object = OrchestratorObject(n.node.orchestrator(options)?);
         let id = table::insert(object)?;
-        // SAFETY: the header asks for a writable place.
+        // SAFETY: guaranteed by the caller.
         unsafe { out.set(tenure_orchestrator { id }) };
         Ok(())
     })
 }
 
-/// Closes an orchestrator: it takes no more work, and its handlers are told to stop. Closing
-/// twice is no error.
+/// Stops accepting work, signals the handlers to stop, and waits for them. Idempotent.
 ///
-/// Parameters: orchestrator; timeout_ms - how long to wait for handlers; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_TIMEOUT when some handlers did not end in time: the orchestrator
-/// is closed, the runs of these handlers are lost when their leases end, and the handlers may go
-/// on running; #TENURE_WOULD_DEADLOCK in a callback or a handler, which would wait for itself:
-/// nothing is closed; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: the handle stays until tenure_orchestrator_free().
-/// Threads: any but that of a handler; waits.
-/// Since: 0.1.
+/// @param orchestrator Orchestrator handle.
+/// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_TIMEOUT if handlers are still running: the orchestrator is closed, and their
+///   runs are lost when their leases expire. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. A handler must
+///   not call it either.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_orchestrator_close(
     orchestrator: tenure_orchestrator,
@@ -110,14 +143,12 @@ pub unsafe extern "C" fn tenure_orchestrator_close(
     })
 }
 
-/// Frees the handle. An orchestrator that was not closed ends without waiting: its runs are lost
-/// when their leases end.
+/// Frees the handle without blocking. If the orchestrator is still open, its runs are lost when
+/// their leases expire.
 ///
-/// Parameters: orchestrator - may be 0 or already freed. Other threads may be inside calls on
-/// it.
-/// Returns: nothing.
-/// Threads: any, also in callbacks and handlers; never waits. In a forked child it does nothing.
-/// Since: 0.1.
+/// @param orchestrator Handle to free. May be zero or already freed.
+/// @note Thread-safe, even during other calls on the handle. May be called from a callback. Does
+///   nothing in a forked child.
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_orchestrator_free(orchestrator: tenure_orchestrator) {
     guard_free::<OrchestratorObject>(orchestrator.id);
@@ -125,137 +156,43 @@ pub extern "C" fn tenure_orchestrator_free(orchestrator: tenure_orchestrator) {
 
 /// Creates or replaces a schedule.
 ///
-/// Parameters: orchestrator; schedule - JSON, see docs/orchestrator.md; expected - the revision
-/// to replace, 0 when the schedule must not exist yet, or TENURE_ANY_REVISION; out_revision -
-/// where the new revision goes, may be NULL; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT naming the field; #TENURE_FENCED when
-/// `expected` is not the present revision, which is err->token; #TENURE_LIMIT;
-/// #TENURE_UNAVAILABLE; #TENURE_CLOSED; #TENURE_POISONED; #TENURE_WOULD_DEADLOCK in a callback;
-/// #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: nothing of the caller's is kept.
-/// Threads: any; waits for the disk, or the cluster.
-/// Since: 0.1.
+/// @param orchestrator Orchestrator handle.
+/// @param schedule The definition.
+/// @param expected The revision to replace, 0 if the schedule must not exist, or
+///   TENURE_ANY_REVISION.
+/// @param out_revision Receives the new revision. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_FENCED if `expected` is not the current revision (`err->token`). Otherwise
+///   #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_orchestrator_put(
     orchestrator: tenure_orchestrator,
-    schedule: tenure_bytes,
+    schedule: *const tenure_schedule,
     expected: u64,
     out_revision: *mut u64,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
+    guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         let out = OutParameter::optional(out_revision, "out_revision")?;
-        log::check_may_wait()?;
-        // SAFETY: the header asks for readable bytes.
-        let schedule = unsafe { text(schedule, "schedule", JSON_MAX)? };
-        let revision = o.0.put_json(schedule, revision(expected))?;
-        // SAFETY: the header asks for a writable place or NULL.
+        // SAFETY: guaranteed by the caller.
+        let schedule = unsafe { schedule_from_c(schedule)? };
+        let revision = o.0.put(&schedule, expected_revision(expected))?;
+        // SAFETY: guaranteed by the caller.
         unsafe { out.set(revision) };
         Ok(())
     })
 }
 
-fn revision(expected: u64) -> Option<u64> {
-    (expected != TENURE_ANY_REVISION).then_some(expected)
-}
-
-/// As tenure_orchestrator_put(), for a schedule in the JSON of ThemisDB's maintenance
-/// orchestrator, with its field names and rules.
+/// Removes a schedule and its history, and cancels its runs.
 ///
-/// Parameters: orchestrator; schedule; expected; out_revision - may be NULL; err - may be NULL.
-/// Returns: as tenure_orchestrator_put().
-/// Memory: nothing of the caller's is kept.
-/// Threads: any; waits for the disk, or the cluster.
-/// Since: 0.1.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_orchestrator_put_themis(
-    orchestrator: tenure_orchestrator,
-    schedule: tenure_bytes,
-    expected: u64,
-    out_revision: *mut u64,
-    err: *mut tenure_error,
-) -> i32 {
-    guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
-        let out = OutParameter::optional(out_revision, "out_revision")?;
-        log::check_may_wait()?;
-        // SAFETY: the header asks for readable bytes.
-        let schedule = unsafe { text(schedule, "schedule", JSON_MAX)? };
-        let revision = o.0.put_themis(schedule, revision(expected))?;
-        // SAFETY: the header asks for a writable place or NULL.
-        unsafe { out.set(revision) };
-        Ok(())
-    })
-}
-
-/// Replaces a schedule by one in the JSON of ThemisDB's maintenance orchestrator. The id and the
-/// creator of the schedule stay as they are.
-///
-/// Parameters: orchestrator; schedule - its id; text - the new schedule; out_revision - may be
-/// NULL; err - may be NULL.
-/// Returns: as tenure_orchestrator_patch_themis().
-/// Memory: nothing of the caller's is kept.
-/// Threads: any; waits for the disk, or the cluster.
-/// Since: 0.1.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_orchestrator_replace_themis(
-    orchestrator: tenure_orchestrator,
-    schedule: tenure_bytes,
-    text: tenure_bytes,
-    out_revision: *mut u64,
-    err: *mut tenure_error,
-) -> i32 {
-    guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
-        let out = OutParameter::optional(out_revision, "out_revision")?;
-        log::check_may_wait()?;
-        // SAFETY: the header asks for readable bytes.
-        let (schedule, text) =
-            unsafe { (id(schedule)?, super::args::text(text, "text", JSON_MAX)?) };
-        let revision = o.0.replace_themis(schedule, text)?;
-        // SAFETY: the header asks for a writable place or NULL.
-        unsafe { out.set(revision) };
-        Ok(())
-    })
-}
-
-/// Changes the given fields of a schedule, in the JSON of ThemisDB's maintenance orchestrator.
-/// The other fields stay as they are.
-///
-/// Parameters: orchestrator; schedule - its id; patch - JSON; out_revision - may be NULL; err -
-/// may be NULL.
-/// Returns: as tenure_orchestrator_put(); #TENURE_FENCED when another caller wrote the schedule
-/// at the same time.
-/// Memory: nothing of the caller's is kept.
-/// Threads: any; waits for the disk, or the cluster.
-/// Since: 0.1.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_orchestrator_patch_themis(
-    orchestrator: tenure_orchestrator,
-    schedule: tenure_bytes,
-    patch: tenure_bytes,
-    out_revision: *mut u64,
-    err: *mut tenure_error,
-) -> i32 {
-    guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
-        let out = OutParameter::optional(out_revision, "out_revision")?;
-        log::check_may_wait()?;
-        // SAFETY: the header asks for readable bytes.
-        let (schedule, patch) = unsafe { (id(schedule)?, text(patch, "patch", JSON_MAX)?) };
-        let revision = o.0.patch_themis(schedule, patch)?;
-        // SAFETY: the header asks for a writable place or NULL.
-        unsafe { out.set(revision) };
-        Ok(())
-    })
-}
-
-/// Removes a schedule with its history; its runs are cancelled.
-///
-/// Parameters: orchestrator; schedule - its id; expected - its revision, or TENURE_ANY_REVISION;
-/// err - may be NULL.
-/// Returns: as tenure_orchestrator_put(); #TENURE_INVALID_ARGUMENT when there is no such
-/// schedule.
-/// Memory: nothing of the caller's is kept.
-/// Threads: any; waits for the disk, or the cluster.
-/// Since: 0.1.
+/// @param orchestrator Orchestrator handle.
+/// @param schedule Schedule ID.
+/// @param expected The current revision, or TENURE_ANY_REVISION.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule; #TENURE_ERR_FENCED if `expected`
+///   is not the current revision. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_orchestrator_remove(
     orchestrator: tenure_orchestrator,
@@ -264,19 +201,20 @@ pub unsafe extern "C" fn tenure_orchestrator_remove(
     err: *mut tenure_error,
 ) -> i32 {
     guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
-        // SAFETY: the header asks for readable bytes.
-        o.0.remove(unsafe { id(schedule)? }, revision(expected))
+        // SAFETY: guaranteed by the caller.
+        o.0.remove(unsafe { schedule_id(schedule)? }, expected_revision(expected))
     })
 }
 
-/// Switches a schedule on or off. Ticks that fall into the time when it is off are not made up
-/// for.
+/// Enables or disables a schedule. Ticks that pass while it is disabled never run.
 ///
-/// Parameters: orchestrator; schedule - its id; enabled; err - may be NULL.
-/// Returns: as tenure_orchestrator_remove().
-/// Memory: nothing of the caller's is kept.
-/// Threads: any; waits for the disk, or the cluster.
-/// Since: 0.1.
+/// @param orchestrator Orchestrator handle.
+/// @param schedule Schedule ID.
+/// @param enabled The new state.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule. Otherwise #TENURE_OK or a common
+///   error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_orchestrator_enable(
     orchestrator: tenure_orchestrator,
@@ -285,20 +223,21 @@ pub unsafe extern "C" fn tenure_orchestrator_enable(
     err: *mut tenure_error,
 ) -> i32 {
     guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
-        // SAFETY: the header asks for readable bytes.
-        o.0.enable(unsafe { id(schedule)? }, enabled)
+        // SAFETY: guaranteed by the caller.
+        o.0.enable(unsafe { schedule_id(schedule)? }, enabled)
     })
 }
 
-/// Pauses a schedule, or all schedules, until an instant: no new runs are started. Runs in
-/// progress continue.
+/// Pauses a schedule. No new run starts, and runs in progress continue.
 ///
-/// Parameters: orchestrator; schedule - its id, empty for all; note - for people, at most 1024
-/// bytes; until_ms - ms since 1970 UTC, or TENURE_NEVER; err - may be NULL.
-/// Returns: as tenure_orchestrator_remove().
-/// Memory: nothing of the caller's is kept.
-/// Threads: any; waits for the disk, or the cluster.
-/// Since: 0.1.
+/// @param orchestrator Orchestrator handle.
+/// @param schedule Schedule ID, or empty for all schedules.
+/// @param note Note for operators, at most 1024 bytes.
+/// @param until_ms End of the pause in Unix ms, or TENURE_NEVER.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule. Otherwise #TENURE_OK or a common
+///   error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_orchestrator_pause(
     orchestrator: tenure_orchestrator,
@@ -308,43 +247,20 @@ pub unsafe extern "C" fn tenure_orchestrator_pause(
     err: *mut tenure_error,
 ) -> i32 {
     guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
-        // SAFETY: the header asks for readable bytes.
-        let (schedule, note) = unsafe { (id(schedule)?, text(note, "note", NAME_MAX)?) };
+        // SAFETY: guaranteed by the caller.
+        let (schedule, note) = unsafe { (schedule_id(schedule)?, text(note, "note", NAME_MAX)?) };
         o.0.pause((!schedule.is_empty()).then_some(schedule), note, until_ms)
     })
 }
 
-/// Starts a schedule, or all schedules, again after a clock that was ahead has been corrected.
-/// Such a schedule rests until the time that the wrong clock showed, and "health" says so. After
-/// this call its ticks are started when they come. Ticks that were started too early are started
-/// a second time.
+/// Resumes a paused schedule. Its misfire policy applies to the missed ticks.
 ///
-/// Parameters: orchestrator; schedule - its id, empty for all; err - may be NULL.
-/// Returns: as tenure_orchestrator_remove().
-/// Memory: nothing of the caller's is kept.
-/// Threads: any; waits for the disk, or the cluster.
-/// Since: 0.1.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_orchestrator_reset(
-    orchestrator: tenure_orchestrator,
-    schedule: tenure_bytes,
-    err: *mut tenure_error,
-) -> i32 {
-    guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
-        // SAFETY: the header asks for readable bytes.
-        let schedule = unsafe { id(schedule)? };
-        o.0.reset((!schedule.is_empty()).then_some(schedule))
-    })
-}
-
-/// Ends a pause. The schedule's misfire policy decides about the ticks that were missed.
-///
-/// Parameters: orchestrator; schedule - its id; empty for the pause of all schedules; err - may
-/// be NULL.
-/// Returns: as tenure_orchestrator_remove().
-/// Memory: nothing of the caller's is kept.
-/// Threads: any; waits for the disk, or the cluster.
-/// Since: 0.1.
+/// @param orchestrator Orchestrator handle.
+/// @param schedule Schedule ID, or empty to lift the pause of all schedules.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule. Otherwise #TENURE_OK or a common
+///   error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_orchestrator_unpause(
     orchestrator: tenure_orchestrator,
@@ -352,21 +268,42 @@ pub unsafe extern "C" fn tenure_orchestrator_unpause(
     err: *mut tenure_error,
 ) -> i32 {
     guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
-        // SAFETY: the header asks for readable bytes.
-        let schedule = unsafe { id(schedule)? };
+        // SAFETY: guaranteed by the caller.
+        let schedule = unsafe { schedule_id(schedule)? };
         o.0.unpause((!schedule.is_empty()).then_some(schedule))
     })
 }
 
-/// Sets the limit of a budget, which is a cluster-wide semaphore. Runs that hold a part of it
-/// keep that part.
+/// Restarts a schedule after a clock that ran ahead was corrected. Without this call, the schedule
+/// is idle until the time that the wrong clock showed. Ticks that started too early run again.
 ///
-/// Parameters: orchestrator; name - the budget's; limit - 0 removes the budget; err - may be
-/// NULL.
-/// Returns: as tenure_orchestrator_put().
-/// Memory: nothing of the caller's is kept.
-/// Threads: any; waits for the disk, or the cluster.
-/// Since: 0.1.
+/// @param orchestrator Orchestrator handle.
+/// @param schedule Schedule ID, or empty for all schedules.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule. Otherwise #TENURE_OK or a common
+///   error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_orchestrator_reset(
+    orchestrator: tenure_orchestrator,
+    schedule: tenure_bytes,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
+        // SAFETY: guaranteed by the caller.
+        let schedule = unsafe { schedule_id(schedule)? };
+        o.0.reset((!schedule.is_empty()).then_some(schedule))
+    })
+}
+
+/// Sets the limit of a budget, which is a cluster-wide semaphore. Runs keep the units they hold.
+///
+/// @param orchestrator Orchestrator handle.
+/// @param name Budget name.
+/// @param limit Number of units, or 0 to remove the budget.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_orchestrator_set_budget(
     orchestrator: tenure_orchestrator,
@@ -375,52 +312,52 @@ pub unsafe extern "C" fn tenure_orchestrator_set_budget(
     err: *mut tenure_error,
 ) -> i32 {
     guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
-        // SAFETY: the header asks for readable bytes.
+        // SAFETY: guaranteed by the caller.
         o.0.set_budget(unsafe { text(name, "name", NAME_MAX)? }, limit)
     })
 }
 
-/// Requests a run now, from any node. The run is made at once, and started by an orchestrator
-/// that can do it.
+/// Requests an immediate run, from any node.
 ///
-/// Parameters: orchestrator; schedule - its id; how - JSON, or empty: `{"target": "", "key": "",
-/// "force": false, "tick_ms": null, "params": null}`; requests with the same key make one run
-/// while that is in the schedule's history; `force` ignores windows, but not blackouts, pauses,
-/// overlap, budgets and locks; out_run - where the run's number goes; err - may be NULL.
-/// Returns: as tenure_orchestrator_remove().
-/// Memory: nothing of the caller's is kept.
-/// Threads: any; waits for the disk, or the cluster.
-/// Since: 0.1.
+/// @param orchestrator Orchestrator handle.
+/// @param schedule Schedule ID.
+/// @param opts Options, or NULL for the defaults.
+/// @param out_run Receives the run ID.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule. Otherwise #TENURE_OK or a common
+///   error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_orchestrator_run_now(
     orchestrator: tenure_orchestrator,
     schedule: tenure_bytes,
-    how: tenure_bytes,
+    opts: *const tenure_run_opts,
     out_run: *mut u64,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
+    guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         let out = OutParameter::required(out_run, "out_run")?;
-        log::check_may_wait()?;
-        // SAFETY: the header asks for readable bytes.
-        let (schedule, how) = unsafe { (id(schedule)?, text(how, "how", JSON_MAX)?) };
-        let run = o.0.run_now(schedule, &RunNow::from_json(how)?)?;
-        // SAFETY: the header asks for a writable place.
+        // SAFETY: guaranteed by the caller.
+        let (schedule, request) = unsafe { (schedule_id(schedule)?, run_options_from_c(opts)?) };
+        let run = o.0.run_now(schedule, &request)?;
+        // SAFETY: guaranteed by the caller.
         unsafe { out.set(run) };
         Ok(())
     })
 }
 
-/// Requests a run for each tick in a range. A second request makes no second run for ticks that
-/// are still in the history.
+/// Requests a run for each tick in a range. Ticks that are still in the history do not run twice.
 ///
-/// Parameters: orchestrator; schedule - its id; target - empty for a singleton; from_ms, to_ms -
-/// ms since 1970 UTC, both included; out_count - the number of runs, may be NULL; err - may be
-/// NULL.
-/// Returns: as tenure_orchestrator_remove(); #TENURE_INVALID_ARGUMENT for more than 10000 ticks.
-/// Memory: nothing of the caller's is kept.
-/// Threads: any; waits for the disk, or the cluster.
-/// Since: 0.1.
+/// @param orchestrator Orchestrator handle.
+/// @param schedule Schedule ID.
+/// @param target Target of the runs; empty for a singleton.
+/// @param from_ms Start of the range in Unix ms, inclusive.
+/// @param to_ms End of the range in Unix ms, inclusive.
+/// @param out_count Receives the number of runs. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule or more than 10000 ticks. Otherwise
+///   #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_orchestrator_backfill(
     orchestrator: tenure_orchestrator,
@@ -433,25 +370,26 @@ pub unsafe extern "C" fn tenure_orchestrator_backfill(
 ) -> i32 {
     guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
         let out = OutParameter::optional(out_count, "out_count")?;
-        log::check_may_wait()?;
-        // SAFETY: the header asks for readable bytes.
-        let (schedule, target) = unsafe { (id(schedule)?, text(target, "target", NAME_MAX)?) };
+        check_may_block()?;
+        // SAFETY: guaranteed by the caller.
+        let (schedule, target) =
+            unsafe { (schedule_id(schedule)?, text(target, "target", NAME_MAX)?) };
         let runs = o.0.backfill(schedule, target, from_ms, to_ms)?;
-        // SAFETY: the header asks for a writable place or NULL.
+        // SAFETY: guaranteed by the caller.
         unsafe { out.set(runs.len() as u64) };
         Ok(())
     })
 }
 
-/// Asks a run to stop, from any node. A run that has not started ends at once.
+/// Cancels a run, from any node. A run that has not started ends immediately.
 ///
-/// Parameters: orchestrator; run - its number; reason - for people, at most 1024 bytes; err -
-/// may be NULL.
-/// Returns: as tenure_orchestrator_put(); #TENURE_INVALID_ARGUMENT when no unfinished run has
-/// that number.
-/// Memory: nothing of the caller's is kept.
-/// Threads: any; waits for the disk, or the cluster.
-/// Since: 0.1.
+/// @param orchestrator Orchestrator handle.
+/// @param run Run ID.
+/// @param reason Note for operators, at most 1024 bytes.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_INVALID_ARGUMENT if no active run has this ID. Otherwise #TENURE_OK or a
+///   common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_orchestrator_cancel(
     orchestrator: tenure_orchestrator,
@@ -460,24 +398,21 @@ pub unsafe extern "C" fn tenure_orchestrator_cancel(
     err: *mut tenure_error,
 ) -> i32 {
     guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
-        // SAFETY: the header asks for readable bytes.
+        // SAFETY: guaranteed by the caller.
         o.0.cancel(run, unsafe { text(reason, "reason", NAME_MAX)? })
     })
 }
 
-/// Sets the lock that is taken around each run on this node, as ThemisDB's setDistributedLock()
-/// does. A run that does not get the lock is skipped, and its history names the holder. Ticks
-/// are still claimed in the ledger, unless the orchestrator has the option `lock_only`. Runs in
-/// progress keep the lock that they have.
+/// Sets a lock to acquire around each run on this node, like ThemisDB's setDistributedLock(). A run
+/// that cannot acquire it is skipped, and its history names the holder. Ticks are still claimed in
+/// the ledger unless `lock_only` is set. Runs in progress keep their lock.
 ///
-/// Parameters: orchestrator; service - copied; NULL for no lock; of its functions try_acquire,
-/// release and holder are called; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT as tenure_node_open_with_service();
-/// #TENURE_CLOSED; #TENURE_POISONED; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: `user` is the library's after success, until it calls `free`. After a failure it
-/// stays the caller's.
-/// Threads: any.
-/// Since: 0.1.
+/// @param orchestrator Orchestrator handle.
+/// @param service The callbacks, of which `try_acquire`, `release` and `holder` are used; or NULL
+///   for no lock. On success the library owns `service->user` until it calls `service->free`.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_orchestrator_set_lock(
     orchestrator: tenure_orchestrator,
@@ -488,49 +423,285 @@ pub unsafe extern "C" fn tenure_orchestrator_set_lock(
         if service.is_null() {
             return o.0.set_distributed_lock(None);
         }
-        // SAFETY: the header asks for a readable struct of its stated size.
-        let service = unsafe { HostLockService::new(&sized(service, "service", FIRST)?)? };
+        // SAFETY: guaranteed by the caller.
+        let service = unsafe {
+            HostLockService::new(&sized(service, "service", size_of::<tenure_lock_service>())?)?
+        };
         let host = service.host.clone();
-        host.hand(|| o.0.set_distributed_lock(Some(Arc::new(service))))
+        host.register(|| o.0.set_distributed_lock(Some(Arc::new(service))))
     })
 }
 
-/// Answers a query with JSON. The text may grow between two calls: repeat the call until it
-/// fits.
+/// Returns the next ticks of a schedule.
 ///
-/// Parameters: orchestrator; what - the query, one of: `schedule` (the one with the id `name`,
-/// or null), `schedules` (at most `number`, with ids after `name`), `history` (the latest
-/// `number` lines of the schedule `name`), `run` (the one with this `number`), `runs` (at most
-/// `number` unfinished ones), `next` (the next `number` ticks of the schedule `name`, ms since
-/// 1970 UTC), `themis` (the schedule `name` in ThemisDB's form), `themis_list` (the schedules of
-/// the tenant `name`, empty for all), `themis_job` (the one with this `number`), `themis_jobs`
-/// (`number` 1: only unfinished ones), `status`, `health`, `handlers`; name, number - as the
-/// query needs them; buf, len - the buffer; out_needed - the size needed, with the NUL; err -
-/// may be NULL.
-/// Returns: #TENURE_OK; #TENURE_BUFFER_TOO_SMALL, only *out_needed is written; otherwise as
-/// tenure_orchestrator_remove().
-/// Memory: the caller's.
-/// Threads: any; waits for the cluster.
-/// Since: 0.1.
+/// @param orchestrator Orchestrator handle.
+/// @param schedule Schedule ID.
+/// @param limit Maximum number of ticks.
+/// @param out_ticks Receives the times in Unix ms, or NULL if there are none. Free it with
+///   tenure_free().
+/// @param out_count Receives the number of elements.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_orchestrator_ask(
+pub unsafe extern "C" fn tenure_orchestrator_next_fires(
     orchestrator: tenure_orchestrator,
-    what: tenure_bytes,
-    name: tenure_bytes,
-    number: u64,
-    buf: *mut c_char,
-    len: usize,
-    out_needed: *mut usize,
+    schedule: tenure_bytes,
+    limit: u32,
+    out_ticks: *mut *mut i64,
+    out_count: *mut usize,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
-        let out = TextOut::new(buf, len, out_needed)?;
-        log::check_may_wait()?;
-        // SAFETY: the header asks for readable bytes.
-        let (what, name) =
-            unsafe { (text(what, "what", NAME_MAX)?, text(name, "name", NAME_MAX)?) };
-        let answer = json(&o.0.ask_about(what, name, number)?)?;
-        // SAFETY: the header asks for a writable buffer.
-        unsafe { out.put(&answer) }
+    guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
+        let out = OwnedOut::list(out_ticks, "out_ticks", out_count)?;
+        // SAFETY: guaranteed by the caller.
+        unsafe {
+            out.put(o.0.next_fires(schedule_id(schedule)?, None, limit as usize)?, |_, tick| tick)
+        }
     })
+}
+
+/// Runs a core query that yields JSON, and returns the result to the caller.
+///
+/// # Safety
+/// `name` must satisfy [`text`], and the out parameters must be writable.
+pub(super) unsafe fn report_json(
+    orchestrator: tenure_orchestrator,
+    (query, name, number): (&str, tenure_bytes, u64),
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
+        let out = TextOut::new(out_text, out_len)?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.put(&json(&o.0.ask_about(query, schedule_id(name)?, number)?)?) }
+    })
+}
+
+/// Reports a schedule's definition, revision and state as JSON; `null` if it does not exist.
+///
+/// @param orchestrator Orchestrator handle.
+/// @param schedule Schedule ID.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_orchestrator_schedule(
+    orchestrator: tenure_orchestrator,
+    schedule: tenure_bytes,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    // SAFETY: guaranteed by the caller.
+    unsafe { report_json(orchestrator, ("schedule", schedule, 0), out_text, out_len, err) }
+}
+
+/// Reports the schedules as a JSON array, sorted by ID.
+///
+/// @param orchestrator Orchestrator handle.
+/// @param after Only IDs after this one are listed. Empty starts at the first.
+/// @param limit Maximum number of schedules.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_orchestrator_schedules(
+    orchestrator: tenure_orchestrator,
+    after: tenure_bytes,
+    limit: u32,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    // SAFETY: guaranteed by the caller.
+    unsafe { report_json(orchestrator, ("schedules", after, limit.into()), out_text, out_len, err) }
+}
+
+/// Reports the latest history records of a schedule as a JSON array.
+///
+/// @param orchestrator Orchestrator handle.
+/// @param schedule Schedule ID.
+/// @param limit Maximum number of records.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_orchestrator_history(
+    orchestrator: tenure_orchestrator,
+    schedule: tenure_bytes,
+    limit: u32,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        report_json(orchestrator, ("history", schedule, limit.into()), out_text, out_len, err)
+    }
+}
+
+/// Reports a run as JSON; `null` if it is unknown.
+///
+/// @param orchestrator Orchestrator handle.
+/// @param run Run ID.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_orchestrator_run(
+    orchestrator: tenure_orchestrator,
+    run: u64,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    // SAFETY: guaranteed by the caller.
+    unsafe { report_json(orchestrator, ("run", tenure_bytes::EMPTY, run), out_text, out_len, err) }
+}
+
+/// Reports the active runs as a JSON array.
+///
+/// @param orchestrator Orchestrator handle.
+/// @param limit Maximum number of runs.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_orchestrator_runs(
+    orchestrator: tenure_orchestrator,
+    limit: u32,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        report_json(
+            orchestrator,
+            ("runs", tenure_bytes::EMPTY, limit.into()),
+            out_text,
+            out_len,
+            err,
+        )
+    }
+}
+
+/// Reports the orchestrator's status as a JSON object.
+///
+/// @param orchestrator Orchestrator handle.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_orchestrator_status(
+    orchestrator: tenure_orchestrator,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    // SAFETY: guaranteed by the caller.
+    unsafe { report_json(orchestrator, ("status", tenure_bytes::EMPTY, 0), out_text, out_len, err) }
+}
+
+/// Reports the orchestrator's health as a JSON object.
+///
+/// @param orchestrator Orchestrator handle.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_orchestrator_health(
+    orchestrator: tenure_orchestrator,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    // SAFETY: guaranteed by the caller.
+    unsafe { report_json(orchestrator, ("health", tenure_bytes::EMPTY, 0), out_text, out_len, err) }
+}
+
+/// Reports the task kinds that have a handler on this node as a JSON array.
+///
+/// @param orchestrator Orchestrator handle.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_orchestrator_handlers(
+    orchestrator: tenure_orchestrator,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        report_json(orchestrator, ("handlers", tenure_bytes::EMPTY, 0), out_text, out_len, err)
+    }
+}
+
+/// # Safety
+/// As [`text`].
+pub(super) unsafe fn schedule_id<'a>(given: tenure_bytes) -> Result<&'a str> {
+    // SAFETY: guaranteed by the caller.
+    unsafe { text(given, "schedule", NAME_MAX) }
+}
+
+pub(super) fn expected_revision(expected: u64) -> Option<u64> {
+    (expected != TENURE_ANY_REVISION).then_some(expected)
+}
+
+/// # Safety
+/// As [`options`].
+unsafe fn options_from_c(opts: *const tenure_orchestrator_opts) -> Result<OrchestratorOptions> {
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        let Some(o) = options(opts, "opts")? else { return Ok(OrchestratorOptions::default()) };
+        let converted = OrchestratorOptions {
+            labels: map_from_c(o.labels, o.label_count, "opts.labels")?,
+            version: o.version,
+            capacity: o.capacity,
+            drive: o.drive,
+            ramp_up: Duration::from_millis(o.ramp_up_ms),
+            lock_only: o.lock_only,
+            wall_offset_ms: o.wall_offset_ms,
+            ..OrchestratorOptions::default()
+        };
+        converted.check()?;
+        Ok(converted)
+    }
+}
+
+/// # Safety
+/// As [`options`].
+unsafe fn run_options_from_c(opts: *const tenure_run_opts) -> Result<RunNow> {
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        let Some(o) = options(opts, "opts")? else { return Ok(RunNow::default()) };
+        let params = string_from_c(o.params, "opts.params")?;
+        Ok(RunNow {
+            target: string_from_c(o.target, "opts.target")?,
+            key: string_from_c(o.key, "opts.key")?,
+            force: o.force,
+            tick_ms: (o.tick_ms != TENURE_NEVER).then_some(o.tick_ms),
+            params: (!o.params.ptr.is_null()).then_some(params),
+        })
+    }
 }

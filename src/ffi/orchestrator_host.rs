@@ -1,29 +1,34 @@
-//! Callbacks by which the orchestrator asks its host whether a run may begin, and which shards a
-//! schedule has.
+//! The orchestrator's callbacks for preconditions and topology.
 
 use std::ffi::c_void;
 use std::sync::Arc;
 
-use super::args::{lend, text};
+use super::args::{borrow, text};
+use super::base::{tenure_bytes, tenure_error};
 use super::callback::HostCallback;
 use super::guard::{guard_clone, guard_or};
 use super::orchestrator::{OrchestratorObject, tenure_orchestrator};
-use super::types::{tenure_bytes, tenure_error};
 use crate::base::{Error, Result, Status};
 use crate::node::orchestrator::ShardList;
 
-/// Longest name that is read, in bytes.
 const NAME_MAX: usize = 1024;
-/// Most nodes of a shard.
+
 const NODES_MAX: usize = 1024;
 
-/// Decides whether a run of a schedule may begin on this node. Returns #TENURE_OK if it may. Any
-/// other number refuses the run; the function may then write the reason to err->message, which
-/// is empty at first. `target` is empty for a singleton. The function is called on threads of
-/// the library, several calls at a time. A call that takes longer than 5 s, or throws, refuses
-/// the run. The function must not longjmp, end its thread or close the orchestrator. The texts
-/// are valid until it returns.
-pub type tenure_run_gate_fn = Option<
+/// Collects the targets that a topology callback reports, and its first error.
+#[derive(Default)]
+struct TargetCollector {
+    shards: ShardList,
+    error: Option<String>,
+}
+
+/// Decides whether a run may start on this node. Returns #TENURE_OK to allow it. Any other number
+/// postpones the run, and `err->message` may give the reason. `target` is empty for a singleton.
+///
+/// The callback runs concurrently on library threads. Throwing or taking more than 5 s postpones
+/// the run. It must not call longjmp, exit its thread or close the orchestrator. Its arguments are
+/// valid until it returns.
+pub type tenure_precondition_fn = Option<
     unsafe extern "C-unwind" fn(
         user: *mut c_void,
         schedule: tenure_bytes,
@@ -32,82 +37,86 @@ pub type tenure_run_gate_fn = Option<
     ) -> i32,
 >;
 
-/// Adds one shard, with the names of its nodes, to the answer of a #tenure_topology_fn. The
-/// library passes this function to the topology function; it is valid until that one returns.
-/// Returns #TENURE_OK, or #TENURE_INVALID_ARGUMENT: then the whole answer counts as a failure.
-pub type tenure_shard_fn = Option<
+/// Adds one target and the names of its nodes (at most 1024) to a topology. Valid until the
+/// topology callback returns. Returns #TENURE_OK, or #TENURE_ERR_INVALID_ARGUMENT, which fails the
+/// whole topology.
+pub type tenure_target_fn = Option<
     unsafe extern "C" fn(
-        shards: *mut c_void,
-        shard: tenure_bytes,
+        targets: *mut c_void,
+        target: tenure_bytes,
         nodes: *const tenure_bytes,
         count: usize,
     ) -> i32,
 >;
 
-/// Lists the shards of a schedule: calls `add` with `shards` once for each of them. Returns
-/// #TENURE_OK, or any other number when the shards are not known; the function may then write
-/// the reason to err->message, which is empty at first. The function is called on a thread of
-/// the library. An exception is a failure. The function must not longjmp, end its thread or
-/// close the orchestrator.
+/// Lists the targets of a schedule by calling `add` with `targets` once for each. Returns
+/// #TENURE_OK, or any other number if they are unknown, in which case `err->message` may give the
+/// reason.
+///
+/// The callback runs on a library thread, and an exception counts as a failure. It must not call
+/// longjmp, exit its thread or close the orchestrator.
 pub type tenure_topology_fn = Option<
     unsafe extern "C-unwind" fn(
         user: *mut c_void,
         schedule: tenure_bytes,
-        add: tenure_shard_fn,
-        shards: *mut c_void,
+        add: tenure_target_fn,
+        targets: *mut c_void,
         err: *mut tenure_error,
     ) -> i32,
 >;
 
-/// Adds a gate for runs: it is asked before each attempt that begins on this node. If the gate
-/// refuses, or does not answer within 5 s, the run is put off and the gate is asked again 5 s
-/// later. The run has the gate's answer as its reason; it does not fail.
+/// Adds a precondition that is checked before each attempt on this node. A postponed run does not
+/// fail: it reports the reason, and is checked again after 5 s.
 ///
-/// Parameters: orchestrator; gate - see #tenure_run_gate_fn; user - passed to it; free - called
-/// once with `user`, on any thread, when the function is no longer used; not called in a forked
-/// child; may be NULL; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT; #TENURE_CLOSED; #TENURE_POISONED;
-/// #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: `user` is the library's after success, until it calls `free`. After a failure it
-/// stays the caller's.
-/// Threads: any, also in callbacks.
-/// Since: 0.1.
+/// @param orchestrator Orchestrator handle.
+/// @param precondition The callback.
+/// @param user Passed to the callback.
+/// @param free Called once with `user`, on any thread, when the callback is no longer needed. Not
+///   called if this call fails, nor in a forked child. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_orchestrator_add_gate(
+pub unsafe extern "C" fn tenure_orchestrator_add_precondition(
     orchestrator: tenure_orchestrator,
-    gate: tenure_run_gate_fn,
+    precondition: tenure_precondition_fn,
     user: *mut c_void,
     free: Option<unsafe extern "C-unwind" fn(user: *mut c_void)>,
     err: *mut tenure_error,
 ) -> i32 {
     guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
-        let host =
-            HostCallback::new(gate.ok_or_else(|| Error::invalid("gate", "is NULL"))?, user, free);
-        let own = host.clone();
-        host.hand(|| {
+        let host = HostCallback::new(
+            precondition.ok_or_else(|| Error::invalid("precondition", "is NULL"))?,
+            user,
+            free,
+        );
+        let callback = host.clone();
+        host.register(|| {
             o.0.add_gate(Arc::new(move |schedule, target| {
-                let (schedule, target) = (lend(&schedule.id), lend(target));
-                // SAFETY: the host's function, called as the header says.
-                own.ask("gate", |gate, user, err| unsafe { gate(user, schedule, target, err) })
+                let (schedule, target) = (borrow(&schedule.id), borrow(target));
+                // SAFETY: the host provides the callback, and the arguments outlive the call.
+                callback
+                    .call_for_message("precondition", |precondition, user, err| unsafe {
+                        precondition(user, schedule, target, err)
+                    })
                     .err()
             }))
         })
     })
 }
 
-/// Sets the function that lists the shards of schedules with scope `each_shard`. It is called
-/// before each of their ticks, on the node that gives out work: set it on every node that may
-/// come to do so. If the function fails, or does not answer within 5 s, the last known shards
-/// are used, and status and health say so. Before its first answer there are no shards.
+/// Sets the callback that lists the targets of each-target schedules. The driver calls it before
+/// each tick, so set it on every node that may become the driver. If it fails or takes more than 5
+/// s, the last known targets are used, and status and health report the failure.
 ///
-/// Parameters: orchestrator; topology - see #tenure_topology_fn; NULL for none; user - passed to
-/// it; free - called once with `user`, on any thread, when the function is no longer used; not
-/// called in a forked child; may be NULL; err - may be NULL.
-/// Returns: as tenure_orchestrator_add_gate().
-/// Memory: `user` is the library's after success, until it calls `free`. After a failure, or for
-/// a NULL topology, it stays the caller's.
-/// Threads: any, also in callbacks.
-/// Since: 0.1.
+/// @param orchestrator Orchestrator handle.
+/// @param topology The callback, or NULL to remove it, in which case `free` is not called.
+/// @param user Passed to the callback.
+/// @param free Called once with `user`, on any thread, when the callback is no longer needed. Not
+///   called if this call fails, nor in a forked child. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_orchestrator_set_topology(
     orchestrator: tenure_orchestrator,
@@ -119,75 +128,70 @@ pub unsafe extern "C" fn tenure_orchestrator_set_topology(
     guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
         let Some(topology) = topology else { return o.0.set_topology(None) };
         let host = HostCallback::new(topology, user, free);
-        let own = host.clone();
-        host.hand(|| {
+        let callback = host.clone();
+        host.register(|| {
             o.0.set_topology(Some(Arc::new(move |schedule| {
-                let mut answer = TopologyAnswer::default();
-                let (id, place) = (lend(&schedule.id), (&raw mut answer).cast::<c_void>());
-                // SAFETY: the host's function, called as the header says; `answer` outlives the
-                // call.
-                own.ask("topology", |topology, user, err| unsafe {
-                    topology(user, id, Some(add), place, err)
+                let mut collector = TargetCollector::default();
+                let (id, targets) = (borrow(&schedule.id), (&raw mut collector).cast::<c_void>());
+                // SAFETY: the host provides the callback, and the arguments outlive the call.
+                callback.call_for_message("topology", |topology, user, err| unsafe {
+                    topology(user, id, Some(add), targets, err)
                 })?;
-                answer.wrong.map_or(Ok(answer.shards), Err)
+                collector.error.map_or(Ok(collector.shards), Err)
             })))
         })
     })
 }
 
-/// The shards that a topology function has listed so far, and its first mistake.
-#[derive(Default)]
-struct TopologyAnswer {
-    shards: ShardList,
-    wrong: Option<String>,
-}
-
 /// # Safety
-/// As the header says of #tenure_shard_fn.
+/// See `tenure_target_fn`.
 unsafe extern "C" fn add(
-    shards: *mut c_void,
-    shard: tenure_bytes,
+    targets: *mut c_void,
+    target: tenure_bytes,
     nodes: *const tenure_bytes,
     count: usize,
 ) -> i32 {
-    // SAFETY: the caller passes on what the topology was given, on the thread and for the time of
-    // that call.
-    let Some(answer) = (unsafe { shards.cast::<TopologyAnswer>().as_mut() }) else {
+    // SAFETY: the callback passes back the pointer it received, on the same thread and before it
+    // returns.
+    let Some(collector) = (unsafe { targets.cast::<TargetCollector>().as_mut() }) else {
         return Status::InvalidArgument as i32;
     };
-    let panicked = || Err(Error::new(Status::Panic, "a panic while a shard was taken"));
-    // SAFETY: the header asks for readable bytes.
-    match guard_or(panicked(), || unsafe { named(shard, nodes, count) }) {
-        Ok(one) => {
-            answer.shards.push(one);
+    let panicked = || Err(Error::new(Status::Panic, "internal panic while adding a target"));
+    // SAFETY: guaranteed by the caller.
+    match guard_or(panicked(), || unsafe { target_from_c(target, nodes, count) }) {
+        Ok(target) => {
+            collector.shards.push(target);
             Status::Ok as i32
         }
-        Err(why) => {
-            answer.wrong.get_or_insert_with(|| why.message().to_owned());
-            why.status() as i32
+        Err(reason) => {
+            collector.error.get_or_insert_with(|| reason.message().to_owned());
+            reason.status() as i32
         }
     }
 }
 
 /// # Safety
-/// What the arguments point to must be readable.
-unsafe fn named(
-    shard: tenure_bytes,
+/// Everything that the arguments point to must be readable.
+unsafe fn target_from_c(
+    target: tenure_bytes,
     nodes: *const tenure_bytes,
     count: usize,
 ) -> Result<(String, Vec<String>)> {
-    // SAFETY: the caller's promise.
-    let shard = unsafe { text(shard, "shard", NAME_MAX)? }.to_owned();
+    // SAFETY: guaranteed by the caller.
+    let target = unsafe { text(target, "target", NAME_MAX)? }.to_owned();
     if count > NODES_MAX {
-        return Err(Error::invalid("nodes", format_args!("{count} are above {NODES_MAX}")));
+        return Err(Error::invalid(
+            "nodes",
+            format_args!("{count} exceed the limit of {NODES_MAX}"),
+        ));
     }
     if count > 0 && (nodes.is_null() || !nodes.is_aligned()) {
-        return Err(Error::invalid("nodes", "is NULL, or not aligned"));
+        return Err(Error::invalid("nodes", "is NULL or misaligned"));
     }
-    // SAFETY: the caller's promise, and the pointer has just been looked at.
+    // SAFETY: guaranteed by the caller.
     let nodes = if count == 0 { &[] } else { unsafe { std::slice::from_raw_parts(nodes, count) } };
-    // SAFETY: as above.
+    // SAFETY: guaranteed by the caller.
     let nodes =
         nodes.iter().map(|node| unsafe { text(*node, "node", NAME_MAX) }.map(str::to_owned));
-    Ok((shard, nodes.collect::<Result<_>>()?))
+    Ok((target, nodes.collect::<Result<_>>()?))
 }

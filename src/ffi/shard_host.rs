@@ -1,135 +1,158 @@
-//! Hosts that keep the data of shards, as tables of functions.
+//! The callbacks of a host that stores shards.
 
 use std::ffi::c_void;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::args::{lend, ms_up, reserved};
+use super::args::{borrow, ms_up, reserved};
+use super::base::{tenure_bytes, tenure_error};
 use super::callback::{HostCallback, host_call, require_functions};
-use super::types::{tenure_bytes, tenure_error};
 use crate::base::{Result, Status};
 use crate::node::shards::{CopyProgress, NodeLoad, ShardCopy, ShardHost, ShardLoad, ShardRun};
 
-/// Consecutive shards.
+const LOADS_MAX: usize = 1 << 20;
+
+pub(super) const SHARD_HOST_MIN_SIZE: usize = size_of::<tenure_shard_host>();
+
+/// Adapts the C callbacks to [`ShardHost`].
+#[derive(Clone)]
+pub(super) struct HostFunctions {
+    pub(super) host: Arc<HostCallback<tenure_shard_host>>,
+}
+
+/// A range of shards.
 #[repr(C)]
 #[derive(Clone, Copy)]
-pub struct tenure_shard_run {
-    /// The first shard.
+pub struct tenure_shard_range {
+    /// First shard.
     pub first: u32,
-    /// The last shard, which is included.
+    /// Last shard, inclusive.
     pub last: u32,
 }
 
-/// A copy of shards from one group to another. The library's, and valid until the callback returns.
+/// A copy of shards between two groups. Valid until the callback returns.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_shard_copy {
-    /// Size of this struct in the library; fields beyond it do not exist.
+    /// Size of this struct in bytes.
     pub struct_size: u32,
-    /// 0.
+    /// Must be 0.
     pub reserved0: u32,
-    /// Number of the move. Later moves have larger numbers.
+    /// Migration ID. Later migrations have higher IDs.
     pub id: u64,
-    /// The shards: `run_count` runs, sorted, at least one.
-    pub runs: *const tenure_shard_run,
-    /// Number of runs, at most 64.
-    pub run_count: usize,
-    /// Group that gives the shards. This node leads it.
+    /// The shards, as sorted ranges.
+    pub ranges: *const tenure_shard_range,
+    /// Number of ranges, 1 to 64.
+    pub range_count: usize,
+    /// Source group, whose primary is this node.
     pub from: tenure_bytes,
-    /// Office of this node. Send it with each batch: the target passes it to
-    /// tenure_shards_may_copy().
+    /// This node's epoch. Send it with each batch, for the target's tenure_shards_may_copy().
     pub epoch: u64,
-    /// Group that gets the shards.
+    /// Target group.
     pub to: tenure_bytes,
-    /// Node that leads that group.
+    /// Primary of the target group.
     pub target: tenure_bytes,
-    /// Address at which clients of the host reach that node.
+    /// Client address of that primary.
     pub address: tenure_bytes,
-    /// Office of that node.
+    /// Epoch of that primary.
     pub target_epoch: u64,
 }
 
-/// Progress of a copy, for the host to fill in. All fields are 0 at first.
+/// Converts a copy. The result borrows from both arguments.
+fn copy_to_c(copy: &ShardCopy, runs: &[tenure_shard_range]) -> tenure_shard_copy {
+    tenure_shard_copy {
+        struct_size: size_of::<tenure_shard_copy>() as u32,
+        reserved0: 0,
+        id: copy.id,
+        ranges: runs.as_ptr(),
+        range_count: runs.len(),
+        from: borrow(&copy.from),
+        epoch: copy.epoch.0,
+        to: borrow(&copy.to),
+        target: borrow(&copy.target),
+        address: borrow(&copy.address),
+        target_epoch: copy.target_epoch.0,
+    }
+}
+
+/// Progress of a copy, for the host to fill in. The values are preset to 0.
 #[repr(C)]
 #[derive(Clone, Copy, Default)]
 pub struct tenure_copy_progress {
-    /// sizeof(tenure_copy_progress) of the library, which sets it before the call.
+    /// Size of this struct in bytes.
     pub struct_size: u32,
-    /// 1 if the target answers, else 0.
+    /// 1 if the target is reachable, otherwise 0.
     pub reachable: i32,
-    /// Bytes that have been copied.
+    /// Bytes copied.
     pub done: u64,
-    /// Bytes that are to be copied, as far as the host knows.
+    /// Estimated total bytes.
     pub total: u64,
-    /// Bytes that are not at the target yet, those of the snapshot included.
+    /// Bytes that have not reached the target, including the snapshot.
     pub lag: u64,
 }
 
-/// Stands for a value that is not known.
+/// Marks a load value as unknown.
 pub const TENURE_UNKNOWN: u64 = u64::MAX;
 
-/// Load of a node, for the host to fill in. All values are TENURE_UNKNOWN at first.
+/// Load of a node, for the host to fill in. The values are preset to TENURE_UNKNOWN.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_node_load {
-    /// sizeof(tenure_node_load) of the library, which sets it before the call.
+    /// Size of this struct in bytes.
     pub struct_size: u32,
-    /// 0.
+    /// Must be 0.
     pub reserved0: u32,
-    /// Use of its processors, in thousandths.
+    /// CPU utilization per mille.
     pub cpu: u64,
-    /// Time within which 95 % of the requests are answered, us.
+    /// 95th percentile of request latency, in microseconds.
     pub p95_us: u64,
-    /// Bytes of all its data.
+    /// Total data size.
     pub bytes: u64,
 }
 
-/// Adds the load of one shard to the answer of `load`: bytes of its data, and requests per second.
-/// The library passes this function to the host; it is valid until `load` returns. Returns
-/// #TENURE_OK, or #TENURE_LIMIT for more than 1048576 shards.
+/// Reports one shard's size in bytes and its requests per second. Valid until the `load` callback
+/// returns. Returns #TENURE_OK, or #TENURE_ERR_LIMIT after 1048576 shards.
 pub type tenure_shard_load_fn =
     Option<unsafe extern "C" fn(loads: *mut c_void, shard: u32, bytes: u64, requests: u64) -> i32>;
 
-/// A host that keeps the data of shards, and replicates them in its groups. Start from
-/// TENURE_SHARD_HOST_INIT. The library copies the struct. All functions but `load` and `free` are
-/// required.
+/// Callbacks of a host that stores and replicates shards. The library copies this struct. All
+/// callbacks except `load` and `free` are required.
 ///
-/// The functions are called on threads of the library, named tenure-move, with all signals blocked,
-/// 2 MiB of stack, and no lock of the library held. There is one call at a time for each move, and
-/// one for each group; `position` and `acked` may come beside them. The functions may call the
-/// library, but must not close the node or its shards. They must not longjmp or end their thread.
-/// What the arguments point to is valid until the function returns.
+/// Callbacks run on library threads with all signals blocked, 2 MiB of stack and no library lock
+/// held. They are serialized per migration and per group, except that `position`, `acked` and
+/// `drop_shards` may run concurrently with others, and that a call is abandoned a second after its
+/// timeout. They may call the library, but must not close the node or its shards, call longjmp or
+/// exit their thread. Arguments are valid until the callback returns.
 ///
-/// Each function returns a #tenure_status: #TENURE_OK; #TENURE_TIMEOUT for "not yet", and the call
-/// comes again; or another one for a failure. Then the call comes again too, and after several
-/// failures a move is given up. A call may come again after a crash, and has to do no harm then.
-/// An exception, and a number that is no status, count as #TENURE_SERVICE_FAILED. The function may
-/// write the reason to err->message, which is empty at first; the library ignores the rest of *err.
+/// A callback returns #TENURE_OK, #TENURE_ERR_TIMEOUT if it is not ready yet, or another status on
+/// failure. Both are retried, but repeated failures abort a migration. Callbacks must be
+/// idempotent: they may be retried after a crash. An exception or an unknown number counts as
+/// #TENURE_ERR_SERVICE_FAILED. A callback may describe a failure in `err->message`, which is
+/// initially empty; the other fields are ignored.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_shard_host {
-    /// sizeof(tenure_shard_host) of the header that the caller was compiled with.
+    /// Size of this struct in bytes.
     pub struct_size: u32,
-    /// 0.
+    /// Must be 0.
     pub reserved0: u32,
-    /// Passed to every function.
+    /// Passed to every callback.
     pub user: *mut c_void,
-    /// Begins to replicate a group from its leader, drops what the leader's log lacks, and returns
-    /// at once. Refuses offices below the highest one seen. `address` is that at which clients of
-    /// the host reach the leader.
+    /// Starts replicating a group from its primary at `address`, discards log entries that the
+    /// primary lacks, and returns immediately. Must reject an epoch below the highest one seen.
     pub follow: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
             group: tenure_bytes,
-            leader: tenure_bytes,
+            primary: tenure_bytes,
             address: tenure_bytes,
             epoch: u64,
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Prepares to lead: applies everything that was received, and returns once all members that
-    /// tenure_shards_acks() names have confirmed it. Then the group's gate opens. With any status
-    /// but #TENURE_TIMEOUT another member is elected.
+    /// Prepares to become primary: applies everything received, and returns once all replicas in
+    /// tenure_shards_acks() have acknowledged it. The group's gate then opens. After any error
+    /// except #TENURE_ERR_TIMEOUT, another replica is elected.
     pub lead: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
@@ -139,7 +162,7 @@ pub struct tenure_shard_host {
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Gets the last position of this leader's log. Positions never decrease.
+    /// Returns the last position in this primary's log. Positions must never decrease.
     pub position: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
@@ -148,8 +171,8 @@ pub struct tenure_shard_host {
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Gets the position up to which a member has confirmed this leader's log on its present
-    /// connection; 0 if that has ended, or is silent.
+    /// Returns the position that a replica has acknowledged on its current connection; 0 if it is
+    /// disconnected or unresponsive.
     pub acked: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
@@ -159,9 +182,9 @@ pub struct tenure_shard_host {
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Begins to send the shards to the target, or resumes: all data, and then what is written. It
-    /// takes the place of an earlier copy with the same number. At the target it replaces what an
-    /// earlier move has left of these shards.
+    /// Starts or resumes copying: first the existing data, then new writes. Replaces an earlier
+    /// copy with the same ID, and any data of these shards that an earlier migration left on the
+    /// target.
     pub copy_begin: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
@@ -169,7 +192,7 @@ pub struct tenure_shard_host {
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Gets the progress of a copy.
+    /// Returns the progress of a copy.
     pub copy_poll: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
@@ -178,8 +201,8 @@ pub struct tenure_shard_host {
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Returns #TENURE_OK once the target has everything up to `position`, on all members that have
-    /// to confirm its writes. Nobody writes these shards meanwhile.
+    /// Returns #TENURE_OK once the target has everything up to `position`, on all replicas that
+    /// must acknowledge its writes. The shards receive no writes meanwhile.
     pub copy_finish: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
@@ -189,8 +212,8 @@ pub struct tenure_shard_host {
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Lets go of what a copy uses at the source. Every copy that has begun ends with this call,
-    /// also when its shards belong to the target by now: its data there stay.
+    /// Releases the source's resources. Called for every started copy, including a successful one,
+    /// so it must not delete data on the target.
     pub copy_cancel: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
@@ -198,29 +221,29 @@ pub struct tenure_shard_host {
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Runs the requests again that met TENURE_ROUTE_FROZEN in these shards. Each finds its shard
-    /// open, away, or frozen once more. Called on all members of the group that gives them.
+    /// Retries the requests that were rejected with #TENURE_REASON_FROZEN. Each may find its shard
+    /// open, away or frozen again. Called on all replicas of the source group.
     pub unpark: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
-            runs: *const tenure_shard_run,
-            run_count: usize,
+            ranges: *const tenure_shard_range,
+            range_count: usize,
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Deletes the data of shards that the group does not own. What a move with a number above
-    /// `upto` has brought stays.
+    /// Deletes shards that the group does not own, except data copied by a migration with an ID
+    /// above `upto`.
     pub drop_shards: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
             group: tenure_bytes,
-            runs: *const tenure_shard_run,
-            run_count: usize,
+            ranges: *const tenure_shard_range,
+            range_count: usize,
             upto: u64,
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Deletes all data of a group of which this node is no longer a member.
+    /// Deletes all data of a group that no longer has a replica on this node.
     pub drop_group: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
@@ -228,9 +251,9 @@ pub struct tenure_shard_host {
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Gets the load of this node, by which shards are spread. Calls `add` with `loads` for each
-    /// shard, or at least for the hottest ones. Called each 30 s, beside other calls. NULL, and
-    /// #TENURE_UNSUPPORTED, stand for a load that is not known.
+    /// Reports this node's load for the rebalancer, and calls `add` with `loads` for each shard, or
+    /// at least the hottest ones. Called every `balance_ms`, concurrently with other callbacks.
+    /// NULL or #TENURE_ERR_UNSUPPORTED means that the load is unknown.
     pub load: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
@@ -240,34 +263,22 @@ pub struct tenure_shard_host {
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Called once with `user`, on any thread, when the host is no longer used and its last call
-    /// has returned. Not called when the library has refused the host, nor in a forked child. May
-    /// be NULL.
+    /// Called once with `user`, on any thread, after the last callback has returned. Not called if
+    /// the library rejects this struct, nor in a forked child. May be NULL.
     pub free: Option<unsafe extern "C-unwind" fn(user: *mut c_void)>,
-    /// 0.
+    /// Must be 0.
     pub reserved: [u64; 4],
 }
 
-// SAFETY: the functions may be called on any thread, as the header says, and `user` is only passed
-// to them.
+// SAFETY: the header requires thread-safe callbacks, and `user` is only passed to them. Other
+// pointers are read before the struct is shared.
 unsafe impl Send for tenure_shard_host {}
-// SAFETY: as above.
+
+// SAFETY: guaranteed by the caller.
 unsafe impl Sync for tenure_shard_host {}
 
-/// Most shards in one report of a load.
-const LOADS_MAX: usize = 1 << 20;
-/// Size of the struct in the first version that has it.
-pub(super) const SHARD_HOST_FIRST: usize = size_of::<tenure_shard_host>();
-
-/// Host of shards behind a table of functions.
-#[derive(Clone)]
-pub(super) struct HostFunctions {
-    pub(super) host: Arc<HostCallback<tenure_shard_host>>,
-}
-
 impl HostFunctions {
-    /// Name of the host in error messages.
-    const NAME: &str = "host of the shards";
+    const NAME: &str = "shard host";
 
     pub(super) fn new(given: tenure_shard_host) -> Result<HostFunctions> {
         reserved("host", &given.reserved)?;
@@ -290,32 +301,15 @@ impl HostFunctions {
     }
 }
 
-fn plain_runs(runs: &[ShardRun]) -> Vec<tenure_shard_run> {
-    runs.iter().map(|run| tenure_shard_run { first: run.first, last: run.last }).collect()
-}
-
-/// Makes the description of a copy, which borrows from both arguments.
-fn plain_copy(copy: &ShardCopy, runs: &[tenure_shard_run]) -> tenure_shard_copy {
-    tenure_shard_copy {
-        struct_size: size_of::<tenure_shard_copy>() as u32,
-        reserved0: 0,
-        id: copy.id,
-        runs: runs.as_ptr(),
-        run_count: runs.len(),
-        from: lend(&copy.from),
-        epoch: copy.epoch.0,
-        to: lend(&copy.to),
-        target: lend(&copy.target),
-        address: lend(&copy.address),
-        target_epoch: copy.target_epoch.0,
-    }
+fn runs_to_c(runs: &[ShardRun]) -> Vec<tenure_shard_range> {
+    runs.iter().map(|run| tenure_shard_range { first: run.first, last: run.last }).collect()
 }
 
 /// # Safety
-/// As the header says of #tenure_shard_load_fn.
+/// See `tenure_shard_load_fn`.
 unsafe extern "C" fn add(loads: *mut c_void, shard: u32, bytes: u64, requests: u64) -> i32 {
-    // SAFETY: the caller passes on what `load` was given, on the thread and for the time of that
-    // call.
+    // SAFETY: the callback passes back the pointer it received, on the same thread and before it
+    // returns.
     let Some(loads) = (unsafe { loads.cast::<Vec<ShardLoad>>().as_mut() }) else {
         return Status::InvalidArgument as i32;
     };
@@ -328,61 +322,61 @@ unsafe extern "C" fn add(loads: *mut c_void, shard: u32, bytes: u64, requests: u
 
 impl ShardHost for HostFunctions {
     fn follow(&self, group: &str, leader: &str, address: &str, epoch: u64) -> Result<()> {
-        host_call!(self.follow(lend(group), lend(leader), lend(address), epoch))
+        host_call!(self.follow(borrow(group), borrow(leader), borrow(address), epoch))
     }
 
     fn lead(&self, group: &str, epoch: u64, timeout: Duration) -> Result<()> {
-        host_call!(self.lead(lend(group), epoch, ms_up(timeout)))
+        host_call!(self.lead(borrow(group), epoch, ms_up(timeout)))
     }
 
     fn position(&self, group: &str) -> Result<u64> {
         let mut position = 0;
-        host_call!(self.position(lend(group), &mut position))?;
+        host_call!(self.position(borrow(group), &mut position))?;
         Ok(position)
     }
 
     fn acked(&self, group: &str, node: &str) -> Result<u64> {
         let mut position = 0;
-        host_call!(self.acked(lend(group), lend(node), &mut position))?;
+        host_call!(self.acked(borrow(group), borrow(node), &mut position))?;
         Ok(position)
     }
 
     fn copy_begin(&self, copy: &ShardCopy) -> Result<()> {
-        let runs = plain_runs(&copy.runs);
-        host_call!(self.copy_begin(&plain_copy(copy, &runs)))
+        let runs = runs_to_c(&copy.runs);
+        host_call!(self.copy_begin(&copy_to_c(copy, &runs)))
     }
 
     fn copy_poll(&self, copy: &ShardCopy) -> Result<CopyProgress> {
-        let runs = plain_runs(&copy.runs);
+        let runs = runs_to_c(&copy.runs);
         let struct_size = size_of::<tenure_copy_progress>() as u32;
         let mut out = tenure_copy_progress { struct_size, ..Default::default() };
-        host_call!(self.copy_poll(&plain_copy(copy, &runs), &mut out))?;
+        host_call!(self.copy_poll(&copy_to_c(copy, &runs), &mut out))?;
         let tenure_copy_progress { reachable, done, total, lag, .. } = out;
         Ok(CopyProgress { done, total, lag, reachable: reachable != 0 })
     }
 
     fn copy_finish(&self, copy: &ShardCopy, position: u64, timeout: Duration) -> Result<()> {
-        let runs = plain_runs(&copy.runs);
-        host_call!(self.copy_finish(&plain_copy(copy, &runs), position, ms_up(timeout)))
+        let runs = runs_to_c(&copy.runs);
+        host_call!(self.copy_finish(&copy_to_c(copy, &runs), position, ms_up(timeout)))
     }
 
     fn copy_cancel(&self, copy: &ShardCopy) -> Result<()> {
-        let runs = plain_runs(&copy.runs);
-        host_call!(self.copy_cancel(&plain_copy(copy, &runs)))
+        let runs = runs_to_c(&copy.runs);
+        host_call!(self.copy_cancel(&copy_to_c(copy, &runs)))
     }
 
     fn unpark(&self, shards: &[ShardRun]) -> Result<()> {
-        let runs = plain_runs(shards);
+        let runs = runs_to_c(shards);
         host_call!(self.unpark(runs.as_ptr(), runs.len()))
     }
 
     fn drop_shards(&self, group: &str, shards: &[ShardRun], upto: u64) -> Result<()> {
-        let runs = plain_runs(shards);
-        host_call!(self.drop_shards(lend(group), runs.as_ptr(), runs.len(), upto))
+        let runs = runs_to_c(shards);
+        host_call!(self.drop_shards(borrow(group), runs.as_ptr(), runs.len(), upto))
     }
 
     fn drop_group(&self, group: &str) -> Result<()> {
-        host_call!(self.drop_group(lend(group)))
+        host_call!(self.drop_group(borrow(group)))
     }
 
     fn load(&self) -> Result<Option<NodeLoad>> {
@@ -392,7 +386,7 @@ impl ShardHost for HostFunctions {
         let mut shards: Vec<ShardLoad> = Vec::new();
         match host_call!(self.load(&mut out, Some(add), (&raw mut shards).cast())) {
             Err(error) if error.status() == Status::Unsupported => return Ok(None),
-            ended => ended?,
+            result => result?,
         }
         let known = |value: u64| (value != TENURE_UNKNOWN).then_some(value);
         Ok(Some(NodeLoad {

@@ -1,79 +1,57 @@
-//! Reads at members that do not lead a group.
+//! Reads from replicas, using the read-index protocol.
 
 use std::ffi::c_char;
 use std::time::Duration;
 
-use super::args::{OutParameter, TextOut, bytes, text};
+use super::args::{OutParameter, bytes, text};
+use super::base::{tenure_bytes, tenure_error};
 use super::guard::guard_clone;
-use super::log;
+use super::log::check_may_block;
+use super::owned::TextOut;
 use super::shards::{NAME_MAX, ShardsObject, tenure_shards};
-use super::types::{tenure_bytes, tenure_error};
-
 use crate::node::shards::{ReadDecision, ReadLevel, ReadTicket};
 
-/// Longest question and longest answer that are read, in bytes.
 const MESSAGE_MAX: usize = 4 << 20;
 
-/// A read that has begun, from tenure_reads_begin().
+const STRONG: u64 = 0;
+
+const EVENTUAL: u64 = u64::MAX;
+
+/// A read in progress, from tenure_shards_begin_read().
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_read {
     /// Opaque.
-    pub began_us: u64,
+    pub started_us: u64,
     /// Opaque.
     pub bound_us: u64,
 }
 
-/// Decision about a read at a member.
+/// Whether a replica may serve a read.
 #[repr(i32)]
 pub enum tenure_read_decision {
-    /// The member may answer now.
+    /// Serve the read now.
     Serve = 0,
-    /// The member may answer once it has applied the position.
+    /// Serve it after applying the given position.
     Wait = 1,
-    /// No answer of the leader is recent enough: ask it, or wait for the next one.
-    Ask = 2,
-    /// The leader has to answer.
+    /// No read-index response is recent enough: send a request, or wait for the next response.
+    Request = 2,
+    /// Forward the read to the primary.
     Forward = 3,
 }
 
-const STRONG: u64 = 0;
-const EVENTUAL: u64 = u64::MAX;
-
-impl From<ReadTicket> for tenure_read {
-    fn from(read: ReadTicket) -> tenure_read {
-        let bound_us = match read.level {
-            ReadLevel::Strong => STRONG,
-            ReadLevel::Bounded(bound) => bound.as_micros().max(1) as u64,
-            ReadLevel::Eventual => EVENTUAL,
-        };
-        tenure_read { began_us: read.began_us, bound_us }
-    }
-}
-
-impl From<tenure_read> for ReadTicket {
-    fn from(read: tenure_read) -> ReadTicket {
-        let level = match read.bound_us {
-            STRONG => ReadLevel::Strong,
-            EVENTUAL => ReadLevel::Eventual,
-            us => ReadLevel::Bounded(Duration::from_micros(us)),
-        };
-        ReadTicket { began_us: read.began_us, level }
-    }
-}
-
-/// Begins a read at a member that need not lead the shard's group.
+/// Starts a read on any replica.
 ///
-/// Parameters: shards; level - the consistency: `strong` (sees every write that was acknowledged
-/// before the read began), `bounded_staleness:<seconds>` (the same, that long before), or
-/// `eventual` (sees what the member has); out_read - where it goes; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT with any other level; #TENURE_BAD_HANDLE;
-/// #TENURE_FORKED.
-/// Memory: nothing of the caller's is kept. There is nothing to free.
-/// Threads: any, also in callbacks; never waits.
-/// Since: 0.1.
+/// @param shards Shards handle.
+/// @param level Consistency level: `strong` sees every write acknowledged before the read started,
+///   `bounded_staleness:SECONDS` those acknowledged that much earlier, and `eventual` whatever the
+///   replica has applied.
+/// @param out_read Receives the read, which needs no cleanup.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_reads_begin(
+pub unsafe extern "C" fn tenure_shards_begin_read(
     shards: tenure_shards,
     level: tenure_bytes,
     out_read: *mut tenure_read,
@@ -81,26 +59,28 @@ pub unsafe extern "C" fn tenure_reads_begin(
 ) -> i32 {
     guard_clone(shards.id, err, |s: ShardsObject| {
         let out = OutParameter::required(out_read, "out_read")?;
-        // SAFETY: the header asks for readable bytes.
+        // SAFETY: guaranteed by the caller.
         let read = s.0.begin_read(unsafe { text(level, "level", NAME_MAX)? })?;
-        // SAFETY: the header asks for a writable place.
+        // SAFETY: guaranteed by the caller.
         unsafe { out.set(read.into()) };
         Ok(())
     })
 }
 
-/// Decides whether this member may answer a read.
+/// Decides whether this replica may serve a read.
 ///
-/// Parameters: shards; read - from tenure_reads_begin(); shard; applied - position up to which this
-/// member has applied the leader's log; out_decision - a #tenure_read_decision; out_position - the
-/// position to wait for, with #TENURE_READ_DECISION_WAIT, else 0; may be NULL; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT; #TENURE_UNAVAILABLE; #TENURE_CLOSED;
-/// #TENURE_POISONED; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: nothing is kept.
-/// Threads: any, also in callbacks; waits until the table of shards was read once.
-/// Since: 0.1.
+/// @param shards Shards handle.
+/// @param read The read.
+/// @param shard Shard number.
+/// @param applied Position up to which this replica has applied the primary's log.
+/// @param out_decision Receives a #tenure_read_decision.
+/// @param out_position Receives the position to wait for, or 0. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback. Blocks until the routing table is first
+///   loaded.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_reads_can(
+pub unsafe extern "C" fn tenure_shards_may_read(
     shards: tenure_shards,
     read: tenure_read,
     shard: u32,
@@ -115,10 +95,10 @@ pub unsafe extern "C" fn tenure_reads_can(
         let (decided, until) = match s.0.may_read(&read.into(), shard, applied)? {
             ReadDecision::Serve => (tenure_read_decision::Serve, 0),
             ReadDecision::Wait(position) => (tenure_read_decision::Wait, position),
-            ReadDecision::Ask => (tenure_read_decision::Ask, 0),
+            ReadDecision::Ask => (tenure_read_decision::Request, 0),
             ReadDecision::Forward => (tenure_read_decision::Forward, 0),
         };
-        // SAFETY: the header asks for writable places, or NULL for the second.
+        // SAFETY: guaranteed by the caller.
         unsafe {
             decision.set(decided as i32);
             position.set(until);
@@ -127,98 +107,96 @@ pub unsafe extern "C" fn tenure_reads_can(
     })
 }
 
-/// Makes a question to a leader about the groups that this node replicates from it. Send it over
-/// the replication link each 200 ms, and once more for a read that has to ask. The leader passes it
-/// to tenure_reads_answer().
+/// Builds a read-index request for the groups that this node replicates from a primary. Send one
+/// over the replication link every 200 ms, and whenever a read needs one. The result is empty if
+/// there are no such groups.
 ///
-/// Parameters: shards; peer - the leader's name; buf, len - where the bytes go; out_needed - the
-/// size needed, with a NUL behind the bytes; 1 if there are no such groups; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_BUFFER_TOO_SMALL, only *out_needed is written; otherwise as
-/// tenure_reads_can().
-/// Memory: the caller's.
-/// Threads: any, also in callbacks; waits until the table of shards was read once.
-/// Since: 0.1.
+/// @param shards Shards handle.
+/// @param peer Node ID of the primary.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback. Blocks until the routing table is first
+///   loaded.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_reads_ask(
+pub unsafe extern "C" fn tenure_shards_read_index_request(
     shards: tenure_shards,
     peer: tenure_bytes,
-    buf: *mut c_char,
-    len: usize,
-    out_needed: *mut usize,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
     err: *mut tenure_error,
 ) -> i32 {
     guard_clone(shards.id, err, |s: ShardsObject| {
-        let out = TextOut::new(buf, len, out_needed)?;
-        // SAFETY: the header asks for readable bytes.
-        let question = s.0.ask_reads(unsafe { text(peer, "peer", NAME_MAX)? })?;
-        // SAFETY: the header asks for a writable buffer.
-        unsafe { out.put(&question) }
+        let out = TextOut::new(out_text, out_len)?;
+        // SAFETY: guaranteed by the caller.
+        let request = s.0.ask_reads(unsafe { text(peer, "peer", NAME_MAX)? })?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.put(&request) }
     })
 }
 
-/// Answers a question of another member. Send the answer back to it: it passes the answer to
-/// tenure_reads_heard().
+/// Builds the primary's response to a read-index request. Calls the host's `position`, and waits up
+/// to 100 ms per group for in-flight writes.
 ///
-/// Parameters: shards; question - from tenure_reads_ask(); buf, len - where the bytes go: 64 and 32
-/// for each group are enough; out_needed - the size needed, with a NUL behind the bytes; err - may
-/// be NULL.
-/// Returns: #TENURE_OK; #TENURE_BUFFER_TOO_SMALL, only *out_needed is written; #TENURE_MISUSE
-/// without a host; #TENURE_WOULD_DEADLOCK in a callback; errors of the host; otherwise as
-/// tenure_reads_can().
-/// Memory: the caller's.
-/// Threads: any; calls `position` of the host, and waits at most 100 ms for the writes in flight of
-/// each group.
-/// Since: 0.1.
+/// @param shards Shards handle.
+/// @param request Bytes from tenure_shards_read_index_request().
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_MISUSE without a host; errors of the host. Otherwise #TENURE_OK or a common
+///   error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_reads_answer(
+pub unsafe extern "C" fn tenure_shards_read_index_respond(
     shards: tenure_shards,
-    question: tenure_bytes,
-    buf: *mut c_char,
-    len: usize,
-    out_needed: *mut usize,
+    request: tenure_bytes,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
     err: *mut tenure_error,
 ) -> i32 {
     guard_clone(shards.id, err, |s: ShardsObject| {
-        let out = TextOut::new(buf, len, out_needed)?;
-        log::check_may_wait()?;
-        // SAFETY: the header asks for readable bytes.
-        let answer = s.0.answer_reads(unsafe { bytes(question, "question", MESSAGE_MAX)? })?;
-        // SAFETY: the header asks for a writable buffer.
-        unsafe { out.put(&answer) }
+        let out = TextOut::new(out_text, out_len)?;
+        check_may_block()?;
+        // SAFETY: guaranteed by the caller.
+        let response = s.0.answer_reads(unsafe { bytes(request, "request", MESSAGE_MAX)? })?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.put(&response) }
     })
 }
 
-/// Takes the answer of a leader.
+/// Records a primary's read-index response.
 ///
-/// Parameters: shards; answer - from tenure_reads_answer(); err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT for bytes that are no answer; #TENURE_BAD_HANDLE;
-/// #TENURE_FORKED.
-/// Memory: nothing of the caller's is kept.
-/// Threads: any, also in callbacks; never waits.
-/// Since: 0.1.
+/// @param shards Shards handle.
+/// @param response Bytes from tenure_shards_read_index_respond().
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_reads_heard(
+pub unsafe extern "C" fn tenure_shards_read_index_receive(
     shards: tenure_shards,
-    answer: tenure_bytes,
+    response: tenure_bytes,
     err: *mut tenure_error,
 ) -> i32 {
     guard_clone(shards.id, err, |s: ShardsObject| {
-        // SAFETY: the header asks for readable bytes.
-        s.0.hear_reads(unsafe { bytes(answer, "answer", MESSAGE_MAX)? })
+        // SAFETY: guaranteed by the caller.
+        s.0.hear_reads(unsafe { bytes(response, "response", MESSAGE_MAX)? })
     })
 }
 
-/// Gets the time up to which a group has no write in flight, for hosts with versioned data.
+/// Returns a group's closed timestamp, up to which no write is in flight, for hosts with versioned
+/// data.
 ///
-/// Parameters: shards; group - its name; out_ms - ms since 1970 UTC by the leader's clock, 0 if
-/// none is known; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT if there is no such group; otherwise as
-/// tenure_reads_can().
-/// Memory: nothing of the caller's is kept.
-/// Threads: any, also in callbacks; waits until the table of shards was read once.
-/// Since: 0.1.
+/// @param shards Shards handle.
+/// @param group Group name.
+/// @param out_ms Receives the time in Unix ms by the primary's clock, or 0 if it is unknown.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_INVALID_ARGUMENT for an unknown group. Otherwise #TENURE_OK or a common
+///   error.
+/// @note Thread-safe. May be called from a callback. Blocks until the routing table is first
+///   loaded.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_reads_closed(
+pub unsafe extern "C" fn tenure_shards_closed_time(
     shards: tenure_shards,
     group: tenure_bytes,
     out_ms: *mut u64,
@@ -226,10 +204,32 @@ pub unsafe extern "C" fn tenure_reads_closed(
 ) -> i32 {
     guard_clone(shards.id, err, |s: ShardsObject| {
         let out = OutParameter::required(out_ms, "out_ms")?;
-        // SAFETY: the header asks for readable bytes.
+        // SAFETY: guaranteed by the caller.
         let closed = s.0.closed_time(unsafe { text(group, "group", NAME_MAX)? })?;
-        // SAFETY: the header asks for a writable place.
+        // SAFETY: guaranteed by the caller.
         unsafe { out.set(closed) };
         Ok(())
     })
+}
+
+impl From<ReadTicket> for tenure_read {
+    fn from(read: ReadTicket) -> tenure_read {
+        let bound_us = match read.level {
+            ReadLevel::Strong => STRONG,
+            ReadLevel::Bounded(bound) => bound.as_micros().max(1) as u64,
+            ReadLevel::Eventual => EVENTUAL,
+        };
+        tenure_read { started_us: read.began_us, bound_us }
+    }
+}
+
+impl From<tenure_read> for ReadTicket {
+    fn from(read: tenure_read) -> ReadTicket {
+        let level = match read.bound_us {
+            STRONG => ReadLevel::Strong,
+            EVENTUAL => ReadLevel::Eventual,
+            us => ReadLevel::Bounded(Duration::from_micros(us)),
+        };
+        ReadTicket { began_us: read.started_us, level }
+    }
 }

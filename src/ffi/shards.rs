@@ -1,31 +1,28 @@
-//! Shards: the node's part in the groups that keep them, orders and questions.
+//! Replica groups and shards: host callbacks, commands, routing and replica reads. See
+//! docs/shards.md. The write path is in tenure/route.h.
+//!
+//! @warning Experimental: the host callbacks and routing queries will change.
 
 use std::ffi::c_char;
+use std::mem::offset_of;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::args::{OutParameter, TextOut, sized, text};
+use super::args::{OutParameter, options, sized, text};
+use super::base::{check_abi, tenure_bytes, tenure_error, tenure_pair};
+use super::gate::GATE_LAYOUT_ID;
 use super::guard::{guard_blocking, guard_clone, guard_free, guard_on};
-use super::log;
-use super::node::NodeObject;
-use super::shard_host::{HostFunctions, SHARD_HOST_FIRST, tenure_shard_host};
-use super::table::{self, HandleObject};
-use super::types::{tenure_bytes, tenure_error, tenure_node};
+use super::log::check_may_block;
+use super::node::{NodeObject, tenure_node};
+use super::owned::{OwnedOut, TextOut};
+use super::schedule::{map_from_c, string_from_c, strings_from_c};
+use super::shard_host::{HostFunctions, SHARD_HOST_MIN_SIZE, tenure_shard_host};
+use super::table;
+use super::table::HandleObject;
 use crate::base::Result;
-use crate::gate::{GateCell, RouteCells};
-use crate::node::shards::{ShardCommand, ShardHost, ShardOptions, Shards};
+use crate::gate::{GateCell, ROUTE_GATE_BITS, RouteCells, RouteState};
+use crate::node::shards::{LoadWeights, ShardHost, ShardOptions, Shards};
 
-/// The shards of a node. 0 names none. Any thread may use it.
-#[repr(C)]
-#[derive(Clone, Copy)]
-pub struct tenure_shards {
-    /// Opaque.
-    pub id: u64,
-}
-
-/// Longest JSON argument, in bytes.
-const JSON_MAX: usize = 1 << 20;
-/// Longest name, in bytes.
 pub(super) const NAME_MAX: usize = 1024;
 
 #[derive(Clone)]
@@ -34,74 +31,133 @@ pub(super) struct ShardsObject(pub(super) Shards);
 impl HandleObject for ShardsObject {
     const TYPE: u8 = 25;
     const NAME: &'static str = "shards";
-    fn poison(&self, why: &str) {
-        self.0.poison_node(why);
+    fn poison(&self, reason: &str) {
+        self.0.poison_node(reason);
     }
 }
 
-/// # Safety
-/// As [`text`].
-unsafe fn name<'a>(given: tenure_bytes, argument: &str) -> Result<&'a str> {
-    // SAFETY: the caller's promise.
-    unsafe { text(given, argument, NAME_MAX) }
+/// A node's view of the replica groups and their shards.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_shards {
+    /// Opaque.
+    pub id: u64,
 }
 
-/// Opens the shards of a node. With a host the node can be a member of groups, and the library
-/// calls the host to replicate, to lead and to move shards. Without a host it only gives orders and
-/// asks questions.
+/// Options of a node's shards. Durations are in ms.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_shards_opts {
+    /// Size of this struct in bytes.
+    pub struct_size: u32,
+    /// Relative capacity of this node. Default: 1000.
+    pub weight: u32,
+    /// Address at which clients and other replicas reach this host.
+    pub address: tenure_bytes,
+    /// Node labels. A group's replicas are spread across values of `zone`.
+    pub labels: *const tenure_pair,
+    /// Number of labels.
+    pub label_count: usize,
+    /// Groups for which the host has data. The data of a group without a replica here is deleted.
+    pub groups: *const tenure_bytes,
+    /// Number of groups.
+    pub group_count: usize,
+    /// TTL of a primary's lease, at most `session_ttl_ms`. Default: 2000.
+    pub lease_ttl_ms: u64,
+    /// Copy lag at or below which a cutover may start. Default: 1048576.
+    pub lag_bytes: u64,
+    /// Maximum write pause of the first cutover attempt. Default: 200.
+    pub pause_ms: u64,
+    /// Maximum write pause of later attempts, if above `pause_ms`. Default: 2000.
+    pub pause_max_ms: u64,
+    /// A migration is aborted after this long without progress. Default: 3600000.
+    pub abort_after_ms: u64,
+    /// A migration is aborted after its target is unreachable for this long. Default: 30000.
+    pub unreachable_ms: u64,
+    /// Time after which a lagging replica leaves the in-sync set. Default: 1000.
+    pub lag_ms: u64,
+    /// Time limit of the `lead` callback. Default: 10000.
+    pub lead_ms: u64,
+    /// A node's replicas are replaced after it has no session for this long. Default: 300000.
+    pub replace_after_ms: u64,
+    /// Interval of load reports and rebalancing. Default: 30000.
+    pub balance_ms: u64,
+    /// Imbalance above which rebalancing starts, as a fraction of the mean load. Default: 0.2.
+    pub balance_start: f64,
+    /// Imbalance at which rebalancing stops. Default: 0.1.
+    pub balance_stop: f64,
+    /// Maximum number of groups with a replica on this node; 0 for no limit.
+    pub max_groups: u32,
+    /// Maximum number of concurrent copies out of a group, and into a group. Default: 2.
+    pub copies: u32,
+    /// Maximum number of concurrent migrations from a node, and to a node. Default: 4.
+    pub balance_max_migrations: u32,
+    /// Cooldown after a migration, in multiples of `balance_ms`. Default: 10.
+    pub balance_cooldown: u32,
+    /// CPU utilization, 0 to 1, above which a node receives no more load. Default: 0.8f.
+    pub balance_cpu: f32,
+    /// Weight of data size in a shard's load. Default: 0.3f.
+    pub balance_weight_bytes: f32,
+    /// Weight of the request rate. Default: 0.3f.
+    pub balance_weight_requests: f32,
+    /// Weight of CPU utilization. Default: 0.3f.
+    pub balance_weight_cpu: f32,
+    /// Constant weight per shard. Default: 0.1f.
+    pub balance_weight_count: f32,
+}
+
+/// Opens the node's shards. With a host, the node can hold replicas. Without one, it can only
+/// execute commands and queries.
 ///
-/// Parameters: node; host - copied; NULL for none; options - JSON, or empty: `{"address":
-/// "10.0.0.1:6379", "labels": {"zone": "a"}, "groups": ["g1"], ...}`, see docs/shards.md;
-/// out_shards - where the handle goes; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT naming the option, or a function that is missing;
-/// #TENURE_MISUSE for a node over a lock service, or if the node has a host already; #TENURE_IO;
-/// #TENURE_LIMIT; #TENURE_CLOSED; #TENURE_POISONED; #TENURE_WOULD_DEADLOCK in a callback;
-/// #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: end it with tenure_shards_close(), free the handle with tenure_shards_free(). The host's
-/// `user` is the library's after success, until it calls `free`. After a failure it stays the
-/// caller's.
-/// Threads: any.
-/// Since: 0.1.
+/// @param node Node handle.
+/// @param host The callbacks, or NULL. On success the library owns `host->user` until it calls
+///   `host->free`.
+/// @param opts Options, or NULL for the defaults.
+/// @param out_shards Receives the handle. Call tenure_shards_close() and then tenure_shards_free()
+///   on it.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_MISUSE on a lock service, or if the node already has a host. Otherwise
+///   #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_shards_open(
     node: tenure_node,
     host: *const tenure_shard_host,
-    options: tenure_bytes,
+    opts: *const tenure_shards_opts,
     out_shards: *mut tenure_shards,
     err: *mut tenure_error,
 ) -> i32 {
     guard_clone(node.id, err, |n: NodeObject| {
         let out = OutParameter::required(out_shards, "out_shards")?;
-        log::check_may_wait()?;
-        // SAFETY: the header asks for readable bytes.
-        let options = ShardOptions::from_json(unsafe { text(options, "options", JSON_MAX)? })?;
+        check_may_block()?;
+        // SAFETY: guaranteed by the caller.
+        let options = unsafe { options_from_c(opts)? };
         let open = |host: Option<Arc<dyn ShardHost>>| {
             let object = ShardsObject(n.node.shards(host, &options)?);
             let id = table::insert(object.clone())
                 .inspect_err(|_| drop(object.0.close(Duration::MAX)))?;
-            // SAFETY: the header asks for a writable place.
+            // SAFETY: guaranteed by the caller.
             unsafe { out.set(tenure_shards { id }) };
             Ok(())
         };
         if host.is_null() {
             return open(None);
         }
-        // SAFETY: the header asks for a readable struct of its stated size.
-        let host = unsafe { sized(host, "host", SHARD_HOST_FIRST)? };
+        // SAFETY: guaranteed by the caller.
+        let host = unsafe { sized(host, "host", SHARD_HOST_MIN_SIZE)? };
         let functions = HostFunctions::new(host)?;
-        functions.host.hand(|| open(Some(Arc::new(functions.clone()))))
+        functions.host.register(|| open(Some(Arc::new(functions.clone()))))
     })
 }
 
-/// Closes the shards of a node: the gates of all its groups close, and their offices are given back
-/// once the last write has ended. Closing twice is no error.
+/// Closes the gates of all groups, and releases their leases after the last write. Idempotent.
 ///
-/// Parameters: shards; timeout_ms - how long to wait for calls of the host; one that takes longer
-/// is left behind; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_WOULD_DEADLOCK in a callback; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: the handle stays until tenure_shards_free().
-/// Threads: any but those of the host's functions; waits.
-/// Since: 0.1.
+/// @param shards Shards handle.
+/// @param timeout_ms Maximum wait for host callbacks, in ms. Slower callbacks are abandoned.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. A host
+///   callback must not call it either.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_shards_close(
     shards: tenure_shards,
@@ -111,158 +167,88 @@ pub unsafe extern "C" fn tenure_shards_close(
     guard_blocking(shards.id, err, |s: ShardsObject| s.0.close(Duration::from_millis(timeout_ms)))
 }
 
-/// Frees the handle. Shards that were not closed are closed, without waiting for the host.
+/// Closes the shards without waiting for the host, and frees the handle.
 ///
-/// Parameters: shards - may be 0 or already freed. Other threads may be inside calls on it.
-/// Returns: nothing.
-/// Threads: any, also in callbacks. In a forked child it does nothing.
-/// Since: 0.1.
+/// @param shards Handle to free. May be zero or already freed.
+/// @note Thread-safe, even during other calls on the handle. May be called from a callback. Does
+///   nothing in a forked child.
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_shards_free(shards: tenure_shards) {
     guard_free::<ShardsObject>(shards.id);
 }
 
-/// Gets the routes that the inline functions of tenure_route.h work on. Ask for them once, and keep
-/// the pointer beside the handle.
+/// Returns the routing table for the inline functions of tenure/route.h, after checking that they
+/// use the library's memory layout.
 ///
-/// Parameters: shards; out_routes - where the pointer goes; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_MISUSE without a host; #TENURE_INVALID_ARGUMENT;
-/// #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: the routes are the library's. They stay readable for as long as the process lives. Once
-/// the shards are closed, and in a forked child, they let nobody in.
-/// Threads: any, also in callbacks.
-/// Since: 0.1.
+/// Call it through the macro tenure_shards_routes(), which supplies the first argument.
+///
+/// @param route_layout TENURE_ROUTE_LAYOUT_ID.
+/// @param shards Shards handle.
+/// @param out_routes Receives the table. It remains readable for the lifetime of the process, and
+///   rejects all writes after the shards are closed and in a forked child.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_ABI_MISMATCH; #TENURE_ERR_MISUSE without a host. Otherwise #TENURE_OK or a
+///   common error.
+/// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_routes(
+pub unsafe extern "C" fn tenure_shards_routes_abi(
+    route_layout: u64,
     shards: tenure_shards,
     out_routes: *mut *const RouteCells,
     err: *mut tenure_error,
 ) -> i32 {
     guard_on(shards.id, err, |s: &ShardsObject| {
+        check_abi("routing table layout", route_layout, ROUTE_LAYOUT_ID)?;
         let out = OutParameter::required(out_routes, "out_routes")?;
         let routes = s.0.routes()?.as_ptr();
-        // SAFETY: the header asks for a writable place.
+        // SAFETY: guaranteed by the caller.
         unsafe { out.set(routes) };
         Ok(())
     })
 }
 
-/// Gets the cell of a group's gate, for the host's own writes: those that belong to no shard which
-/// the group owns, such as a copy that arrives or data that are deleted. Enter it with
-/// tenure_gate_enter_class() and TENURE_GATE_DEFERRABLE. Clients' writes go through
+/// Returns the cell of a group's gate, for writes outside the shards that the group owns, such as
+/// incoming copies and deletions. Enter it with #TENURE_WRITE_CLASS_DEFERRABLE. Client writes use
 /// tenure_route_enter().
 ///
-/// Parameters: shards; group - its name; out_cell - where the pointer goes; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT if this node is no member of the group, or has not
-/// seen yet that it is; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: as tenure_gate_cell_of().
-/// Threads: any, also in callbacks.
-/// Since: 0.1.
+/// Call it through the macro tenure_shards_gate(), which supplies the first argument.
+///
+/// @param gate_layout TENURE_GATE_LAYOUT_ID.
+/// @param shards Shards handle.
+/// @param group Group name.
+/// @param out_cell Receives the cell. See tenure_gate_cell_of().
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_ABI_MISMATCH; #TENURE_ERR_INVALID_ARGUMENT if this node has no replica of
+///   the group, or has not learned of it yet. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_gate(
+pub unsafe extern "C" fn tenure_shards_gate_abi(
+    gate_layout: u64,
     shards: tenure_shards,
     group: tenure_bytes,
     out_cell: *mut *const GateCell,
     err: *mut tenure_error,
 ) -> i32 {
     guard_on(shards.id, err, |s: &ShardsObject| {
+        check_abi("gate layout", gate_layout, GATE_LAYOUT_ID)?;
         let out = OutParameter::required(out_cell, "out_cell")?;
-        // SAFETY: the header asks for readable bytes.
+        // SAFETY: guaranteed by the caller.
         let gate = s.0.gate(unsafe { name(group, "group")? })?;
-        // SAFETY: the header asks for a writable place.
+        // SAFETY: guaranteed by the caller.
         unsafe { out.set(gate.as_ptr()) };
         Ok(())
     })
 }
 
-/// Carries out an order. These are the orders, each of which may have `"rev": N`, the revision of
-/// the table for which it was made:
+/// Waits until this node sees that a migration has result.
 ///
-/// - `{"define": 16384}` sets the number of shards, once.
-/// - `{"group": "g1", "members": ["n1", "n2"], "size": 2, "min_in_sync": 1, "durable": true,
-///   "shards": "0-5460"}` makes a group; `{"dissolve": "g1"}` deletes an empty one.
-/// - `{"move": "0-100,200", "to": "g4", "pause_ms": 200}` moves shards.
-/// - `{"member": "n4", "group": "g1", "replaces": "n2"}` changes a member; either node may be left
-///   out.
-/// - `{"lead": "n2", "group": "g1"}` hands the group's office over.
-/// - `{"drain": "n1"}`, `{"undrain": "n1"}`, `{"leave": ["n1", "n2"]}` change the state of nodes.
-/// - `{"abort": 17}` undoes a move.
-/// - `{"accept_loss": "g1", "node": "n2"}` lets a member lead that may lack writes.
-/// - `{"balance": "on"}`, `"off"` or `"now"`.
-/// - `{"assign": "0-100", "to": "g4"}` and `{"confirm": true}` correct and confirm the table after
-///   the cluster was recovered. Until then every other order is #TENURE_UNSAFE.
-///
-/// Parameters: shards; order - JSON; out_id - where the number of the move goes, 0 if none has
-/// begun; may be NULL; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_INVALID_ARGUMENT naming the field; #TENURE_UNSAFE with what depends
-/// on that which would be taken away; #TENURE_BUSY if the move err->token is in the way;
-/// #TENURE_CONFLICT if a row has changed since `rev`; #TENURE_MISUSE; #TENURE_LIMIT;
-/// #TENURE_REFUSED; #TENURE_FORBIDDEN; #TENURE_UNAVAILABLE; #TENURE_CLOSED; #TENURE_POISONED;
-/// #TENURE_WOULD_DEADLOCK in a callback; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: nothing of the caller's is kept.
-/// Threads: any; waits for the disk, or the cluster.
-/// Since: 0.1.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_order(
-    shards: tenure_shards,
-    order: tenure_bytes,
-    out_id: *mut u64,
-    err: *mut tenure_error,
-) -> i32 {
-    guard_clone(shards.id, err, |s: ShardsObject| {
-        let out = OutParameter::optional(out_id, "out_id")?;
-        log::check_may_wait()?;
-        // SAFETY: the header asks for readable bytes.
-        let command = ShardCommand::from_json(unsafe { text(order, "order", JSON_MAX)? })?;
-        let id = s.0.execute(command)?;
-        // SAFETY: the header asks for a writable place or NULL.
-        unsafe { out.set(id) };
-        Ok(())
-    })
-}
-
-/// Tries an order without carrying it out.
-///
-/// Parameters: shards; order - as tenure_shards_order(), or empty for none; buf, len - the buffer
-/// for JSON: `{"forbidden": [...], "orders": [...], "notes": [...]}`, with all that forbids the
-/// order, the orders that the rebalancer would give after it, and explanations; out_needed - the
-/// size needed, with the NUL; err - may be NULL.
-/// Returns: #TENURE_OK, also for an order that would be refused; #TENURE_BUFFER_TOO_SMALL, only
-/// *out_needed is written; #TENURE_INVALID_ARGUMENT; #TENURE_UNAVAILABLE; #TENURE_CLOSED;
-/// #TENURE_POISONED; #TENURE_WOULD_DEADLOCK in a callback; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: the caller's.
-/// Threads: any; waits for the cluster.
-/// Since: 0.1.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_plan(
-    shards: tenure_shards,
-    order: tenure_bytes,
-    buf: *mut c_char,
-    len: usize,
-    out_needed: *mut usize,
-    err: *mut tenure_error,
-) -> i32 {
-    guard_clone(shards.id, err, |s: ShardsObject| {
-        let out = TextOut::new(buf, len, out_needed)?;
-        log::check_may_wait()?;
-        // SAFETY: the header asks for readable bytes.
-        let plan = s.0.ask("plan", unsafe { text(order, "order", JSON_MAX)? }, 0)?;
-        // SAFETY: the header asks for a writable buffer.
-        unsafe { out.put(plan.as_bytes()) }
-    })
-}
-
-/// Waits until a move has ended, as this node sees it.
-///
-/// Parameters: shards; id - the move's number, from tenure_shards_order(); 0 is no error;
-/// timeout_ms - how long to wait, or TENURE_FOREVER; err - may be NULL.
-/// Returns: #TENURE_OK when the move is done; #TENURE_CANCELLED with the reason for which it was
-/// undone; #TENURE_TIMEOUT with its step, and why it does not go on; #TENURE_INVALID_ARGUMENT;
-/// #TENURE_UNAVAILABLE; #TENURE_CLOSED; #TENURE_POISONED; #TENURE_WOULD_DEADLOCK in a callback;
-/// #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: nothing is kept.
-/// Threads: any; waits.
-/// Since: 0.1.
+/// @param shards Shards handle.
+/// @param id Migration ID from tenure_shards_execute(). 0 succeeds immediately.
+/// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_CANCELLED if it was aborted; #TENURE_ERR_TIMEOUT, with its current step in
+///   the message. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_shards_wait(
     shards: tenure_shards,
@@ -275,15 +261,15 @@ pub unsafe extern "C" fn tenure_shards_wait(
     })
 }
 
-/// Waits until a node that is drained leads no group, or one that leaves has gone.
+/// Waits until an evacuated node has no primaries, or a decommissioned node is gone.
 ///
-/// Parameters: shards; node - its name; timeout_ms - how long to wait, or TENURE_FOREVER; err - may
-/// be NULL.
-/// Returns: #TENURE_OK; #TENURE_TIMEOUT with the groups that are left, and why; otherwise as
-/// tenure_shards_wait().
-/// Memory: nothing of the caller's is kept.
-/// Threads: any; waits.
-/// Since: 0.1.
+/// @param shards Shards handle.
+/// @param node Node ID.
+/// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_TIMEOUT, with the remaining groups in the message. Otherwise #TENURE_OK or a
+///   common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_shards_wait_node(
     shards: tenure_shards,
@@ -292,120 +278,79 @@ pub unsafe extern "C" fn tenure_shards_wait_node(
     err: *mut tenure_error,
 ) -> i32 {
     guard_blocking(shards.id, err, |s: ShardsObject| {
-        // SAFETY: the header asks for readable bytes.
+        // SAFETY: guaranteed by the caller.
         s.0.wait_node(unsafe { name(node, "node")? }, Duration::from_millis(timeout_ms))
     })
 }
 
-/// Answers a question with JSON. The text may grow between two calls: repeat the call until it
-/// fits.
+/// Returns the client address of a shard's primary, at most 256 bytes. It may be this node's
+/// address, even while its gate is closed.
 ///
-/// Parameters: shards; what - the question, one of: `ranges` (shards with their group, its leader
-/// and its address), `route` (the same for the shard `number`), `groups`, `nodes`, `moves`, `why`
-/// (reasons for which the group, the node or, by its `number`, the move does not go on; an empty
-/// name and 0 for everything), `plan` (the orders that the rebalancer would give now; with an order
-/// as the name those that would follow from it, and all that forbids it); name, number - as the
-/// question needs them; buf, len - the buffer; out_needed - the size needed, with the NUL; err - may
-/// be NULL.
-/// Returns: #TENURE_OK; #TENURE_BUFFER_TOO_SMALL, only *out_needed is written;
-/// #TENURE_INVALID_ARGUMENT; #TENURE_UNAVAILABLE; #TENURE_CLOSED; #TENURE_POISONED;
-/// #TENURE_WOULD_DEADLOCK in a callback; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: the caller's.
-/// Threads: any; waits until the table of shards was read once.
-/// Since: 0.1.
+/// @param shards Shards handle.
+/// @param shard Shard number.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_UNAVAILABLE if no group owns the shard, or the group has no reachable
+///   primary. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback. Blocks until the routing table is first
+///   loaded.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_ask(
-    shards: tenure_shards,
-    what: tenure_bytes,
-    name: tenure_bytes,
-    number: u64,
-    buf: *mut c_char,
-    len: usize,
-    out_needed: *mut usize,
-    err: *mut tenure_error,
-) -> i32 {
-    guard_clone(shards.id, err, |s: ShardsObject| {
-        let out = TextOut::new(buf, len, out_needed)?;
-        log::check_may_wait()?;
-        // SAFETY: the header asks for readable bytes.
-        let (what, name) =
-            unsafe { (text(what, "what", NAME_MAX)?, text(name, "name", NAME_MAX)?) };
-        let answer = s.0.ask(what, name, number)?;
-        // SAFETY: the header asks for a writable buffer.
-        unsafe { out.put(answer.as_bytes()) }
-    })
-}
-
-/// Gets the address to which requests for a shard go: that at which clients of the host reach the
-/// leader of its group. It may be this node's own, also while its gate is still closed.
-///
-/// Parameters: shards; shard; buf, len - the buffer; out_needed - the size needed, with the NUL, at
-/// most 257; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_BUFFER_TOO_SMALL, only *out_needed is written; #TENURE_UNAVAILABLE
-/// while no group has the shard, or its group has no leader that answers; #TENURE_INVALID_ARGUMENT;
-/// #TENURE_CLOSED; #TENURE_POISONED; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: the caller's.
-/// Threads: any, also in callbacks; waits until the table of shards was read once.
-/// Since: 0.1.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_where(
+pub unsafe extern "C" fn tenure_shards_locate(
     shards: tenure_shards,
     shard: u32,
-    buf: *mut c_char,
-    len: usize,
-    out_needed: *mut usize,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
     err: *mut tenure_error,
 ) -> i32 {
     guard_clone(shards.id, err, |s: ShardsObject| {
-        let out = TextOut::new(buf, len, out_needed)?;
+        let out = TextOut::new(out_text, out_len)?;
         let location = s.0.location(shard)?;
-        // SAFETY: the header asks for a writable buffer.
+        // SAFETY: guaranteed by the caller.
         unsafe { out.put(location.address.as_bytes()) }
     })
 }
 
-/// Gets the members that have to confirm a write to a group that this node leads. Ask for them once
-/// the write has a position in the log, and again until all of them have confirmed it: a member
-/// that does not answer is excluded.
+/// Returns the replicas that must acknowledge a write to a group whose primary is this node. Call
+/// it once the write has a log position, and again until all have acknowledged, because an
+/// unreachable replica is eventually excluded.
 ///
-/// Parameters: shards; group - its name; buf, len - where the names go, joined by newlines;
-/// out_needed - the size needed, with the NUL, at most 1040; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_BUFFER_TOO_SMALL, only *out_needed is written; #TENURE_UNAVAILABLE
-/// while too few members are in sync, or if this node is no member of the group: nothing may be
-/// acknowledged; #TENURE_INVALID_ARGUMENT; #TENURE_BAD_HANDLE; #TENURE_FORKED.
-/// Memory: the caller's.
-/// Threads: any, also in callbacks; never waits.
-/// Since: 0.1.
+/// @param shards Shards handle.
+/// @param group Group name.
+/// @param out_replicas Receives the node IDs, or NULL if there are none. Free it with
+///   tenure_free().
+/// @param out_count Receives the number of elements.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_UNAVAILABLE if too few replicas are in sync or this node is not in the
+///   group: do not acknowledge the write. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_shards_acks(
     shards: tenure_shards,
     group: tenure_bytes,
-    buf: *mut c_char,
-    len: usize,
-    out_needed: *mut usize,
+    out_replicas: *mut *mut tenure_bytes,
+    out_count: *mut usize,
     err: *mut tenure_error,
 ) -> i32 {
     guard_on(shards.id, err, |s: &ShardsObject| {
-        let out = TextOut::new(buf, len, out_needed)?;
-        // SAFETY: the header asks for readable bytes.
-        let acks = s.0.acks(unsafe { name(group, "group")? })?;
-        // SAFETY: the header asks for a writable buffer.
-        unsafe { out.put(acks.join("\n").as_bytes()) }
+        let out = OwnedOut::list(out_replicas, "out_replicas", out_count)?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.put(s.0.acks(name(group, "group")?)?.iter(), |arena, node| arena.bytes(node)) }
     })
 }
 
-/// Checks that data of a move may be written here, at its target. Call it for each batch, under a
-/// lock that covers the write of the batch too, and the host's `drop_shards`.
+/// Checks on a migration's target that a batch may be written. Call it for each batch, under a lock
+/// that also covers the write and the `drop_shards` callback.
 ///
-/// Parameters: shards; id, epoch - the number of the move and the office of the source's leader, as
-/// the batch has them from the #tenure_shard_copy; err - may be NULL.
-/// Returns: #TENURE_OK; #TENURE_FENCED from a former leader, and for a move that has ended or has
-/// been decided: the batch is refused for good; #TENURE_TIMEOUT if this node has not seen the order
-/// yet: try again; #TENURE_UNAVAILABLE; #TENURE_CLOSED; #TENURE_POISONED; #TENURE_BAD_HANDLE;
-/// #TENURE_FORKED.
-/// Memory: nothing is kept.
-/// Threads: any, also in callbacks; waits until the table of shards was read once.
-/// Since: 0.1.
+/// @param shards Shards handle.
+/// @param id Migration ID from the source's #tenure_shard_copy.
+/// @param epoch Epoch of the source's primary, from the same struct.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_FENCED for a former primary or a migration that is decided or over: reject
+///   the batch permanently; #TENURE_ERR_TIMEOUT if this node has not seen the migration yet: retry.
+///   Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback. Blocks until the routing table is first
+///   loaded.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_shards_may_copy(
     shards: tenure_shards,
@@ -414,4 +359,202 @@ pub unsafe extern "C" fn tenure_shards_may_copy(
     err: *mut tenure_error,
 ) -> i32 {
     guard_clone(shards.id, err, |s: ShardsObject| s.0.may_copy(id, epoch))
+}
+
+/// Reports the shard ranges, each with its group, primary and address, as a JSON array.
+///
+/// @param shards Shards handle.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_ranges(
+    shards: tenure_shards,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    // SAFETY: guaranteed by the caller.
+    unsafe { report_json(shards, ("ranges", tenure_bytes::EMPTY, 0), out_text, out_len, err) }
+}
+
+/// Reports a shard's group, primary and address as a JSON object.
+///
+/// @param shards Shards handle.
+/// @param shard Shard number.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_route(
+    shards: tenure_shards,
+    shard: u32,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        report_json(shards, ("route", tenure_bytes::EMPTY, shard.into()), out_text, out_len, err)
+    }
+}
+
+/// Reports the groups and their replicas as a JSON array.
+///
+/// @param shards Shards handle.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_groups(
+    shards: tenure_shards,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    // SAFETY: guaranteed by the caller.
+    unsafe { report_json(shards, ("groups", tenure_bytes::EMPTY, 0), out_text, out_len, err) }
+}
+
+/// Reports the nodes as a JSON array.
+///
+/// @param shards Shards handle.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_nodes(
+    shards: tenure_shards,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    // SAFETY: guaranteed by the caller.
+    unsafe { report_json(shards, ("nodes", tenure_bytes::EMPTY, 0), out_text, out_len, err) }
+}
+
+/// Reports the active and recently ended migrations as a JSON object.
+///
+/// @param shards Shards handle.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_migrations(
+    shards: tenure_shards,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    // SAFETY: guaranteed by the caller.
+    unsafe { report_json(shards, ("moves", tenure_bytes::EMPTY, 0), out_text, out_len, err) }
+}
+
+/// Reports why groups, nodes or migrations are not making progress, as a JSON array.
+///
+/// @param shards Shards handle.
+/// @param name A group or node, or empty for all.
+/// @param migration A migration ID, or 0 for all.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_explain(
+    shards: tenure_shards,
+    name: tenure_bytes,
+    migration: u64,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    // SAFETY: guaranteed by the caller.
+    unsafe { report_json(shards, ("why", name, migration), out_text, out_len, err) }
+}
+
+/// Runs a core query that yields JSON, and returns the result to the caller.
+///
+/// # Safety
+/// `subject` must satisfy [`text`], and the out parameters must be writable.
+unsafe fn report_json(
+    shards: tenure_shards,
+    (query, subject, number): (&str, tenure_bytes, u64),
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_blocking(shards.id, err, |s: ShardsObject| {
+        let out = TextOut::new(out_text, out_len)?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.put(s.0.ask(query, name(subject, "name")?, number)?.as_bytes()) }
+    })
+}
+
+/// Fingerprint of the layout that inline code reads. Must equal `TENURE_ROUTE_LAYOUT_ID`.
+const ROUTE_LAYOUT_ID: u64 = GATE_LAYOUT_ID
+    ^ u64::from_be_bytes([
+        0,
+        0,
+        0,
+        RouteState::Open as u8,
+        ROUTE_GATE_BITS as u8,
+        offset_of!(RouteCells, shards) as u8,
+        offset_of!(RouteCells, words) as u8,
+        offset_of!(RouteCells, gates) as u8,
+    ]);
+
+/// # Safety
+/// As [`options`].
+unsafe fn options_from_c(opts: *const tenure_shards_opts) -> Result<ShardOptions> {
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        let Some(o) = options(opts, "opts")? else { return Ok(ShardOptions::default()) };
+        Ok(ShardOptions {
+            address: string_from_c(o.address, "opts.address")?,
+            labels: map_from_c(o.labels, o.label_count, "opts.labels")?,
+            weight: o.weight,
+            room: o.max_groups,
+            groups: strings_from_c(o.groups, o.group_count, "opts.groups")?,
+            office_ttl_ms: o.lease_ttl_ms,
+            copies: o.copies as usize,
+            lag_bytes: o.lag_bytes,
+            pause_ms: o.pause_ms,
+            pause_max_ms: o.pause_max_ms,
+            abort_after_ms: o.abort_after_ms,
+            unreachable_ms: o.unreachable_ms,
+            lag_ms: o.lag_ms,
+            lead_ms: o.lead_ms,
+            replace_after_ms: o.replace_after_ms,
+            balance_weights: LoadWeights {
+                bytes: o.balance_weight_bytes,
+                requests: o.balance_weight_requests,
+                cpu: o.balance_weight_cpu,
+                count: o.balance_weight_count,
+            },
+            balance_ms: o.balance_ms,
+            balance_begin: o.balance_start,
+            balance_end: o.balance_stop,
+            balance_moves: o.balance_max_migrations,
+            balance_rest: o.balance_cooldown,
+            balance_cpu: o.balance_cpu,
+        })
+    }
+}
+
+/// # Safety
+/// As [`text`].
+unsafe fn name<'a>(given: tenure_bytes, argument: &str) -> Result<&'a str> {
+    // SAFETY: guaranteed by the caller.
+    unsafe { text(given, argument, NAME_MAX) }
 }

@@ -1,15 +1,14 @@
-//! Handles: numbers that name objects, so that a stale, forged or mistyped one is an error and
-//! never a bad access.
+//! The handle table, which turns stale, forged and mistyped handles into errors instead of invalid
+//! memory accesses.
 //!
-//! A handle is `generation:31 | type:8 | slot:24` and must be equal in full to the handle of the
-//! object in its slot. A slot's generation goes up with each handle and the slot retires when it
-//! wraps, so a number is never given twice.
+//! A handle is `generation:31 | type:8 | slot:24`, and must equal the handle stored in its slot.
+//! Each reuse increments the slot's generation, and the slot is retired before it wraps, so handles
+//! are never reissued.
 //!
-//! A lookup takes no lock and writes to no shared cache line: the caller publishes the object's
-//! address in a hazard slot of its own thread, and then checks that the object is still in the
-//! table. Freeing unlinks the object first and destroys it when no hazard slot names it, at the
-//! latest when the last call that uses it returns. Where the kernel has no membarrier(2), that
-//! may be a call later. The protocol itself is in `hazard.rs`.
+//! Lookups take no lock and write no shared cache line: the caller publishes the object's address
+//! in a per-thread hazard slot, then checks that the object is still linked. Freeing unlinks the
+//! object and destroys it once no hazard slot refers to it, which is at the latest when its last
+//! call returns, or one call later without membarrier(2). `hazard.rs` implements the protocol.
 
 use std::cell::{Cell, UnsafeCell};
 use std::marker::PhantomData;
@@ -29,28 +28,27 @@ const TYPE_BITS: u32 = 8;
 const GENERATION_MAX: u32 = (1 << 31) - 1;
 const CHUNK: usize = 1024;
 const CHUNKS: usize = 256;
-/// Most objects that exist at once.
 const SLOTS_MAX: usize = CHUNK * CHUNKS;
-/// Objects that one thread may be using at once: a call, a callback inside it, a call inside that,
-/// with two handles each.
+/// Maximum number of objects pinned by one thread: nested calls and callbacks, with two handles
+/// each.
 const DEPTH: usize = 8;
 
-/// An object that a handle can name.
+/// An object that can have a handle.
 pub(super) trait HandleObject: Send + Sync + Sized + 'static {
-    /// Number that marks the handles of this type; never 0.
+    /// Type tag in the handle; never 0.
     const TYPE: u8;
-    /// Name of the type in messages.
+    /// Type name for error messages.
     const NAME: &'static str;
-    /// Ends the object after a panic inside one of its calls.
-    fn poison(&self, why: &str);
+    /// Makes the object unusable after a panic in one of its calls.
+    fn poison(&self, reason: &str);
 }
 
 #[repr(C)]
 struct ObjectHeader {
     /// Changed only with the free list locked.
     handle: AtomicU64,
-    /// The process generation in which the object was made.
-    born: u64,
+    /// Fork generation in which the object was created.
+    fork_generation: u64,
     destroy: unsafe fn(*mut ObjectHeader),
 }
 
@@ -61,9 +59,9 @@ struct ObjectEntry<T> {
 }
 
 /// # Safety
-/// `head` must point to an `ObjectEntry<T>` that came out of a box and that nobody uses.
+/// `head` must point to an unused `ObjectEntry<T>` from `Box::into_raw`.
 unsafe fn destroy<T>(head: *mut ObjectHeader) {
-    // SAFETY: the caller's promise; the head is the entry's first field.
+    // SAFETY: guaranteed by the caller; the header is the entry's first field.
     drop(unsafe { Box::from_raw(head.cast::<ObjectEntry<T>>()) });
 }
 
@@ -77,43 +75,43 @@ static CHUNK_LIST: [AtomicPtr<SlotChunk>; CHUNKS] = [const { AtomicPtr::new(null
 
 fn slot(at: usize) -> Option<&'static HandleSlot> {
     let chunk = CHUNK_LIST.get(at / CHUNK)?.load(Acquire);
-    // SAFETY: a chunk is written once, whole, before its address is published, and is never freed.
+    // SAFETY: a chunk is fully initialized before it is published, and is never freed.
     let chunk = unsafe { chunk.as_ref() }?;
     chunk.0.get(at % CHUNK)
 }
 
-/// The part of the table that is used only to make and to free objects.
+/// State that only insertion and removal use.
 struct FreeList {
-    /// The last generation given, per slot that was ever used.
+    /// Latest generation of each slot.
     generations: Vec<u32>,
     free: Vec<u32>,
-    /// Unlinked, but in use by a call when last looked at.
+    /// Unlinked objects that were still pinned at the last scan.
     retired: Vec<*mut ObjectHeader>,
 }
 
 struct FreeListCell(UnsafeCell<FreeList>);
 
-// SAFETY: only `with_free_list` looks inside, and lets one thread in at a time.
+// SAFETY: all access goes through `with_free_list`, which holds a lock.
 unsafe impl Sync for FreeListCell {}
 
-// A lock that can be taken before a fork and given back on both sides of it, so that a child finds
-// the table whole.
-static BUSY: AtomicBool = AtomicBool::new(false);
-static LEDGER: FreeListCell = FreeListCell(UnsafeCell::new(FreeList {
+// A spin lock, because the fork handlers must acquire it before a fork and release it in both
+// processes, so that the child inherits a consistent table.
+static LOCKED: AtomicBool = AtomicBool::new(false);
+static FREE_LIST: FreeListCell = FreeListCell(UnsafeCell::new(FreeList {
     generations: Vec::new(),
     free: Vec::new(),
     retired: Vec::new(),
 }));
 static RETIRED: AtomicUsize = AtomicUsize::new(0);
 
-extern "C" fn take() {
-    while BUSY.compare_exchange_weak(false, true, Acquire, Relaxed).is_err() {
+extern "C" fn lock_table() {
+    while LOCKED.compare_exchange_weak(false, true, Acquire, Relaxed).is_err() {
         std::thread::yield_now();
     }
 }
 
-extern "C" fn give() {
-    BUSY.store(false, Release);
+extern "C" fn unlock_table() {
+    LOCKED.store(false, Release);
 }
 
 fn with_free_list<R>(f: impl FnOnce(&mut FreeList) -> R) -> R {
@@ -121,47 +119,51 @@ fn with_free_list<R>(f: impl FnOnce(&mut FreeList) -> R) -> R {
     REGISTER.call_once(|| {
         process::watch_forks();
         register_barrier();
-        // SAFETY: the handlers touch one atomic. The registration fails only without memory.
-        // Then a child that is forked while another thread makes or frees an object cannot make
-        // any; nothing worse happens.
-        unsafe { libc::pthread_atfork(Some(take), Some(give), Some(give)) };
+        // SAFETY: the handlers touch only one atomic. Registration fails only without memory; at
+        // worst, a child forked while the lock is held then cannot create objects.
+        unsafe { libc::pthread_atfork(Some(lock_table), Some(unlock_table), Some(unlock_table)) };
     });
     struct UnlockOnDrop;
     impl Drop for UnlockOnDrop {
         fn drop(&mut self) {
-            give();
+            unlock_table();
         }
     }
-    take();
-    let _give = UnlockOnDrop;
-    // SAFETY: the flag taken above makes this the only reference.
-    f(unsafe { &mut *LEDGER.0.get() })
+    lock_table();
+    let _unlock = UnlockOnDrop;
+    // SAFETY: the lock makes this the only reference.
+    f(unsafe { &mut *FREE_LIST.0.get() })
 }
 
-/// Puts an object into the table and returns its handle.
+/// Inserts an object and returns its handle.
 ///
 /// # Errors
-/// [`Status::Limit`].
+/// [`Status::Limit`] if the table is full.
 pub(super) fn insert<T: HandleObject>(value: T) -> Result<u64> {
     let entry = Box::new(ObjectEntry {
-        head: ObjectHeader { handle: AtomicU64::new(0), born: 0, destroy: destroy::<T> },
+        head: ObjectHeader { handle: AtomicU64::new(0), fork_generation: 0, destroy: destroy::<T> },
         value,
     });
-    with_free_list(move |ledger| {
-        let at = match ledger.free.pop() {
+    with_free_list(move |list| {
+        let at = match list.free.pop() {
             Some(at) => at as usize,
-            None => new_slot(ledger)?,
+            None => new_slot(list)?,
         };
-        let full = || Error::new(Status::Limit, format!("{SLOTS_MAX} handles are open"));
-        let (Some(slot), Some(generation)) = (slot(at), ledger.generations.get_mut(at)) else {
+        let full = || {
+            Error::new(
+                Status::Limit,
+                format!("cannot create a handle: the limit of {SLOTS_MAX} is reached"),
+            )
+        };
+        let (Some(slot), Some(generation)) = (slot(at), list.generations.get_mut(at)) else {
             return Err(full());
         };
         *generation += 1;
         let handle = handle_of::<T>(*generation, at);
         let mut entry = entry;
         entry.head.handle = AtomicU64::new(handle);
-        // Read here and not earlier: `with_free_list` has made sure that forks are counted.
-        entry.head.born = process::generation();
+        // Read this only now that `with_free_list` has installed the fork counter.
+        entry.head.fork_generation = process::generation();
         slot.object.store(Box::into_raw(entry).cast(), SeqCst);
         Ok(handle)
     })
@@ -171,23 +173,22 @@ fn handle_of<T: HandleObject>(generation: u32, at: usize) -> u64 {
     u64::from(generation) << (SLOT_BITS + TYPE_BITS) | u64::from(T::TYPE) << SLOT_BITS | at as u64
 }
 
-/// Gives an object another handle, which it returns; from then on the one before names nothing.
-/// This is cheaper than another object. Returns `None` if the handle named nothing before, or if the
-/// slot has no further ones.
+/// Replaces an object's handle, which is cheaper than inserting a new object. Returns `None` if the
+/// handle is invalid or the slot's generations are exhausted.
 ///
-/// A call that has found the object by its former handle may go on with it. So the object has to tell
-/// for which handle a call is.
+/// A call that pinned the object under its old handle may still be running, so the object must
+/// check which handle each call used.
 pub(super) fn rename<T: HandleObject>(handle: u64) -> Option<u64> {
     if !is_type::<T>(handle) {
         return None;
     }
-    with_free_list(|ledger| {
+    with_free_list(|list| {
         let at = slot_of(handle);
-        // SAFETY: objects are destroyed only after they were unlinked, which takes the lock held
+        // SAFETY: an object is destroyed only after it is unlinked, which requires the lock held
         // here.
         let head = unsafe { slot(at)?.object.load(Relaxed).as_ref() }?;
-        let generation = ledger.generations.get_mut(at).filter(|g| **g < GENERATION_MAX)?;
-        if head.handle.load(Relaxed) != handle || head.born != process::generation() {
+        let generation = list.generations.get_mut(at).filter(|g| **g < GENERATION_MAX)?;
+        if head.handle.load(Relaxed) != handle || head.fork_generation != process::generation() {
             return None;
         }
         *generation += 1;
@@ -197,9 +198,14 @@ pub(super) fn rename<T: HandleObject>(handle: u64) -> Option<u64> {
     })
 }
 
-fn new_slot(ledger: &mut FreeList) -> Result<usize> {
-    let at = ledger.generations.len();
-    let full = || Error::new(Status::Limit, format!("{SLOTS_MAX} handles are open"));
+fn new_slot(list: &mut FreeList) -> Result<usize> {
+    let at = list.generations.len();
+    let full = || {
+        Error::new(
+            Status::Limit,
+            format!("cannot create a handle: the limit of {SLOTS_MAX} is reached"),
+        )
+    };
     let place = CHUNK_LIST.get(at / CHUNK).ok_or_else(full)?;
     if place.load(Acquire).is_null() {
         let chunk = Box::new(SlotChunk(
@@ -207,35 +213,33 @@ fn new_slot(ledger: &mut FreeList) -> Result<usize> {
         ));
         place.store(Box::into_raw(chunk), Release);
     }
-    ledger.generations.push(0);
+    list.generations.push(0);
     Ok(at)
 }
 
-/// Takes the object out of the table; from then on its handle names nothing. Returns false when
-/// the handle named nothing before.
+/// Invalidates a handle. Returns false if it was already invalid.
 ///
-/// The object is destroyed here, or, while other threads are inside calls on it, by the last of
-/// them. In a forked child it is left alone: it belongs to the parent, whose threads and locks
-/// the child does not have.
+/// The object is destroyed here, or by the last call that still uses it. A forked child leaks it,
+/// because its threads and locks belong to the parent.
 pub(super) fn remove<T: HandleObject>(handle: u64) -> bool {
     if !is_type::<T>(handle) {
         return false;
     }
-    let found = with_free_list(|ledger| {
+    let found = with_free_list(|list| {
         let at = slot_of(handle);
         let Some(slot) = slot(at) else { return false };
         let object = slot.object.load(SeqCst);
-        // SAFETY: objects are destroyed only after they were unlinked, which takes the lock held
+        // SAFETY: an object is destroyed only after it is unlinked, which requires the lock held
         // here.
         let Some(head) = (unsafe { object.as_ref() }) else { return false };
         if head.handle.load(Relaxed) != handle {
             return false;
         }
-        if ledger.generations.get(at).is_some_and(|g| *g < GENERATION_MAX) {
-            ledger.free.push(at as u32);
+        if list.generations.get(at).is_some_and(|g| *g < GENERATION_MAX) {
+            list.free.push(at as u32);
         }
-        if head.born == process::generation() {
-            hazard::unlink(&slot.object, &mut ledger.retired, &RETIRED);
+        if head.fork_generation == process::generation() {
+            hazard::unlink(&slot.object, &mut list.retired, &RETIRED);
         } else {
             slot.object.store(null_mut(), SeqCst);
         }
@@ -247,18 +251,17 @@ pub(super) fn remove<T: HandleObject>(handle: u64) -> bool {
     found
 }
 
-/// Destroys the unlinked objects that no thread uses.
 #[cold]
 fn reclaim() {
-    // Objects are rarely freed while they are in use. So the expensive side of the barrier is
-    // here, and the threads that use objects pay nothing.
+    // Objects are rarely freed while pinned, so this path pays for the barrier and readers pay
+    // nothing.
     let heavy = || drop(process_barrier());
-    let free = with_free_list(|ledger| {
-        hazard::collect(&mut ledger.retired, &RETIRED, is_used, || fence(SeqCst), heavy)
+    let free = with_free_list(|list| {
+        hazard::collect(&mut list.retired, &RETIRED, is_used, || fence(SeqCst), heavy)
     });
     for object in free {
-        // SAFETY: unlinked, so no lookup finds it, and in no hazard slot, so no call has it; taken
-        // off the list by us alone.
+        // SAFETY: the object is unlinked and unpinned, and only this thread removed it from the
+        // list.
         unsafe { ((*object).destroy)(object) };
     }
 }
@@ -271,8 +274,7 @@ fn is_type<T: HandleObject>(handle: u64) -> bool {
     (handle >> SLOT_BITS) as u8 == T::TYPE && handle >> (SLOT_BITS + TYPE_BITS) != 0
 }
 
-/// A thread's hazard slots. Records are linked for ever and pass from threads that end to threads
-/// that start.
+/// One thread's hazard slots. Records are never freed; a new thread reuses that of an exited one.
 struct HazardRecord {
     using: [AtomicPtr<ObjectHeader>; DEPTH],
     depth: Cell<usize>,
@@ -280,8 +282,7 @@ struct HazardRecord {
     next: AtomicPtr<HazardRecord>,
 }
 
-// SAFETY: `depth` is touched only by the thread that has claimed the record; everything else is
-// atomic.
+// SAFETY: only the owning thread accesses `depth`. All other fields are atomic.
 unsafe impl Sync for HazardRecord {}
 
 static RECORDS: AtomicPtr<HazardRecord> = AtomicPtr::new(null_mut());
@@ -289,7 +290,7 @@ static RECORDS: AtomicPtr<HazardRecord> = AtomicPtr::new(null_mut());
 fn records() -> impl Iterator<Item = &'static HazardRecord> {
     let mut at = RECORDS.load(Acquire);
     std::iter::from_fn(move || {
-        // SAFETY: records are published whole and never freed.
+        // SAFETY: a record is fully initialized before it is published, and is never freed.
         let record = unsafe { at.as_ref() }?;
         at = record.next.load(Acquire);
         Some(record)
@@ -301,22 +302,21 @@ fn is_used(object: *mut ObjectHeader) -> bool {
 }
 
 thread_local! {
-    static MINE: Cell<Option<&'static HazardRecord>> = const { Cell::new(None) };
-    static RETURN: ThreadExitGuard = const { ThreadExitGuard };
+    static THREAD_RECORD: Cell<Option<&'static HazardRecord>> = const { Cell::new(None) };
+    static EXIT_GUARD: ThreadExitGuard = const { ThreadExitGuard };
 }
 
 struct ThreadExitGuard;
 
 impl Drop for ThreadExitGuard {
     fn drop(&mut self) {
-        if let Some(record) = MINE.take() {
+        if let Some(record) = THREAD_RECORD.take() {
             record.claimed.store(false, Release);
         }
     }
 }
 
-/// Claims a record for this thread. The record is given back when the thread ends. If that end
-/// has already begun, it is never given back.
+/// Claims a record until the thread exits. A record claimed during thread exit is leaked.
 #[cold]
 fn claim() -> &'static HazardRecord {
     let free =
@@ -343,30 +343,30 @@ fn claim() -> &'static HazardRecord {
         }
     });
     record.depth.set(0);
-    MINE.set(Some(record));
-    // After the first access the destructor runs when the thread ends.
-    let _ = RETURN.try_with(|_| ());
+    THREAD_RECORD.set(Some(record));
+    // The first access registers the thread-exit destructor.
+    let _ = EXIT_GUARD.try_with(|_| ());
     record
 }
 
-/// An object in use. It is not destroyed while the guard exists, even if another thread frees
-/// its handle.
+/// Pins an object, which stays alive even if another thread frees its handle.
 pub(super) struct ObjectGuard<T> {
     object: *const ObjectEntry<T>,
     record: &'static HazardRecord,
     at: usize,
-    /// Keeps the guard on its thread. Guards are dropped in the reverse order of their making.
-    here: PhantomData<*const ()>,
+    /// Makes the guard `!Send`. Guards must be dropped in reverse order of creation.
+    not_send: PhantomData<*const ()>,
 }
 
-/// Finds the object that a handle names.
+/// Looks up a handle and pins its object.
 ///
 /// # Errors
 /// [`Status::BadHandle`], [`Status::Forked`].
 #[inline]
 pub(super) fn pin<T: HandleObject>(handle: u64) -> Result<ObjectGuard<T>> {
-    let slot = slot(slot_of(handle)).filter(|_| is_type::<T>(handle)).ok_or_else(bad::<T>)?;
-    let record = MINE.get().unwrap_or_else(claim);
+    let slot =
+        slot(slot_of(handle)).filter(|_| is_type::<T>(handle)).ok_or_else(bad_handle::<T>)?;
+    let record = THREAD_RECORD.get().unwrap_or_else(claim);
     let at = record.depth.get();
     let using = record.using.get(at).ok_or_else(too_deep)?;
     let object = hazard::protect(&slot.object, using, || {});
@@ -375,35 +375,38 @@ pub(super) fn pin<T: HandleObject>(handle: u64) -> Result<ObjectGuard<T>> {
         object: object.cast_const().cast::<ObjectEntry<T>>(),
         record,
         at,
-        here: PhantomData,
+        not_send: PhantomData,
     };
-    // SAFETY: null, or protected from now on by the hazard slot.
-    let named = unsafe { object.as_ref() }.filter(|head| head.handle.load(Acquire) == handle);
-    if named.is_some_and(|head| process::is_generation(head.born)) {
+    // SAFETY: the pointer is null or protected by the hazard slot.
+    let matched = unsafe { object.as_ref() }.filter(|head| head.handle.load(Acquire) == handle);
+    if matched.is_some_and(|head| process::is_generation(head.fork_generation)) {
         Ok(pin)
     } else {
-        Err(unusable(pin, named.is_some()))
+        Err(unusable(pin, matched.is_some()))
     }
 }
 
-/// Unpins an object that cannot be used, and returns the reason. `named`: the handle is the
-/// object's, which then belongs to the parent process.
+/// Unpins an unusable object and returns the error. If the handle matched, the object belongs to
+/// the parent process.
 #[cold]
-fn unusable<T: HandleObject>(pin: ObjectGuard<T>, named: bool) -> Error {
+fn unusable<T: HandleObject>(pin: ObjectGuard<T>, matched: bool) -> Error {
     drop(pin);
-    if named { Status::Forked.into() } else { bad::<T>() }
+    if matched { Status::Forked.into() } else { bad_handle::<T>() }
 }
 
 #[cold]
 fn too_deep() -> Error {
-    Error::new(Status::Limit, format!("calls on handles are nested more than {DEPTH} deep"))
+    Error::new(
+        Status::Limit,
+        format!("cannot use a handle: calls are nested more than {DEPTH} deep"),
+    )
 }
 
 #[cold]
-fn bad<T: HandleObject>() -> Error {
+fn bad_handle<T: HandleObject>() -> Error {
     Error::new(
         Status::BadHandle,
-        format!("{}: the handle was never issued, is freed, or is of another type", T::NAME),
+        format!("invalid {} handle: never issued, already freed, or of another type", T::NAME),
     )
 }
 
@@ -412,8 +415,7 @@ impl<T> Deref for ObjectGuard<T> {
 
     #[inline]
     fn deref(&self) -> &T {
-        // SAFETY: made only of an object whose handle has T's type in it; the hazard slot keeps it
-        // alive.
+        // SAFETY: the handle's tag matched `T`, and the hazard slot keeps the object alive.
         unsafe { &(*self.object).value }
     }
 }
@@ -421,13 +423,13 @@ impl<T> Deref for ObjectGuard<T> {
 impl<T> Drop for ObjectGuard<T> {
     #[inline]
     fn drop(&mut self) {
-        let waits = self
+        let has_retired = self
             .record
             .using
             .get(self.at)
             .is_some_and(|using| hazard::leave(using, &RETIRED, || compiler_fence(SeqCst)));
         self.record.depth.set(self.at);
-        if waits {
+        if has_retired {
             // Destructors of objects may run here, and may panic.
             contained(reclaim);
         }
@@ -467,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_number_that_was_issued_names_the_object() {
+    fn only_the_issued_handle_is_valid() {
         let drops = Arc::default();
         let h = insert(Thing(Arc::clone(&drops), 7)).unwrap();
         assert_eq!(pin::<Thing>(h).unwrap().1, 7);
@@ -489,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_in_use_outlives_its_handle() {
+    fn pinned_object_outlives_its_handle() {
         let drops = Arc::default();
         let h = insert(Thing(Arc::clone(&drops), 1)).unwrap();
         let pinned = pin::<Thing>(h).unwrap();
@@ -500,7 +502,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renamed_object_has_no_former_handle() {
+    fn rename_invalidates_the_old_handle() {
         let drops: Arc<AtomicU64> = Arc::default();
         let former = insert(Thing(Arc::clone(&drops), 7)).unwrap();
         let h = rename::<Thing>(former).unwrap();
@@ -513,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_that_free_what_others_use() {
+    fn concurrent_free_and_lookup() {
         let drops: Arc<AtomicU64> = Arc::default();
         let current = Arc::new(AtomicU64::new(insert(Thing(Arc::clone(&drops), 0)).unwrap()));
         let rounds = 2_000u64;
@@ -528,7 +530,7 @@ mod tests {
                             return found;
                         }
                         if let Ok(thing) = pin::<Thing>(h) {
-                            // The value is wiped at the end of its life; a used one is whole.
+                            // A pinned object must be intact.
                             assert!(thing.1 <= rounds);
                             found += 1;
                         }
@@ -550,18 +552,18 @@ mod tests {
     }
 
     #[test]
-    fn a_forked_child_is_told() {
+    fn lookup_in_a_forked_child_fails() {
         let h = insert(Thing(Arc::default(), 1)).unwrap();
-        // SAFETY: the child calls nothing that another thread of the parent could hold a lock of.
+        // SAFETY: the child uses no lock that another thread of the parent could hold.
         let child = unsafe { libc::fork() };
         if child == 0 {
-            let told =
+            let passed =
                 status::<Thing>(h) == Status::Forked && insert(Other).is_ok() && remove::<Thing>(h);
             // SAFETY: `_exit` runs no handlers of the test process.
-            unsafe { libc::_exit(i32::from(!told)) };
+            unsafe { libc::_exit(i32::from(!passed)) };
         }
         let mut code = -1;
-        // SAFETY: waits for the child just made.
+        // SAFETY: `code` is writable.
         unsafe { libc::waitpid(child, &mut code, 0) };
         assert_eq!(code, 0);
         assert!(remove::<Thing>(h));

@@ -1,4 +1,4 @@
-//! Memory layout of a gate. `include/tenure_gate.h` mirrors it field by field, and
+//! Memory layout of a gate. `include/tenure/permit.h` mirrors it field by field, and
 //! `tests/integration/gate/inline_header.rs` checks that the two match.
 
 use super::platform::{AtomicWord, NativePlatform, Platform};

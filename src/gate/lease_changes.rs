@@ -61,9 +61,9 @@ impl Publisher {
     /// Returns whether [`Publisher::heartbeat`] would accept this heartbeat at `now`.
     pub fn accepts(&self, beat: &Heartbeat, now: Moment) -> bool {
         self.check_heartbeat(beat).is_ok()
-            && self.lease_start(beat, now).is_ok_and(|sent| {
-                self.refusal(beat.epoch, beat.ttl_ns, sent, now).is_none()
-            })
+            && self
+                .lease_start(beat, now)
+                .is_ok_and(|sent| self.refusal(beat.epoch, beat.ttl_ns, sent, now).is_none())
     }
 
     fn check_heartbeat(&self, beat: &Heartbeat) -> Result<()> {

@@ -14,7 +14,7 @@
 //! 2. After the write, it finishes the permit. The write may be acknowledged only if the epoch is
 //!    unchanged and the completion deadline has not passed. Otherwise its outcome is uncertain.
 //!
-//! Rust writers use [`GateRef`]; C and C++ writers use `include/tenure_gate.h`. For a planned
+//! Rust writers use [`GateRef`]; C and C++ writers use `include/tenure/permit.h`. For a planned
 //! switchover, a drain stops admission and waits for all outstanding permits.
 //!
 //! # Why it is safe

@@ -1,5 +1,5 @@
 //! Lock-free synchronization between writers and the publisher. The inline functions in
-//! `include/tenure_gate.h` implement the same protocol.
+//! `include/tenure/permit.h` implement the same protocol.
 //!
 //! A drain must not miss an admitted write, and a write must not be confirmed (allowed to be
 //! acknowledged) against another epoch's deadline. Four ordering rules ensure this without a lock

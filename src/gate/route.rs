@@ -1,5 +1,5 @@
 //! Lock-free routing table: one atomic `u64` per shard holds its gate index, state and version.
-//! `include/tenure_route.h` mirrors the layout and the protocol.
+//! `include/tenure/route.h` mirrors the layout and the protocol.
 //!
 //! A shard migration must stop writes to one shard without closing the gate that the shard shares
 //! with others. A writer loads the shard's entry, takes a permit from the gate in that entry, and
@@ -57,7 +57,7 @@ pub enum RouteDenial {
 
 impl RouteDenial {
     /// Returns the C ABI code.
-    pub fn code(self) -> i32 {
+    pub const fn code(self) -> i32 {
         match self {
             RouteDenial::Gate(reason) => reason as i32,
             RouteDenial::Away => 32,

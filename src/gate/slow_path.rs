@@ -1,6 +1,6 @@
 //! Full implementations of enter, check, finish and leave, covering every mode, clock and write
-//! class. Rust calls them directly. The inline functions in `tenure_gate.h` call them when the fast
-//! path does not apply. Rejections are counted only here.
+//! class. Rust calls them directly. The inline functions in `tenure/permit.h` call them when the
+//! fast path does not apply. Rejections are counted only here.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 

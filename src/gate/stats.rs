@@ -106,7 +106,7 @@ pub struct GateStatus {
     pub lately_remaining_us: Option<u64>,
     /// Minimum time between confirming a write and its published deadline, in microseconds. It is
     /// at most one refresh window. `None` if no write was sampled. Writes that finish through
-    /// `tenure_gate.h` are sampled only in the last quarter of the window, and writes checked
+    /// `tenure/permit.h` are sampled only in the last quarter of the window, and writes checked
     /// against the TSC are never sampled.
     pub least_margin_us: Option<u64>,
     /// Longest interval between two refreshes while the gate was open, in microseconds.

@@ -1,12 +1,11 @@
 /* Calls every function with every kind of bad argument. Each call must return its typed error,
  * write to no output, and change no lock. */
 #include "common.h"
-#include "tenure_gate.h"
+#include "tenure/permit.h"
 
 static tenure_node node;
 static tenure_session session;
 static tenure_gate gate;
-static tenure_config config;
 
 /* Every output that a call may write to, and a copy that they must still be equal to afterwards. */
 static struct outputs {
@@ -15,10 +14,17 @@ static struct outputs {
   int fd;
   uint32_t key;
   bool flag;
-  char buf[128];
-  const char *word;
+  uint8_t secret[TENURE_SECRET_SIZE];
+  int32_t reason;
+  char *text;
+  tenure_holder *holder;
+  tenure_contenders *contenders;
+  tenure_lock_info *locks;
+  tenure_grant *grants;
+  tenure_leader *leader;
+  tenure_member *members;
+  tenure_peer *peers;
   const struct tenure_gate_cell *cell;
-  tenure_config config;
   tenure_node node;
   tenure_session session;
   tenure_gate gate;
@@ -29,9 +35,9 @@ static struct outputs {
 
 /* Copies the counts of the lock table out of the node's status. */
 static void table(char *out, size_t size) {
-  char json[8192];
+  static char *json;
   size_t needed;
-  OK(tenure_node_status(node, json, sizeof json, &needed, err));
+  OK(tenure_node_status(node, fresh(&json), &needed, err));
   const char *from = strstr(json, "\"sessions\":");
   CHECK(from != NULL);
   const char *to = strstr(from, "\"last_token\":");
@@ -77,7 +83,7 @@ static int refusals;
     refusals++;                                                                                   \
   } while (0)
 
-static uint64_t stale_config, stale_node, stale_session, stale_gate;
+static uint64_t stale_node, stale_session, stale_gate;
 
 /* Tries a call with bad handles: 0, all ones, one bit off in each part, freed, of the other
  * types. */
@@ -89,13 +95,12 @@ static uint64_t stale_config, stale_node, stale_session, stale_gate;
                             (good).id ^ (UINT64_C(1) << 24),              \
                             (good).id ^ (UINT64_C(1) << 32),              \
                             stale,                                        \
-                            config.id,                                    \
                             node.id,                                      \
                             session.id,                                   \
                             gate.id};                                     \
     for (size_t bad_i = 0; bad_i < sizeof ids / sizeof ids[0]; bad_i++) { \
       type var = {ids[bad_i]};                                            \
-      if (var.id != (good).id) REFUSED(TENURE_BAD_HANDLE, call);          \
+      if (var.id != (good).id) REFUSED(TENURE_ERR_BAD_HANDLE, call);          \
     }                                                                     \
   } while (0)
 
@@ -108,7 +113,7 @@ static tenure_bytes null_with_length, empty, too_long, huge, not_utf8, key;
     const tenure_bytes keys[] = {null_with_length, empty, too_long, huge};   \
     for (size_t key_i = 0; key_i < 4; key_i++) {                             \
       const tenure_bytes k = keys[key_i];                                    \
-      REFUSED(TENURE_INVALID_ARGUMENT, call);                                \
+      REFUSED(TENURE_ERR_INVALID_ARGUMENT, call);                                \
     }                                                                        \
   } while (0)
 
@@ -118,23 +123,19 @@ static tenure_bytes null_with_length, empty, too_long, huge, not_utf8, key;
     const tenure_bytes texts[] = {null_with_length, huge, not_utf8};          \
     for (size_t text_i = 0; text_i < 3; text_i++) {                           \
       const tenure_bytes t = texts[text_i];                                   \
-      REFUSED(TENURE_INVALID_ARGUMENT, call);                                 \
+      REFUSED(TENURE_ERR_INVALID_ARGUMENT, call);                                 \
     }                                                                         \
   } while (0)
 
-/* Tries a call with bad buffers: NULL with a length, or neither a buffer nor a place for the
- * size. */
-#define BAD_BUFFER(b, l, n, call)                        \
-  do {                                                   \
-    char *b = NULL;                                      \
-    size_t l = 10;                                       \
-    size_t *n = &o.needed;                               \
-    REFUSED(TENURE_INVALID_ARGUMENT, call);              \
-    l = 0;                                               \
-    n = NULL;                                            \
-    REFUSED(TENURE_INVALID_ARGUMENT, call);              \
-    n = (size_t *)((char *)&o.needed + 1);               \
-    REFUSED(TENURE_INVALID_ARGUMENT, call);              \
+/* Tries a call with bad outputs for a text: NULL, or a misaligned length. */
+#define BAD_OUTPUT(b, n, call)                  \
+  do {                                          \
+    char **b = NULL;                            \
+    size_t *n = &o.needed;                      \
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, call); \
+    b = &o.text;                                \
+    n = (size_t *)((char *)&o.needed + 1);      \
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, call); \
   } while (0)
 
 /* Tries a call with bad options: unknown flags or mode, and bad reserved fields, sizes, ttl,
@@ -161,22 +162,22 @@ static tenure_bytes null_with_length, empty, too_long, huge, not_utf8, key;
         case 9: opts.ttl_ms = UINT64_MAX; break;                                         \
         case 10: opts.lock_delay_ms = UINT64_MAX; break;                                 \
         case 11: opts.reserved0 = 1; break;                                              \
-        case 12: opts.reserved[3] = 1; break;                                            \
+        case 12: opts.units = 2; break;                                                  \
         case 13: opts.metadata = null_with_length; break;                                \
         case 14: opts.metadata = too_long; break;                                        \
-        case 15: opts.mode = TENURE_LOCK_MODE_PERMITS; opts.permits = 0; break;          \
-        case 16: opts.mode = TENURE_LOCK_MODE_PERMITS; opts.permits = 2; break;          \
+        case 15: opts.mode = TENURE_LOCK_MODE_SEMAPHORE; opts.units = 0; break;          \
+        case 16: opts.mode = TENURE_LOCK_MODE_SEMAPHORE; opts.units = 2; break;          \
         case 17:                                                                         \
           /* a field of a newer header that is not 0 */                                  \
           big.first.struct_size = sizeof big;                                            \
           p = &big.first;                                                                \
           break;                                                                         \
       }                                                                                  \
-      REFUSED(TENURE_INVALID_ARGUMENT, call);                                            \
+      REFUSED(TENURE_ERR_INVALID_ARGUMENT, call);                                            \
     }                                                                                    \
     {                                                                                    \
       const tenure_lock_opts *p = (const tenure_lock_opts *)((const char *)&big + 1);    \
-      REFUSED(TENURE_INVALID_ARGUMENT, call);                                            \
+      REFUSED(TENURE_ERR_INVALID_ARGUMENT, call);                                            \
     }                                                                                    \
   } while (0)
 
@@ -198,66 +199,70 @@ static void never_told(void *user, const tenure_event *event) {
   exit(1);
 }
 
-static void configs(void) {
-  REFUSED(TENURE_ABI_MISMATCH, tenure_config_new_abi(TENURE_ABI_VERSION + 1, &o.config, err));
-  REFUSED(TENURE_ABI_MISMATCH, tenure_config_new_abi(0, &o.config, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_config_new(NULL, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
-          tenure_config_new((tenure_config *)((char *)&o.config + 1), err));
-  BAD_HANDLE(tenure_config, c, config, stale_config,
-             tenure_config_set(c, text("gate.mode"), text("disabled"), err));
-  BAD_TEXT(tenure_config_set(config, t, text("disabled"), err));
-  BAD_TEXT(tenure_config_set(config, text("data_dir"), t, err));
-  REFUSED(TENURE_UNKNOWN_OPTION,
-          tenure_config_set(config, text("gate.mod"), text("disabled"), err));
-  REFUSED(TENURE_UNKNOWN_OPTION, tenure_config_set(config, empty, text("x"), err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_config_set(config, text("gate.mode"), text("off"), err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
-          tenure_config_set(config, text("session_ttl_ms"), text("0"), err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
-          tenure_config_set(config, text("session_ttl_ms"), text("18446744073709551615"), err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
-          tenure_config_set(config, text("session_ttl_ms"), text("18446744073709551616"), err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
-          tenure_config_set(config, text("node_id"), text("with space"), err));
-  for (uint64_t id = 1; id < 3; id++) {
-    tenure_config forged = {id};
-    REFUSED(TENURE_BAD_HANDLE,
-            tenure_config_get(forged, text("gate.mode"), o.buf, sizeof o.buf, &o.needed, err));
-  }
-  BAD_TEXT(tenure_config_get(config, t, o.buf, sizeof o.buf, &o.needed, err));
-  REFUSED(TENURE_UNKNOWN_OPTION,
-          tenure_config_get(config, text("x"), o.buf, sizeof o.buf, &o.needed, err));
-  BAD_BUFFER(b, l, n, tenure_config_get(config, text("gate.mode"), b, l, n, err));
-  BAD_HANDLE(tenure_config, c, config, stale_config,
-             tenure_config_load(c, text("gate.mode = disabled"), err));
-  BAD_TEXT(tenure_config_load(config, t, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_config_load(config, text("gate.mode disabled"), err));
-  REFUSED(TENURE_UNKNOWN_OPTION,
-          tenure_config_load(config, text("gate.mode = disabled\nx = y"), err));
-  /* None of these calls changed the configuration. */
-  char buf[32];
-  size_t needed;
-  OK(tenure_config_get(config, text("gate.mode"), buf, sizeof buf, &needed, err));
-  CHECK(strcmp(buf, "block-write") == 0 && needed == sizeof "block-write");
+static const tenure_node_opts *setting(tenure_bytes name, tenure_bytes value) {
+  static tenure_pair pair;
+  static tenure_node_opts opts = TENURE_NODE_OPTS_INIT;
+  pair.name = name, pair.value = value;
+  opts.settings = &pair, opts.setting_count = 1;
+  return &opts;
+}
+
+#define OPEN(opts) tenure_node_open(opts, &o.node, err)
+
+static void settings(void) {
+  const uint32_t other = TENURE_ABI_VERSION + 1;
+  REFUSED(TENURE_ERR_ABI_MISMATCH, tenure_node_open_abi(other, NULL, &o.node, err));
+  REFUSED(TENURE_ERR_ABI_MISMATCH, tenure_connect_abi(0, text("127.0.0.1:1"), NULL, &o.node, err));
+  REFUSED(TENURE_ERR_ABI_MISMATCH,
+          tenure_node_open_with_service_abi(other, NULL, NULL, &o.node, err));
+  REFUSED(TENURE_ERR_ABI_MISMATCH, tenure_epoch_fence_open_abi(other, key, NULL, err));
+  REFUSED(TENURE_ERR_ABI_MISMATCH,
+          tenure_gate_cell_of_abi(TENURE_GATE_LAYOUT_ID + 8, gate, &o.cell, err));
+  BAD_TEXT(OPEN(setting(t, text("disabled"))));
+  BAD_TEXT(OPEN(setting(text("data_dir"), t)));
+  REFUSED(TENURE_ERR_UNKNOWN_OPTION, OPEN(setting(text("gate.mod"), text("disabled"))));
+  REFUSED(TENURE_ERR_UNKNOWN_OPTION, OPEN(setting(empty, text("x"))));
+  REFUSED(TENURE_ERR_UNKNOWN_OPTION, OPEN(configured("gate.mode = disabled\nx = y")));
+  const char *const invalid[] = {"gate.mode = off",
+                                 "gate.mode disabled",
+                                 "session_ttl_ms = 0",
+                                 "session_ttl_ms = 18446744073709551615",
+                                 "session_ttl_ms = 18446744073709551616",
+                                 "node_id = with space"};
+  for (size_t i = 0; i < sizeof invalid / sizeof invalid[0]; i++)
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, OPEN(configured("%s", invalid[i])));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_connect(text("127.0.0.1:1"), configured("connect = 127.0.0.1:2"), &o.node, err));
+  tenure_node_opts opts = TENURE_NODE_OPTS_INIT;
+  BAD_TEXT((opts.config = t, OPEN(&opts)));
+  opts.config = empty, opts.setting_count = 1;
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, OPEN(&opts));
+  opts.setting_count = 0, opts.struct_size = 8;
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, OPEN(&opts));
+  /* A gate would ignore a setting of the node. */
+  const tenure_pair of_the_node = {text("session_ttl_ms"), text("60000")};
+  tenure_gate_opts gate_opts = TENURE_GATE_OPTS_INIT;
+  gate_opts.settings = &of_the_node, gate_opts.setting_count = 1;
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_open(node, key, &gate_opts, &o.gate, err));
+  tenure_free(NULL);
 }
 
 static int32_t no_attempt(void *user, tenure_bytes k, uint64_t ttl_ms, uint64_t timeout_ms,
                           uint64_t *out, tenure_error *e) {
   (void)user, (void)k, (void)ttl_ms, (void)timeout_ms, (void)out, (void)e;
-  return TENURE_UNAVAILABLE;
+  return TENURE_ERR_UNAVAILABLE;
 }
 
 static int32_t no_release(void *user, tenure_bytes k, uint64_t token, uint64_t timeout_ms,
                           tenure_error *e) {
   (void)user, (void)k, (void)token, (void)timeout_ms, (void)e;
-  return TENURE_UNAVAILABLE;
+  return TENURE_ERR_UNAVAILABLE;
 }
 
 static int32_t no_holder(void *user, tenure_bytes k, uint64_t timeout_ms, tenure_lock_holder *out,
                          tenure_error *e) {
   (void)user, (void)k, (void)timeout_ms, (void)out, (void)e;
-  return TENURE_UNAVAILABLE;
+  return TENURE_ERR_UNAVAILABLE;
 }
 
 static void never_freed(void *user) {
@@ -267,8 +272,7 @@ static void never_freed(void *user) {
 }
 
 static void services(void) {
-  const tenure_config none = {0}, forged = {99};
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_node_open_with_service(none, NULL, &o.node, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_open_with_service(NULL, NULL, &o.node, err));
   struct {
     tenure_lock_service first;
     uint64_t more;
@@ -304,7 +308,7 @@ static void services(void) {
         p = &big.first;
         break;
     }
-    REFUSED(TENURE_INVALID_ARGUMENT, tenure_node_open_with_service(none, p, &o.node, err));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_open_with_service(NULL, p, &o.node, err));
   }
   tenure_lock_service good = TENURE_LOCK_SERVICE_INIT;
   good.node_id = text("svc");
@@ -312,344 +316,335 @@ static void services(void) {
   good.release = no_release;
   good.holder = no_holder;
   good.free = never_freed;
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_node_open_with_service(none, &good, NULL, err));
-  REFUSED(TENURE_BAD_HANDLE, tenure_node_open_with_service(forged, &good, &o.node, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_open_with_service(NULL, &good, NULL, err));
 }
 
 static void nodes(void) {
-  const tenure_config none = {0}, forged = {99};
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_node_open(none, NULL, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
-          tenure_node_open(none, (tenure_node *)((char *)&o.node + 1), err));
-  REFUSED(TENURE_BAD_HANDLE, tenure_node_open(forged, &o.node, err));
-  BAD_TEXT(tenure_client_open(t, none, &o.node, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_client_open(empty, none, &o.node, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_client_open(text("nowhere"), none, &o.node, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_client_open(text("10.0.0.1:7001"), none, &o.node, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_client_open(text("127.0.0.1:7001"), none, NULL, err));
-  REFUSED(TENURE_BAD_HANDLE, tenure_client_open(text("127.0.0.1:7001"), forged, &o.node, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_open(NULL, NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_node_open(NULL, (tenure_node *)((char *)&o.node + 1), err));
+  BAD_TEXT(tenure_connect(t, NULL, &o.node, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_connect(empty, NULL, &o.node, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_connect(text("nowhere"), NULL, &o.node, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_connect(text("10.0.0.1:7001"), NULL, &o.node, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_connect(text("127.0.0.1:7001"), NULL, NULL, err));
   services();
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_close(n, 0, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_session(n, &o.session, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_node_session(node, NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_session(node, NULL, err));
   BAD_HANDLE(tenure_node, n, node, stale_node,
-             tenure_node_id(n, o.buf, sizeof o.buf, &o.needed, err));
-  BAD_BUFFER(b, l, n, tenure_node_id(node, b, l, n, err));
+             tenure_node_id(n, &o.text, &o.needed, err));
+  BAD_OUTPUT(b, n, tenure_node_id(node, b, n, err));
   BAD_HANDLE(tenure_node, n, node, stale_node,
-             tenure_node_status(n, o.buf, sizeof o.buf, &o.needed, err));
-  BAD_BUFFER(b, l, n, tenure_node_status(node, b, l, n, err));
+             tenure_node_status(n, &o.text, &o.needed, err));
+  BAD_OUTPUT(b, n, tenure_node_status(node, b, n, err));
   BAD_HANDLE(tenure_node, n, node, stale_node,
-             tenure_node_locks(n, empty, 10, o.buf, sizeof o.buf, &o.needed, err));
-  BAD_BUFFER(b, l, n, tenure_node_locks(node, empty, 10, b, l, n, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
-          tenure_node_locks(node, empty, 0, o.buf, sizeof o.buf, &o.needed, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
-          tenure_node_locks(node, empty, SIZE_MAX, o.buf, sizeof o.buf, &o.needed, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
-          tenure_node_locks(node, huge, 10, o.buf, sizeof o.buf, &o.needed, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
-          tenure_node_locks(node, null_with_length, 10, o.buf, sizeof o.buf, &o.needed, err));
+             tenure_node_locks(n, empty, 10, &o.locks, &o.needed, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_locks(node, empty, 10, NULL, &o.needed, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_node_locks(node, empty, 0, &o.locks, &o.needed, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_node_locks(node, empty, SIZE_MAX, &o.locks, &o.needed, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_node_locks(node, huge, 10, &o.locks, &o.needed, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_node_locks(node, null_with_length, 10, &o.locks, &o.needed, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_once(n, key, 1, &o.token, err));
   BAD_KEY(tenure_node_once(node, k, 1, &o.token, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_node_once(node, key, INT64_MAX, &o.token, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_node_once(node, key, 1, NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_once(node, key, INT64_MAX, &o.token, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_once(node, key, 1, NULL, err));
   BAD_HANDLE(tenure_node, n, node, stale_node,
-             tenure_node_job_ticks(n, empty, 10, o.buf, sizeof o.buf, &o.needed, err));
-  BAD_BUFFER(b, l, n, tenure_node_job_ticks(node, empty, 10, b, l, n, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
-          tenure_node_job_ticks(node, huge, 10, o.buf, sizeof o.buf, &o.needed, err));
+             tenure_node_job_ticks(n, empty, 10, &o.text, &o.needed, err));
+  BAD_OUTPUT(b, n, tenure_node_job_ticks(node, empty, 10, b, n, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_node_job_ticks(node, huge, 10, &o.text, &o.needed, err));
   BAD_HANDLE(tenure_node, n, node, stale_node,
              tenure_node_subscribe(n, never_told, NULL, &o.number, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_node_subscribe(node, NULL, NULL, &o.number, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_subscribe(node, NULL, NULL, &o.number, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_unsubscribe(n, 1, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_node_unsubscribe(node, UINT64_MAX, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_unsubscribe(node, UINT64_MAX, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_event_fd(n, &o.fd, err));
-  REFUSED(TENURE_MISUSE, tenure_node_event_fd(node, &o.fd, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_node_event_fd(node, NULL, err));
+  REFUSED(TENURE_ERR_MISUSE, tenure_node_event_fd(node, &o.fd, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_event_fd(node, NULL, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_wait_ready(n, 1, err));
   BAD_HANDLE(tenure_node, n, node, stale_node,
-             tenure_node_members(n, o.buf, sizeof o.buf, &o.needed, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_node_members(node, NULL, sizeof o.buf, &o.needed, err));
-  REFUSED(TENURE_MISUSE, tenure_node_members(node, o.buf, sizeof o.buf, &o.needed, err));
+             tenure_node_members(n, &o.members, &o.needed, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_members(node, NULL, &o.needed, err));
+  REFUSED(TENURE_ERR_MISUSE, tenure_node_members(node, &o.members, &o.needed, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_transfer_leader(n, empty, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_node_transfer_leader(node, huge, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_node_transfer_leader(node, not_utf8, err));
-  REFUSED(TENURE_MISUSE, tenure_node_transfer_leader(node, empty, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_transfer_leader(node, huge, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_transfer_leader(node, not_utf8, err));
+  REFUSED(TENURE_ERR_MISUSE, tenure_node_transfer_leader(node, empty, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_remove_member(n, text("b"), err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_node_remove_member(node, null_with_length, err));
-  REFUSED(TENURE_MISUSE, tenure_node_remove_member(node, text("b"), err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_remove_member(node, null_with_length, err));
+  REFUSED(TENURE_ERR_MISUSE, tenure_node_remove_member(node, text("b"), err));
   BAD_HANDLE(tenure_node, n, node, stale_node,
-             tenure_node_join_token(n, text("b"), 60000, o.buf, sizeof o.buf, &o.needed, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
-          tenure_node_join_token(node, huge, 60000, o.buf, sizeof o.buf, &o.needed, err));
-  REFUSED(TENURE_MISUSE,
-          tenure_node_join_token(node, text("b"), 60000, o.buf, sizeof o.buf, &o.needed, err));
+             tenure_node_join_token_create(n, text("b"), 60000, &o.text, &o.needed, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_node_join_token_create(node, huge, 60000, &o.text, &o.needed, err));
+  REFUSED(TENURE_ERR_MISUSE,
+          tenure_node_join_token_create(node, text("b"), 60000, &o.text, &o.needed, err));
   BAD_HANDLE(tenure_node, n, node, stale_node,
-             tenure_node_rights(n, o.buf, sizeof o.buf, &o.needed, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_node_rights(node, NULL, sizeof o.buf, &o.needed, err));
-  REFUSED(TENURE_MISUSE, tenure_node_rights(node, o.buf, sizeof o.buf, &o.needed, err));
-  BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_set_rights(n, empty, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_node_set_rights(node, null_with_length, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_node_set_rights(node, not_utf8, err));
-  REFUSED(TENURE_MISUSE, tenure_node_set_rights(node, empty, err));
+             tenure_node_acl(n, &o.text, &o.needed, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_acl(node, NULL, &o.needed, err));
+  REFUSED(TENURE_ERR_MISUSE, tenure_node_acl(node, &o.text, &o.needed, err));
+  BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_set_acl(n, empty, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_set_acl(node, null_with_length, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_set_acl(node, not_utf8, err));
+  REFUSED(TENURE_ERR_MISUSE, tenure_node_set_acl(node, empty, err));
   BAD_HANDLE(tenure_node, n, node, stale_node,
-             tenure_node_client_usage(n, o.buf, sizeof o.buf, &o.needed, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
-          tenure_node_client_usage(node, NULL, sizeof o.buf, &o.needed, err));
-  REFUSED(TENURE_MISUSE, tenure_node_client_usage(node, o.buf, sizeof o.buf, &o.needed, err));
+             tenure_node_client_usage(n, &o.text, &o.needed, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_node_client_usage(node, NULL, &o.needed, err));
+  REFUSED(TENURE_ERR_MISUSE, tenure_node_client_usage(node, &o.text, &o.needed, err));
   BAD_HANDLE(tenure_node, n, node, stale_node,
-             tenure_node_gates(n, o.buf, sizeof o.buf, &o.needed, err));
-  BAD_BUFFER(b, l, n, tenure_node_gates(node, b, l, n, err));
+             tenure_node_gate_leases(n, &o.text, &o.needed, err));
+  BAD_OUTPUT(b, n, tenure_node_gate_leases(node, b, n, err));
   BAD_HANDLE(tenure_node, n, node, stale_node,
              tenure_node_switchover(n, text("g"), empty, 1, &o.number, &o.number, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_node_switchover(node, empty, empty, 1, &o.number, &o.number, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_node_switchover(node, text("g"), not_utf8, 1, &o.number, &o.number, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_node_switchover(node, text("no gate"), empty, 1, &o.number, &o.number, err));
   BAD_HANDLE(tenure_node, n, node, stale_node,
-             tenure_node_ops(n, text("GET"), text("/health"), empty, o.buf, sizeof o.buf, &o.needed,
+             tenure_node_ops(n, text("GET"), text("/health"), empty, &o.text, &o.needed,
                              err));
-  BAD_BUFFER(b, l, n, tenure_node_ops(node, text("GET"), text("/health"), empty, b, l, n, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_node_ops(node, text("GET"), not_utf8, empty, o.buf,
-                                                   sizeof o.buf, &o.needed, err));
+  BAD_OUTPUT(b, n, tenure_node_ops(node, text("GET"), text("/health"), empty, b, n, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_node_ops(node, text("GET"), not_utf8, empty, &o.text, &o.needed, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_statements_open(n, &o.statements, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_statements_open(node, NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_statements_open(node, NULL, err));
   tenure_statements statements;
   OK(tenure_statements_open(node, &statements, err));
   const uint64_t stale_statements = statements.id;
   tenure_statements_free(statements);
   OK(tenure_statements_open(node, &statements, err));
   BAD_HANDLE(tenure_statements, x, statements, stale_statements,
-             tenure_execute(x, text("SHOW LOCKS"), err));
-  BAD_HANDLE(tenure_statements, x, statements, stale_statements,
-             tenure_statements_answer(x, o.buf, sizeof o.buf, &o.needed, err));
-  REFUSED(TENURE_MISUSE, tenure_statements_answer(statements, o.buf, sizeof o.buf, &o.needed, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_execute(statements, not_utf8, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_execute(statements, text("SHOW"), err));
+             tenure_statements_execute(x, text("SHOW LOCKS"), &o.text, NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_statements_execute(statements, not_utf8, &o.text, NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_statements_execute(statements, text("SHOW"), &o.text, NULL, err));
   char long_statement[260] = "DROP INDEX ";
   memset(long_statement + strlen(long_statement), 'x', 240);
   tenure_error cut;
-  CHECK(tenure_execute(statements, text(long_statement), &cut) == TENURE_NOT_FOUND);
+  CHECK(tenure_statements_execute(statements, text(long_statement), &o.text, NULL, &cut) ==
+        TENURE_ERR_NOT_FOUND);
   CHECK(strlen(cut.message) == sizeof cut.message - 1 && strstr(cut.message, "x (SQLSTATE 42704)"));
-  OK(tenure_execute(statements, text("SHOW LOCKS"), err));
-  BAD_BUFFER(b, l, n, tenure_statements_answer(statements, b, l, n, err));
+  BAD_OUTPUT(b, n, tenure_statements_execute(statements, text("SHOW LOCKS"), b, n, err));
   tenure_statements_free(statements);
   tenure_statements_free((tenure_statements){0});
   BAD_HANDLE(tenure_node, n, node, stale_node,
-             tenure_node_peers(n, o.buf, sizeof o.buf, &o.needed, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_node_peers(node, NULL, sizeof o.buf, &o.needed, err));
-  REFUSED(TENURE_MISUSE, tenure_node_peers(node, o.buf, sizeof o.buf, &o.needed, err));
+             tenure_node_peers(n, &o.peers, &o.needed, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_peers(node, NULL, &o.needed, err));
+  REFUSED(TENURE_ERR_MISUSE, tenure_node_peers(node, &o.peers, &o.needed, err));
   BAD_HANDLE(tenure_node, n, node, stale_node,
              tenure_node_watch_peers(n, never_a_peer, NULL, &o.number, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_node_watch_peers(node, NULL, NULL, &o.number, err));
-  REFUSED(TENURE_MISUSE, tenure_node_watch_peers(node, never_a_peer, NULL, &o.number, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_watch_peers(node, NULL, NULL, &o.number, err));
+  REFUSED(TENURE_ERR_MISUSE, tenure_node_watch_peers(node, never_a_peer, NULL, &o.number, err));
   BAD_HANDLE(tenure_node, n, node, stale_node,
              tenure_node_gossip_key(n, TENURE_GOSSIP_KEY_ROTATE, 0, &o.key, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_node_gossip_key(node, 0, 0, &o.key, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_gossip_key(node, 0, 0, &o.key, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_node_gossip_key(node, TENURE_GOSSIP_KEY_ROTATE, 1, &o.key, err));
-  REFUSED(TENURE_MISUSE, tenure_node_gossip_key(node, TENURE_GOSSIP_KEY_USE, 1, &o.key, err));
+  REFUSED(TENURE_ERR_MISUSE, tenure_node_gossip_key(node, TENURE_GOSSIP_KEY_USE, 1, &o.key, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_dispatch(n, 1, &o.needed, err));
-  REFUSED(TENURE_MISUSE, tenure_node_dispatch(node, 1, &o.needed, err));
-  /* With a buffer that is too small, only the needed size is written. */
-  for (size_t len = 0; len < 4; len++) {
-    size_t needed = 0;
-    memset(o.buf, 0x5a, sizeof o.buf);
-    CHECK_STATUS(
-        TENURE_BUFFER_TOO_SMALL,
-        tenure_node_join_token(node, text("b"), 60000, len ? o.buf : NULL, len, &needed, err));
-    CHECK(needed == 65);
-    CHECK_STATUS(TENURE_BUFFER_TOO_SMALL,
-                 tenure_node_id(node, len ? o.buf : NULL, len, &needed, err));
-    CHECK(needed == 5 && o.buf[0] == 0x5a);
-  }
-  memcpy(&o, &canary, sizeof o);
+  REFUSED(TENURE_ERR_MISUSE, tenure_node_dispatch(node, 1, &o.needed, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_node_job_ticks(node, empty, SIZE_MAX, &o.text, NULL, err));
 }
 
 static void sessions(void) {
   BAD_HANDLE(tenure_node, n, node, stale_node,
              tenure_session_open(n, text("x"), 10000, &o.session, err));
   BAD_TEXT(tenure_session_open(node, t, 10000, &o.session, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_session_open(node, empty, 10000, &o.session, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_session_open(node, text("a b"), 10000, &o.session, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_session_open(node, text("x"), 0, &o.session, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_session_open(node, empty, 10000, &o.session, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_session_open(node, text("a b"), 10000, &o.session, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_session_open(node, text("x"), 0, &o.session, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_session_open(node, text("x"), UINT64_MAX, &o.session, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_session_open(node, text("x"), 10000, NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_session_open(node, text("x"), 10000, NULL, err));
   BAD_HANDLE(tenure_session, s, session, stale_session, tenure_session_close(s, err));
-  REFUSED(TENURE_MISUSE, tenure_session_close(session, err));
+  REFUSED(TENURE_ERR_MISUSE, tenure_session_close(session, err));
 
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_session_try_acquire(s, key, NULL, &o.token, err));
   BAD_KEY(tenure_session_try_acquire(session, k, NULL, &o.token, err));
   BAD_OPTS(tenure_session_try_acquire(session, key, p, &o.token, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_session_try_acquire(session, key, NULL, NULL, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_session_try_acquire(session, key, NULL, NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_session_try_acquire(session, key, NULL, (uint64_t *)((char *)&o.token + 1), err));
-  REFUSED(TENURE_BUSY, tenure_session_try_acquire(session, text("taken"), NULL, &o.token, err));
+  REFUSED(TENURE_ERR_BUSY, tenure_session_try_acquire(session, text("taken"), NULL, &o.token, err));
 
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_session_acquire(s, key, NULL, 10, &o.token, err));
   BAD_KEY(tenure_session_acquire(session, k, NULL, 10, &o.token, err));
   BAD_OPTS(tenure_session_acquire(session, key, p, 10, &o.token, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_session_acquire(session, key, NULL, 10, NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_session_acquire(session, key, NULL, 10, NULL, err));
 
   const tenure_bytes two[2] = {key, text("l")}, twice[2] = {key, key};
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_session_acquire_all(s, two, 2, NULL, 0, o.tokens, err));
   BAD_OPTS(tenure_session_acquire_all(session, two, 2, p, 0, o.tokens, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_session_acquire_all(session, NULL, 2, NULL, 0, o.tokens, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_session_acquire_all(session, two, 0, NULL, 0, o.tokens, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_session_acquire_all(session, two, SIZE_MAX, NULL, 0, o.tokens, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_session_acquire_all(session, two, 2, NULL, 0, NULL, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_session_acquire_all(session, two, 2, NULL, 0, NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_session_acquire_all(session, twice, 2, NULL, 0, o.tokens, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_session_acquire_all(session, (const tenure_bytes *)((const char *)two + 1), 1,
                                      NULL, 0, o.tokens, err));
   {
     const tenure_bytes bad[2] = {key, null_with_length};
-    REFUSED(TENURE_INVALID_ARGUMENT,
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT,
             tenure_session_acquire_all(session, bad, 2, NULL, 0, o.tokens, err));
     const tenure_bytes taken[2] = {key, text("taken")};
-    REFUSED(TENURE_BUSY, tenure_session_acquire_all(session, taken, 2, NULL, 0, o.tokens, err));
+    REFUSED(TENURE_ERR_BUSY, tenure_session_acquire_all(session, taken, 2, NULL, 0, o.tokens, err));
   }
 
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_session_acquire_async(s, key, NULL, 0, never_called, NULL, &o.number, err));
   BAD_KEY(tenure_session_acquire_async(session, k, NULL, 0, never_called, NULL, &o.number, err));
   BAD_OPTS(tenure_session_acquire_async(session, key, p, 0, never_called, NULL, &o.number, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_session_acquire_async(session, key, NULL, 0, NULL, NULL, &o.number, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_session_release_async(s, key, 1, never_called, NULL, err));
   BAD_KEY(tenure_session_release_async(session, k, 1, never_called, NULL, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_session_release_async(session, key, 1, NULL, NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_session_release_async(session, key, 1, NULL, NULL, err));
   BAD_HANDLE(tenure_session, s, session, stale_session, tenure_session_cancel(s, 1, &o.flag, err));
 
   BAD_HANDLE(tenure_session, s, session, stale_session, tenure_session_release(s, key, 1, err));
   BAD_KEY(tenure_session_release(session, k, 1, err));
-  REFUSED(TENURE_NOT_HOLDER, tenure_session_release(session, key, 0, err));
-  REFUSED(TENURE_NOT_HOLDER, tenure_session_release(session, text("taken"), UINT64_MAX, err));
+  REFUSED(TENURE_ERR_NOT_HOLDER, tenure_session_release(session, key, 0, err));
+  REFUSED(TENURE_ERR_NOT_HOLDER, tenure_session_release(session, text("taken"), UINT64_MAX, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_session_renew(s, key, 1, 1000, &o.remaining, err));
   BAD_KEY(tenure_session_renew(session, k, 1, 1000, &o.remaining, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_session_renew(session, key, 1, 0, &o.remaining, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_session_renew(session, key, 1, 0, &o.remaining, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_session_renew(session, key, 1, UINT64_MAX, &o.remaining, err));
-  REFUSED(TENURE_NOT_HOLDER, tenure_session_renew(session, key, 1, 1000, &o.remaining, err));
+  REFUSED(TENURE_ERR_NOT_HOLDER, tenure_session_renew(session, key, 1, 1000, &o.remaining, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_session_release_all(s, &o.number, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_session_release_all(session, (uint64_t *)((char *)&o.number + 1), err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_session_force_release(s, key, 0, &o.flag, err));
   BAD_KEY(tenure_session_force_release(session, k, 0, &o.flag, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_session_force_release(session, text("taken"), UINT64_MAX, &o.flag, err));
   BAD_HANDLE(
       tenure_session, s, session, stale_session,
-      tenure_session_holder(s, key, o.buf, sizeof o.buf, &o.needed, &o.token, &o.remaining, err));
-  BAD_KEY(tenure_session_holder(session, k, o.buf, sizeof o.buf, &o.needed, &o.token, &o.remaining,
-                                err));
-  BAD_BUFFER(b, l, n, tenure_session_holder(session, key, b, l, n, &o.token, &o.remaining, err));
+      tenure_session_holder(s, key, &o.holder, err));
+  BAD_KEY(tenure_session_holder(session, k, &o.holder, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_session_holder(session, key, NULL, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_session_remaining(s, key, 1, &o.remaining, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_session_remaining(session, key, 1, NULL, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_session_remaining(session, huge, 1, &o.remaining, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_session_remaining(session, key, 1, NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_session_remaining(session, huge, 1, &o.remaining, err));
 
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_session_revoke(s, key, 0, empty, 0, &o.number, err));
   BAD_KEY(tenure_session_revoke(session, k, 0, empty, 0, &o.number, err));
   BAD_TEXT(tenure_session_revoke(session, key, 0, t, 0, &o.number, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_session_revoke(session, key, 0, empty, UINT64_MAX - 1, &o.number, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
-             tenure_session_contenders(s, key, o.buf, sizeof o.buf, &o.needed, err));
-  BAD_KEY(tenure_session_contenders(session, k, o.buf, sizeof o.buf, &o.needed, err));
-  BAD_BUFFER(b, l, n, tenure_session_contenders(session, key, b, l, n, err));
+             tenure_session_contenders(s, key, &o.contenders, err));
+  BAD_KEY(tenure_session_contenders(session, k, &o.contenders, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_session_contenders(session, key, NULL, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
-             tenure_session_holder_local(s, key, o.buf, sizeof o.buf, &o.needed, &o.token,
+             tenure_session_holder_local(s, key, &o.holder,
                                          &o.number, &o.remaining, err));
-  BAD_KEY(tenure_session_holder_local(session, k, o.buf, sizeof o.buf, &o.needed, &o.token,
+  BAD_KEY(tenure_session_holder_local(session, k, &o.holder,
                                       &o.number, &o.remaining, err));
-  BAD_BUFFER(
-      b, l, n,
-      tenure_session_holder_local(session, key, b, l, n, &o.token, &o.number, &o.remaining, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_session_holder_local(session, key, NULL, &o.number, &o.remaining, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_session_annotate(s, key, 1, empty, err));
   BAD_KEY(tenure_session_annotate(session, k, 1, empty, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_session_annotate(session, key, 1, huge, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_session_annotate(session, key, 1, null_with_length, err));
-  REFUSED(TENURE_NOT_HOLDER, tenure_session_annotate(session, key, 1, empty, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_session_annotate(session, key, 1, huge, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_session_annotate(session, key, 1, null_with_length, err));
+  REFUSED(TENURE_ERR_NOT_HOLDER, tenure_session_annotate(session, key, 1, empty, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
-             tenure_session_ensure(s, key, 1, 0, &o.remaining, err));
-  BAD_KEY(tenure_session_ensure(session, k, 1, 0, &o.remaining, err));
-  REFUSED(TENURE_EXPIRED, tenure_session_ensure(session, key, 1, 0, &o.remaining, err));
+             tenure_session_require_ttl(s, key, 1, 0, &o.remaining, err));
+  BAD_KEY(tenure_session_require_ttl(session, k, 1, 0, &o.remaining, err));
+  REFUSED(TENURE_ERR_EXPIRED, tenure_session_require_ttl(session, key, 1, 0, &o.remaining, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
-             tenure_session_loss(s, 1, o.buf, sizeof o.buf, &o.needed, err));
-  BAD_BUFFER(b, l, n, tenure_session_loss(session, 1, b, l, n, err));
+             tenure_session_loss_reason(s, 1, &o.reason, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_session_loss_reason(session, 1, NULL, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
-             tenure_session_secret(s, (uint8_t *)o.buf, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_session_secret(session, NULL, err));
+             tenure_session_secret(s, o.secret, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_session_secret(session, NULL, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
-             tenure_session_inherited(s, o.buf, sizeof o.buf, &o.needed, err));
-  BAD_BUFFER(b, l, n, tenure_session_inherited(session, b, l, n, err));
+             tenure_session_inherited(s, &o.grants, &o.needed, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_session_inherited(session, NULL, &o.needed, err));
   {
     static const char bytes16[16] = "0123456789abcdef";
     const tenure_bytes secret = {bytes16, 16}, few = {bytes16, 15};
     BAD_HANDLE(tenure_node, n, node, stale_node,
                tenure_node_take_over(n, text("t"), 1000, secret, true, &o.session, err));
     BAD_TEXT(tenure_node_take_over(node, t, 1000, secret, true, &o.session, err));
-    REFUSED(TENURE_INVALID_ARGUMENT,
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT,
             tenure_node_take_over(node, text("t"), 0, secret, true, &o.session, err));
-    REFUSED(TENURE_INVALID_ARGUMENT,
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT,
             tenure_node_take_over(node, text("t"), 1000, few, true, &o.session, err));
-    REFUSED(TENURE_INVALID_ARGUMENT,
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT,
             tenure_node_take_over(node, text("t"), 1000, huge, true, &o.session, err));
-    REFUSED(TENURE_INVALID_ARGUMENT,
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT,
             tenure_node_take_over(node, text("t"), 1000, secret, true, NULL, err));
-    REFUSED(TENURE_EXPIRED,
+    REFUSED(TENURE_ERR_EXPIRED,
             tenure_node_take_over(node, text("t"), 1000, secret, true, &o.session, err));
   }
   BAD_HANDLE(tenure_node, n, node, stale_node,
              tenure_node_watch(n, key, 0, never_told, NULL, &o.number, err));
   BAD_KEY(tenure_node_watch(node, k, 0, never_told, NULL, &o.number, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_node_watch(node, key, 2, never_told, NULL, &o.number, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_node_watch(node, key, 0, NULL, NULL, &o.number, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_watch(node, key, 0, NULL, NULL, &o.number, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_node_watch(node, huge, TENURE_WATCH_PREFIX, never_told, NULL, &o.number, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_unwatch(n, 1, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_node_unwatch(node, 99, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_unwatch(node, 99, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_election_campaign(s, key, empty, 1000, 0, &o.token, err));
   BAD_KEY(tenure_election_campaign(session, k, empty, 1000, 0, &o.token, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_election_campaign(session, key, huge, 1000, 0, &o.token, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_election_campaign(session, key, empty, 0, 0, &o.token, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_election_campaign(session, key, empty, 1000, 0, NULL, err));
-  REFUSED(TENURE_BUSY,
+  REFUSED(TENURE_ERR_BUSY,
           tenure_election_campaign(session, text("taken"), empty, 1000, 0, &o.token, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_election_proclaim(s, key, 1, empty, err));
   BAD_KEY(tenure_election_proclaim(session, k, 1, empty, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_election_proclaim(session, key, 1, huge, err));
-  REFUSED(TENURE_NOT_HOLDER, tenure_election_proclaim(session, key, 1, empty, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_election_proclaim(session, key, 1, huge, err));
+  REFUSED(TENURE_ERR_NOT_HOLDER, tenure_election_proclaim(session, key, 1, empty, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
-             tenure_election_leader(s, key, o.buf, sizeof o.buf, &o.needed, &o.token, err));
-  BAD_KEY(tenure_election_leader(session, k, o.buf, sizeof o.buf, &o.needed, &o.token, err));
-  BAD_BUFFER(b, l, n, tenure_election_leader(session, key, b, l, n, &o.token, err));
+             tenure_election_leader(s, key, &o.holder, err));
+  BAD_KEY(tenure_election_leader(session, k, &o.holder, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_election_leader(session, key, NULL, err));
   BAD_HANDLE(tenure_session, s, session, stale_session, tenure_election_resign(s, key, 1, err));
   BAD_KEY(tenure_election_resign(session, k, 1, err));
-  REFUSED(TENURE_NOT_HOLDER, tenure_election_resign(session, key, 1, err));
+  REFUSED(TENURE_ERR_NOT_HOLDER, tenure_election_resign(session, key, 1, err));
 
   /* This function reports no errors, but bad arguments must have no effect. */
   tenure_session nobody = {12345};
@@ -661,28 +656,25 @@ static void sessions(void) {
 }
 
 static void gates(void) {
-  const tenure_config none = {0}, forged = {99};
-  BAD_HANDLE(tenure_node, n, node, stale_node, tenure_gate_open(n, text("h"), none, &o.gate, err));
-  BAD_TEXT(tenure_gate_open(node, t, none, &o.gate, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_gate_open(node, empty, none, &o.gate, err));
-  REFUSED(TENURE_BAD_HANDLE, tenure_gate_open(node, text("h"), forged, &o.gate, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_gate_open(node, text("h"), none, NULL, err));
-  REFUSED(TENURE_MISUSE, tenure_gate_open(node, text("g"), none, &o.gate, err));
+  BAD_HANDLE(tenure_node, n, node, stale_node, tenure_gate_open(n, text("h"), NULL, &o.gate, err));
+  BAD_TEXT(tenure_gate_open(node, t, NULL, &o.gate, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_open(node, empty, NULL, &o.gate, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_open(node, text("h"), NULL, NULL, err));
+  REFUSED(TENURE_ERR_MISUSE, tenure_gate_open(node, text("g"), NULL, &o.gate, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_cell_of(g, &o.cell, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_gate_cell_of(gate, NULL, err));
-  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_mode(g, &o.word, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_gate_mode(gate, NULL, err));
-  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_set_mode(g, text("disabled"), err));
-  BAD_TEXT(tenure_gate_set_mode(gate, t, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_gate_set_mode(gate, text("off"), err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_gate_set_mode(gate, empty, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_cell_of(gate, NULL, err));
+  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_wait(g, 0, &o.number, err));
+  REFUSED(TENURE_ERR_TIMEOUT, tenure_gate_wait(gate, 1, &o.number, err));
+  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_set_mode(g, 0, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_set_mode(gate, 3, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_set_mode(gate, -1, err));
 
   tenure_heartbeat beat = TENURE_HEARTBEAT_INIT;
   beat.epoch = 5;
   beat.ttl_ms = 1000;
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_heartbeat(g, &beat, &o.reply, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_gate_heartbeat(gate, NULL, &o.reply, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_gate_heartbeat(gate, &beat, NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_heartbeat(gate, NULL, &o.reply, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_heartbeat(gate, &beat, NULL, err));
   for (int i = 0; i < 8; i++) {
     tenure_heartbeat bad = beat;
     switch (i) {
@@ -695,103 +687,101 @@ static void gates(void) {
       case 6: bad.epoch = 0; break;
       case 7: bad.epoch = UINT64_MAX; break;
     }
-    REFUSED(TENURE_INVALID_ARGUMENT, tenure_gate_heartbeat(gate, &bad, &o.reply, err));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_heartbeat(gate, &bad, &o.reply, err));
   }
   o.reply.struct_size = canary.reply.struct_size = 8;
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_gate_heartbeat(gate, &beat, &o.reply, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_heartbeat(gate, &beat, &o.reply, err));
   o.reply.struct_size = canary.reply.struct_size = sizeof o.reply;
 
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_next_nonce(g, &o.number, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_gate_next_nonce(gate, NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_next_nonce(gate, NULL, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_observe(g, 1, text("b"), err));
   BAD_TEXT(tenure_gate_observe(gate, 1, t, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_gate_observe(gate, UINT64_MAX, text("b"), err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_observe(gate, UINT64_MAX, text("b"), err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_reset(g, err));
-  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_beat(g, err));
-  BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_beat(n, err));
-  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_hold(g, key, 1000, err));
-  BAD_KEY(tenure_gate_hold(gate, k, 1000, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_gate_hold(gate, key, 0, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_gate_hold(gate, key, UINT64_MAX, err));
-  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_hold_as(g, key, 1000, empty, err));
-  BAD_KEY(tenure_gate_hold_as(gate, k, 1000, empty, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_gate_hold_as(gate, key, 0, empty, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_gate_hold_as(gate, key, 1000, null_with_length, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_gate_hold_as(gate, key, 1000, too_long, err));
+  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_ping_watchdog(g, err));
+  BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_ping_watchdog(n, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_hold(gate, key, 60000, empty, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_hold(gate, key, UINT64_MAX, NO_BYTES, err));
+  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_hold(g, key, 1000, empty, err));
+  BAD_KEY(tenure_gate_hold(gate, k, 1000, empty, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_hold(gate, key, 0, empty, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_hold(gate, key, 1000, null_with_length, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_hold(gate, key, 1000, too_long, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate,
-             tenure_gate_leader(g, o.buf, sizeof o.buf, &o.needed, &o.token, err));
-  BAD_BUFFER(b, l, n, tenure_gate_leader(gate, b, l, n, &o.token, err));
+             tenure_gate_leader(g, &o.leader, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_gate_leader(gate, NULL, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_drain(g, 0, err));
-  REFUSED(TENURE_MISUSE, tenure_gate_cancel_drain(gate, err));
+  REFUSED(TENURE_ERR_MISUSE, tenure_gate_cancel_drain(gate, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_cancel_drain(g, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_grace(g, 0, err));
-  REFUSED(TENURE_MISUSE, tenure_gate_resign(gate, 0, err));
+  REFUSED(TENURE_ERR_MISUSE, tenure_gate_resign(gate, 0, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_resign(g, 0, err));
-  REFUSED(TENURE_MISUSE, tenure_gate_resign_to(gate, text("b"), 0, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_gate_resign_to(gate, empty, 0, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_gate_resign_to(gate, not_utf8, 0, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_gate_resign_to(gate, null_with_length, 0, err));
+  REFUSED(TENURE_ERR_MISUSE, tenure_gate_resign_to(gate, text("b"), 0, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_resign_to(gate, empty, 0, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_resign_to(gate, not_utf8, 0, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_resign_to(gate, null_with_length, 0, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_resign_to(g, text("b"), 0, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate,
-             tenure_gate_status(g, o.buf, sizeof o.buf, &o.needed, err));
-  BAD_BUFFER(b, l, n, tenure_gate_status(gate, b, l, n, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_gate_state_of(gate, NULL, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+             tenure_gate_status(g, &o.text, &o.needed, err));
+  BAD_OUTPUT(b, n, tenure_gate_status(gate, b, n, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_state_of(gate, NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_gate_state_of(gate, (tenure_gate_state *)((char *)&o.state + 1), err));
   o.state.struct_size = canary.state.struct_size = sizeof o.state - 1;
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_gate_state_of(gate, &o.state, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_state_of(gate, &o.state, err));
   o.state.struct_size = canary.state.struct_size = sizeof o.state;
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_state_of(g, &o.state, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_close(g, err));
 
-  /* Functions that the inline code of tenure_gate.h calls, with arguments that it never passes. */
+  /* Functions that the inline code of tenure/permit.h calls, with arguments that it never passes.
+   */
   tenure_gate_permit permit;
   memset(&permit, 0, sizeof permit);
-  CHECK(tenure_gate_enter_slow(NULL, TENURE_GATE_CLIENT, &permit) != TENURE_GATE_GRANTED);
-  CHECK(tenure_gate_enter_slow(NULL, TENURE_GATE_CLIENT, NULL) != TENURE_GATE_GRANTED);
-  CHECK(tenure_gate_check_slow(NULL, NULL) != TENURE_GATE_GRANTED);
-  CHECK(tenure_gate_finish_slow(NULL) == TENURE_GATE_UNCERTAIN);
-  CHECK(tenure_gate_finish_slow(&permit) == TENURE_GATE_UNCERTAIN);
-  CHECK(tenure_gate_precommit_slow(NULL) == TENURE_GATE_UNCERTAIN);
-  CHECK(tenure_gate_precommit_slow(&permit) == TENURE_GATE_UNCERTAIN);
+  CHECK(tenure_gate_enter_slow(NULL, TENURE_WRITE_CLASS_CLIENT, &permit) != TENURE_REASON_NONE);
+  CHECK(tenure_gate_enter_slow(NULL, TENURE_WRITE_CLASS_CLIENT, NULL) != TENURE_REASON_NONE);
+  CHECK(tenure_gate_check_slow(NULL, NULL) != TENURE_REASON_NONE);
+  CHECK(tenure_gate_finish_slow(NULL) == TENURE_VERDICT_UNCERTAIN);
+  CHECK(tenure_gate_finish_slow(&permit) == TENURE_VERDICT_UNCERTAIN);
+  CHECK(tenure_gate_precommit_slow(NULL) == TENURE_VERDICT_UNCERTAIN);
+  CHECK(tenure_gate_precommit_slow(&permit) == TENURE_VERDICT_UNCERTAIN);
   tenure_gate_leave_slow(NULL);
   tenure_gate_leave_slow(&permit);
   const struct tenure_gate_cell *cell;
   OK(tenure_gate_cell_of(gate, &cell, err));
-  CHECK(tenure_gate_enter_slow(cell, 77, &permit) != TENURE_GATE_GRANTED);
-  CHECK(tenure_gate_enter_slow(cell, TENURE_GATE_CLIENT, NULL) != TENURE_GATE_GRANTED);
+  CHECK(tenure_gate_enter_slow(cell, 77, &permit) != TENURE_REASON_NONE);
+  CHECK(tenure_gate_enter_slow(cell, TENURE_WRITE_CLASS_CLIENT, NULL) != TENURE_REASON_NONE);
   CHECK(tenure_gate_thread_index() != 0);
-  CHECK(strcmp(tenure_gate_reason_name(TENURE_GATE_EXPIRED), "expired") == 0);
-  CHECK(strcmp(tenure_gate_reason_name(-1), "unknown") == 0 &&
-        strcmp(tenure_gate_reason_name(0), "granted") == 0);
+  CHECK(strcmp(tenure_reason_name(TENURE_REASON_EXPIRED), "expired") == 0);
+  CHECK(strcmp(tenure_reason_name(-1), "unknown") == 0 &&
+        strcmp(tenure_reason_name(0), "none") == 0);
 }
 
 static void rest(void) {
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_log_set(6, NULL, NULL, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_log_set(-1, NULL, NULL, err));
-  CHECK(strcmp(tenure_status_name(TENURE_BUSY), "TENURE_BUSY") == 0);
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_log_set(6, NULL, NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_log_set(-1, NULL, NULL, err));
+  CHECK(strcmp(tenure_status_name(TENURE_ERR_BUSY), "TENURE_ERR_BUSY") == 0);
   CHECK(strcmp(tenure_status_name(12345), "TENURE_?") == 0 &&
         strcmp(tenure_status_name(INT32_MIN), "TENURE_?") == 0);
   CHECK(strcmp(tenure_status_text(-1), "unknown status") == 0 &&
-        strlen(tenure_status_text(TENURE_FORKED)) > 0);
-  CHECK(tenure_status_is(TENURE_BUSY, TENURE_IS_RETRIABLE) &&
-        !tenure_status_is(TENURE_BUSY, TENURE_IS_FATAL));
-  CHECK(!tenure_status_is(TENURE_BUSY, 0) && !tenure_status_is(-5, TENURE_IS_RETRIABLE) &&
-        !tenure_status_is(TENURE_BUSY, UINT32_MAX));
+        strlen(tenure_status_text(TENURE_ERR_FORKED)) > 0);
+  CHECK(tenure_status_is(TENURE_ERR_BUSY, TENURE_IS_RETRIABLE) &&
+        !tenure_status_is(TENURE_ERR_BUSY, TENURE_IS_FATAL));
+  CHECK(!tenure_status_is(TENURE_ERR_BUSY, 0) && !tenure_status_is(-5, TENURE_IS_RETRIABLE) &&
+        !tenure_status_is(TENURE_ERR_BUSY, UINT32_MAX));
   CHECK(strcmp(tenure_version_string(), TENURE_VERSION_STRING) == 0 &&
         tenure_version_number() == TENURE_VERSION_NUMBER);
   CHECK(tenure_abi_version() == TENURE_ABI_VERSION);
   /* An error that is misaligned is not written to; NULL is accepted everywhere. */
-  CHECK(tenure_node_session(node, NULL, NULL) == TENURE_INVALID_ARGUMENT);
-  CHECK(tenure_session_try_acquire(session, huge, NULL, NULL, NULL) == TENURE_INVALID_ARGUMENT);
+  CHECK(tenure_node_session(node, NULL, NULL) == TENURE_ERR_INVALID_ARGUMENT);
+  CHECK(tenure_session_try_acquire(session, huge, NULL, NULL, NULL) == TENURE_ERR_INVALID_ARGUMENT);
   /* Handles that do not exist can be freed, even twice. */
-  const uint64_t ids[] = {0, 1, UINT64_MAX, stale_config, stale_node, stale_session, stale_gate};
+  const uint64_t ids[] = {0, 1, UINT64_MAX, stale_node, stale_session, stale_gate};
   for (size_t i = 0; i < sizeof ids / sizeof ids[0]; i++) {
-    tenure_config c = {ids[i]};
     tenure_node n = {ids[i]};
     tenure_session s = {ids[i]};
     tenure_gate g = {ids[i]};
-    tenure_config_free(c);
     tenure_node_free(n);
     tenure_session_free(s);
     tenure_gate_free(g);
@@ -818,21 +808,16 @@ int main(void) {
   o.reply.struct_size = sizeof o.reply;
   memcpy(&canary, &o, sizeof o);
 
-  const tenure_config none = {0};
-  OK(tenure_config_new(&config, err));
   node = open_node("node_id", "here", NULL);
   session = session_of(node);
-  OK(tenure_gate_open(node, text("g"), none, &gate, err));
+  OK(tenure_gate_open(node, text("g"), NULL, &gate, err));
   {
-    tenure_config c;
     tenure_session s;
     tenure_gate g;
     tenure_node n = open_node(NULL);
-    OK(tenure_config_new(&c, err));
     OK(tenure_session_open(node, text("gone"), 10000, &s, err));
-    OK(tenure_gate_open(node, text("gone"), none, &g, err));
-    stale_config = c.id, stale_session = s.id, stale_gate = g.id, stale_node = n.id;
-    tenure_config_free(c);
+    OK(tenure_gate_open(node, text("gone"), NULL, &g, err));
+    stale_session = s.id, stale_gate = g.id, stale_node = n.id;
     OK(tenure_session_close(s, err));
     tenure_session_free(s);
     OK(tenure_gate_close(g, err));
@@ -844,7 +829,7 @@ int main(void) {
   OK(tenure_session_try_acquire(session, text("taken"), NULL, &token, err));
   table(before, sizeof before);
 
-  configs();
+  settings();
   nodes();
   sessions();
   gates();
@@ -852,11 +837,10 @@ int main(void) {
 
   tenure_gate_free(gate);
   OK(tenure_node_close(node, TENURE_FOREVER, err));
-  CHECK_STATUS(TENURE_CLOSED, tenure_session_try_acquire(session, key, NULL, &token, err));
+  CHECK_STATUS(TENURE_ERR_CLOSED, tenure_session_try_acquire(session, key, NULL, &token, err));
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   tenure_node_free(node);
-  CHECK_STATUS(TENURE_BAD_HANDLE, tenure_session_try_acquire(session, key, NULL, &token, err));
-  tenure_config_free(config);
+  CHECK_STATUS(TENURE_ERR_BAD_HANDLE, tenure_session_try_acquire(session, key, NULL, &token, err));
   CHECK(refusals > 300);
   printf("%d refusals\n", refusals);
   return 0;

@@ -8,7 +8,7 @@ static struct {
   uint64_t number;
   size_t needed;
   int32_t stop;
-  char buf[128];
+  char *text;
 } o, canary;
 
 static uint64_t live_task;
@@ -20,14 +20,12 @@ static uint64_t live_task;
   } while (0)
 
 #define PUT(x, s) tenure_orchestrator_put(x, s, TENURE_ANY_REVISION, &o.number, err)
-#define PUT_THEMIS(x, s) tenure_orchestrator_put_themis(x, s, TENURE_ANY_REVISION, &o.number, err)
-#define PATCH_THEMIS(x, id, s) tenure_orchestrator_patch_themis(x, id, s, &o.number, err)
-#define REPLACE_THEMIS(x, id, s) tenure_orchestrator_replace_themis(x, id, s, &o.number, err)
+#define PUT_THEMIS(x, s) tenure_themis_put(x, s, TENURE_ANY_REVISION, &o.number, err)
+#define PATCH_THEMIS(x, id, s) tenure_themis_patch(x, id, s, &o.number, err)
+#define REPLACE_THEMIS(x, id, s) tenure_themis_replace(x, id, s, &o.number, err)
 #define REMOVE(x, id) tenure_orchestrator_remove(x, id, TENURE_ANY_REVISION, err)
-#define RUN_NOW(x, id, how) tenure_orchestrator_run_now(x, id, how, &o.number, err)
+#define RUN_NOW(x, id, opts) tenure_orchestrator_run_now(x, id, opts, &o.number, err)
 #define BACKFILL(x, id, target) tenure_orchestrator_backfill(x, id, target, 0, 1, &o.number, err)
-#define ASK(x, what, name) \
-  tenure_orchestrator_ask(x, what, name, 1, o.buf, sizeof o.buf, &o.needed, err)
 #define REGISTER(x, kind) tenure_orchestrator_register(x, kind, work, NULL, never, 0, err)
 
 static void never(void *user) {
@@ -40,7 +38,7 @@ static int32_t gate(void *user, tenure_bytes schedule, tenure_bytes target, tenu
   return TENURE_OK;
 }
 
-static int32_t topology(void *user, tenure_bytes schedule, tenure_shard_fn add, void *shards,
+static int32_t topology(void *user, tenure_bytes schedule, tenure_target_fn add, void *shards,
                         tenure_error *e) {
   (void)user, (void)schedule, (void)add, (void)shards, (void)e;
   return TENURE_OK;
@@ -54,18 +52,19 @@ static int32_t work(void *user, tenure_task task, tenure_error *e) {
   const tenure_bytes huge = {long_text, SIZE_MAX}, null_with_length = {NULL, 5};
   memcpy(user, &task.id, sizeof task.id);
   o.info.struct_size = canary.info.struct_size = 8;
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_task_get_info(task, &o.info, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_task_get_info(task, NULL, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_task_stop(task, 0, NULL, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_task_stop(task, 0, (int32_t *)((char *)&why + 1), err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_get_info(task, &o.info, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_get_info(task, NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_stop_reason(task, 0, NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_task_stop_reason(task, 0, (int32_t*)((char*)&why + 1), err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_task_check(task, (uint64_t *)((char *)&o.number + 1), err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_task_progress(task, 1001, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_task_checkpoint(task, NULL, 4, &o.needed, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_task_save_checkpoint(task, huge, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_task_save_checkpoint(task, null_with_length, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_task_pace(task, 0, (int32_t *)((char *)&why + 1), err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_task_finish(task, TENURE_OK, huge, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_progress(task, 1001, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_checkpoint(task, NULL, &o.needed, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_save_checkpoint(task, huge, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_save_checkpoint(task, null_with_length, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_pace(task, 0, (int32_t*)((char*)&why + 1), err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_finish(task, TENURE_OK, huge, err));
   return TENURE_OK;
 }
 
@@ -74,12 +73,12 @@ int main(void) {
   const tenure_bytes empty = {NULL, 0}, null_with_length = {NULL, 5}, huge = {long_text, SIZE_MAX},
                      not_utf8 = {"\xff\xfe", 2};
   const tenure_bytes bad[] = {null_with_length, huge, not_utf8};
-  const tenure_bytes schedule =
-      text("{\"id\": \"s\", \"scope\": \"singleton\", \"tasks\": [{\"kind\": \"work\"}]}");
+  tenure_task_spec task;
+  const tenure_schedule definition = singleton("s", "work", &task), *const schedule = &definition;
   tenure_node node = open_node(NULL);
   tenure_orchestrator x;
   memset(long_text, 'x', sizeof long_text);
-  OK(tenure_orchestrator_open(node, empty, &x, err));
+  OK(tenure_orchestrator_open(node, NULL, &x, err));
   OK(tenure_orchestrator_register(x, text("work"), work, &live_task, NULL, 0, err));
   OK(tenure_orchestrator_put(x, schedule, 0, NULL, err));
   memset(&canary, 0x5a, sizeof canary);
@@ -91,117 +90,143 @@ int main(void) {
     const tenure_orchestrator g = {ids[i]};
     const tenure_task t = {ids[i]};
     const tenure_node n = {ids[i] == node.id ? x.id : ids[i]};
-    REFUSED(TENURE_BAD_HANDLE, tenure_orchestrator_open(n, empty, &o.orchestrator, err));
-    REFUSED(TENURE_BAD_HANDLE, tenure_orchestrator_close(g, 0, err));
-    REFUSED(TENURE_BAD_HANDLE, REGISTER(g, text("k")));
-    REFUSED(TENURE_BAD_HANDLE, PUT(g, schedule));
-    REFUSED(TENURE_BAD_HANDLE, PUT_THEMIS(g, schedule));
-    REFUSED(TENURE_BAD_HANDLE, PATCH_THEMIS(g, text("s"), text("{}")));
-    REFUSED(TENURE_BAD_HANDLE, REPLACE_THEMIS(g, text("s"), text("{}")));
-    REFUSED(TENURE_BAD_HANDLE, tenure_orchestrator_set_lock(g, NULL, err));
-    REFUSED(TENURE_BAD_HANDLE, tenure_orchestrator_add_gate(g, gate, NULL, never, err));
-    REFUSED(TENURE_BAD_HANDLE, tenure_orchestrator_set_topology(g, topology, NULL, never, err));
-    REFUSED(TENURE_BAD_HANDLE, REMOVE(g, text("s")));
-    REFUSED(TENURE_BAD_HANDLE, tenure_orchestrator_enable(g, text("s"), true, err));
-    REFUSED(TENURE_BAD_HANDLE, tenure_orchestrator_pause(g, text("s"), empty, 0, err));
-    REFUSED(TENURE_BAD_HANDLE, tenure_orchestrator_unpause(g, text("s"), err));
-    REFUSED(TENURE_BAD_HANDLE, tenure_orchestrator_reset(g, text("s"), err));
-    REFUSED(TENURE_BAD_HANDLE, tenure_orchestrator_set_budget(g, text("b"), 1, err));
-    REFUSED(TENURE_BAD_HANDLE, RUN_NOW(g, text("s"), empty));
-    REFUSED(TENURE_BAD_HANDLE, BACKFILL(g, text("s"), empty));
-    REFUSED(TENURE_BAD_HANDLE, tenure_orchestrator_cancel(g, 1, empty, err));
-    REFUSED(TENURE_BAD_HANDLE, ASK(g, text("status"), empty));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_open(n, NULL, &o.orchestrator, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_close(g, 0, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, REGISTER(g, text("k")));
+    REFUSED(TENURE_ERR_BAD_HANDLE, PUT(g, schedule));
+    REFUSED(TENURE_ERR_BAD_HANDLE, PUT_THEMIS(g, empty));
+    REFUSED(TENURE_ERR_BAD_HANDLE, PATCH_THEMIS(g, text("s"), text("{}")));
+    REFUSED(TENURE_ERR_BAD_HANDLE, REPLACE_THEMIS(g, text("s"), text("{}")));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_set_lock(g, NULL, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_add_precondition(g, gate, NULL, never, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_set_topology(g, topology, NULL, never, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, REMOVE(g, text("s")));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_enable(g, text("s"), true, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_pause(g, text("s"), empty, 0, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_unpause(g, text("s"), err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_reset(g, text("s"), err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_set_budget(g, text("b"), 1, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, RUN_NOW(g, text("s"), NULL));
+    REFUSED(TENURE_ERR_BAD_HANDLE, BACKFILL(g, text("s"), empty));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_cancel(g, 1, empty, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_schedule(g, text("s"), &o.text, NULL, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_schedules(g, empty, 1, &o.text, NULL, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE,
+            tenure_orchestrator_history(g, text("s"), 1, &o.text, NULL, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_run(g, 1, &o.text, NULL, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_runs(g, 1, &o.text, NULL, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_status(g, &o.text, NULL, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_health(g, &o.text, NULL, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_handlers(g, &o.text, NULL, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_themis_schedule(g, text("s"), &o.text, NULL, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_themis_schedules(g, empty, &o.text, NULL, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_themis_job(g, 1, &o.text, NULL, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_themis_jobs(g, true, &o.text, NULL, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE,
+            tenure_orchestrator_next_fires(g, text("s"), 1, NULL, NULL, err));
     tenure_orchestrator_free(g);
-    REFUSED(TENURE_BAD_HANDLE, tenure_task_get_info(t, &o.info, err));
-    REFUSED(TENURE_BAD_HANDLE, tenure_task_stop(t, 1000, &o.stop, err));
-    REFUSED(TENURE_BAD_HANDLE, tenure_task_check(t, &o.number, err));
-    REFUSED(TENURE_BAD_HANDLE, tenure_task_progress(t, 1, err));
-    REFUSED(TENURE_BAD_HANDLE, tenure_task_checkpoint(t, o.buf, sizeof o.buf, &o.needed, err));
-    REFUSED(TENURE_BAD_HANDLE, tenure_task_save_checkpoint(t, empty, err));
-    REFUSED(TENURE_BAD_HANDLE, tenure_task_pace(t, 1, &o.stop, err));
-    REFUSED(TENURE_BAD_HANDLE, tenure_task_finish(t, TENURE_OK, empty, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_task_get_info(t, &o.info, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_task_stop_reason(t, 1000, &o.stop, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_task_check(t, &o.number, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_task_progress(t, 1, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_task_checkpoint(t, &o.text, &o.needed, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_task_save_checkpoint(t, empty, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_task_pace(t, 1, &o.stop, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_task_finish(t, TENURE_OK, empty, err));
     tenure_task_free(t);
   }
   for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
-    REFUSED(TENURE_INVALID_ARGUMENT, tenure_orchestrator_open(node, bad[i], &o.orchestrator, err));
-    REFUSED(TENURE_INVALID_ARGUMENT, REGISTER(x, bad[i]));
-    REFUSED(TENURE_INVALID_ARGUMENT, PUT(x, bad[i]));
-    REFUSED(TENURE_INVALID_ARGUMENT, PUT_THEMIS(x, bad[i]));
-    REFUSED(TENURE_INVALID_ARGUMENT, PATCH_THEMIS(x, bad[i], text("{}")));
-    REFUSED(TENURE_INVALID_ARGUMENT, PATCH_THEMIS(x, text("s"), bad[i]));
-    REFUSED(TENURE_INVALID_ARGUMENT, REPLACE_THEMIS(x, bad[i], text("{}")));
-    REFUSED(TENURE_INVALID_ARGUMENT, REPLACE_THEMIS(x, text("s"), bad[i]));
-    REFUSED(TENURE_INVALID_ARGUMENT, REMOVE(x, bad[i]));
-    REFUSED(TENURE_INVALID_ARGUMENT, tenure_orchestrator_enable(x, bad[i], true, err));
-    REFUSED(TENURE_INVALID_ARGUMENT, tenure_orchestrator_pause(x, bad[i], empty, 0, err));
-    REFUSED(TENURE_INVALID_ARGUMENT, tenure_orchestrator_pause(x, text("s"), bad[i], 0, err));
-    REFUSED(TENURE_INVALID_ARGUMENT, tenure_orchestrator_unpause(x, bad[i], err));
-    REFUSED(TENURE_INVALID_ARGUMENT, tenure_orchestrator_reset(x, bad[i], err));
-    REFUSED(TENURE_INVALID_ARGUMENT, tenure_orchestrator_set_budget(x, bad[i], 1, err));
-    REFUSED(TENURE_INVALID_ARGUMENT, RUN_NOW(x, bad[i], empty));
-    REFUSED(TENURE_INVALID_ARGUMENT, RUN_NOW(x, text("s"), bad[i]));
-    REFUSED(TENURE_INVALID_ARGUMENT, BACKFILL(x, bad[i], empty));
-    REFUSED(TENURE_INVALID_ARGUMENT, BACKFILL(x, text("s"), bad[i]));
-    REFUSED(TENURE_INVALID_ARGUMENT, tenure_orchestrator_cancel(x, 1, bad[i], err));
-    REFUSED(TENURE_INVALID_ARGUMENT, ASK(x, bad[i], empty));
-    REFUSED(TENURE_INVALID_ARGUMENT, ASK(x, text("history"), bad[i]));
+    tenure_schedule bad_schedule = definition;
+    tenure_run_opts bad_run = TENURE_RUN_OPTS_INIT;
+    bad_schedule.cron = bad_run.key = bad[i];
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, REGISTER(x, bad[i]));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, PUT(x, &bad_schedule));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, PUT_THEMIS(x, bad[i]));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, PATCH_THEMIS(x, bad[i], text("{}")));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, PATCH_THEMIS(x, text("s"), bad[i]));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, REPLACE_THEMIS(x, bad[i], text("{}")));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, REPLACE_THEMIS(x, text("s"), bad[i]));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, REMOVE(x, bad[i]));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_enable(x, bad[i], true, err));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_pause(x, bad[i], empty, 0, err));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_pause(x, text("s"), bad[i], 0, err));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_unpause(x, bad[i], err));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_reset(x, bad[i], err));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_set_budget(x, bad[i], 1, err));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, RUN_NOW(x, bad[i], NULL));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, RUN_NOW(x, text("s"), &bad_run));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, BACKFILL(x, bad[i], empty));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, BACKFILL(x, text("s"), bad[i]));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_cancel(x, 1, bad[i], err));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+            tenure_orchestrator_history(x, bad[i], 1, &o.text, NULL, err));
   }
-  const char *const options[] = {"{",
-                                 "[]",
-                                 "{\"colour\": 1}",
-                                 "{\"drive\": 1}",
-                                 "{\"ramp_up_ms\": 99999999999}",
-                                 "{\"labels\": {\"a\": 1}}",
-                                 "{\"lock_only\": 1}",
-                                 "{\"wall_offset_ms\": 99999999999}"};
-  for (size_t i = 0; i < sizeof options / sizeof options[0]; i++) {
-    REFUSED(TENURE_INVALID_ARGUMENT,
-            tenure_orchestrator_open(node, text(options[i]), &o.orchestrator, err));
+  for (int i = 0; i < 4; i++) {
+    tenure_orchestrator_opts opts = TENURE_ORCHESTRATOR_OPTS_INIT;
+    if (i == 0) opts.struct_size = 8;
+    if (i == 1) opts.ramp_up_ms = 99999999999;
+    if (i == 2) opts.wall_offset_ms = 99999999999;
+    if (i == 3) opts.label_count = 1;
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+            tenure_orchestrator_open(node, &opts, &o.orchestrator, err));
   }
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_orchestrator_open(node, empty, NULL, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  /* Invalid fields, and fields that the schedule would ignore. */
+  for (int i = 0; i < 9; i++) {
+    const tenure_pair twice[] = {{text("a"), text("1")}, {text("a"), text("2")}};
+    tenure_task_spec spec;
+    tenure_schedule s = singleton("s", "work", &spec);
+    if (i == 0) s.scope = 0;
+    if (i == 1) s.max_parallel = 2;
+    if (i == 2) s.halt_after_failures = 1;
+    if (i == 3) s.overlap_limit = 1;
+    if (i == 4) s.misfire = 9;
+    if (i == 5) s.lost_retries = -2;
+    if (i == 6) s.attributes = twice, s.attribute_count = 2;
+    if (i == 7) s.task_count = SIZE_MAX;
+    if (i == 8) spec.struct_size = 0;
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, PUT(x, &s));
+  }
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_open(node, NULL, NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_orchestrator_register(x, text("k"), NULL, NULL, never, 0, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_orchestrator_register(x, text("k"), work, NULL, never, 2, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_orchestrator_add_gate(x, NULL, NULL, never, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_orchestrator_add_precondition(x, NULL, NULL, never, err));
   OK(tenure_orchestrator_set_topology(x, NULL, NULL, never, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, REGISTER(x, empty));
-  REFUSED(TENURE_INVALID_ARGUMENT, REGISTER(x, text("a b")));
-  REFUSED(TENURE_INVALID_ARGUMENT, PUT(x, empty));
-  REFUSED(TENURE_INVALID_ARGUMENT,
-          PUT(x, text("{\"id\": \"s\", \"tasks\": [{\"kind\": \"work\"}]}")));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, REGISTER(x, empty));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, REGISTER(x, text("a b")));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, PUT(x, NULL));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           PUT_THEMIS(x, text("{\"id\": \"t\", \"name\": \"\", \"tasks\": [\"work\"]}")));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_orchestrator_put(x, schedule, 0, (uint64_t *)((char *)&o.number + 1), err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           REPLACE_THEMIS(x, text("nobody"), text("{\"name\": \"n\", \"tasks\": [\"work\"]}")));
   tenure_lock_service service = TENURE_LOCK_SERVICE_INIT;
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_orchestrator_set_lock(x, &service, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_set_lock(x, &service, err));
   service.struct_size = 8;
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_orchestrator_set_lock(x, &service, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_set_lock(x, &service, err));
   OK(tenure_orchestrator_set_lock(x, NULL, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, REMOVE(x, text("nobody")));
-  REFUSED(TENURE_INVALID_ARGUMENT, RUN_NOW(x, text("s"), text("{\"colour\": 1}")));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_orchestrator_run_now(x, text("s"), empty, NULL, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_orchestrator_cancel(x, 99, empty, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, ASK(x, text("colour"), empty));
-  REFUSED(TENURE_INVALID_ARGUMENT,
-          tenure_orchestrator_ask(x, text("status"), empty, 0, NULL, 5, &o.needed, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, REMOVE(x, text("nobody")));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_run_now(x, text("s"), NULL, NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_cancel(x, 99, empty, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_orchestrator_status(x, NULL, &o.needed, err));
 
   /* The handler tries the functions of a task. The task's handle is invalid after the run. */
   uint64_t run = 0;
-  char json[4096];
+  static char *json;
   size_t needed;
-  OK(tenure_orchestrator_run_now(x, text("s"), empty, &run, err));
-  WAIT_UNTIL((tenure_orchestrator_ask(x, text("run"), empty, run, json, sizeof json, &needed, NULL),
+  OK(tenure_orchestrator_run_now(x, text("s"), NULL, &run, err));
+  WAIT_UNTIL((tenure_orchestrator_run(x, run, fresh(&json), &needed, NULL),
               strstr(json, "\"succeeded\"")));
   const tenure_task ended = {live_task};
-  CHECK_STATUS(TENURE_BAD_HANDLE, tenure_task_check(ended, NULL, err));
+  CHECK_STATUS(TENURE_ERR_BAD_HANDLE, tenure_task_check(ended, NULL, err));
   OK(tenure_orchestrator_close(x, 60000, err));
   OK(tenure_orchestrator_close(x, 60000, err));
   tenure_orchestrator_free(x);
-  CHECK_STATUS(TENURE_BAD_HANDLE, tenure_orchestrator_close(x, 0, err));
+  CHECK_STATUS(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_close(x, 0, err));
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   tenure_node_free(node);
   return 0;

@@ -10,7 +10,8 @@ static struct {
   uint64_t id;
   size_t needed;
   int32_t decision;
-  char buf[128];
+  char *text;
+  tenure_bytes *replicas;
 } o, canary;
 
 #define REFUSED(want, call)                              \
@@ -20,14 +21,12 @@ static struct {
   } while (0)
 
 #define OPEN(n, host, options) tenure_shards_open(n, host, options, &o.shards, err)
-#define ORDER(s, json) tenure_shards_order(s, json, &o.id, err)
-#define ASK(s, what, name) \
-  tenure_shards_ask(s, what, name, 99, o.buf, sizeof o.buf, &o.needed, err)
-#define PLAN(s, json) tenure_shards_plan(s, json, o.buf, sizeof o.buf, &o.needed, err)
-#define WHERE(s, shard) tenure_shards_where(s, shard, o.buf, sizeof o.buf, &o.needed, err)
-#define ASK_READS(s, peer) tenure_reads_ask(s, peer, o.buf, sizeof o.buf, &o.needed, err)
-#define ANSWER_READS(s, q) tenure_reads_answer(s, q, o.buf, sizeof o.buf, &o.needed, err)
-#define ACKS(s, group) tenure_shards_acks(s, group, o.buf, sizeof o.buf, &o.needed, err)
+#define ORDER(s, command) tenure_shards_execute(s, command, &o.id, err)
+#define PLAN(s, command) tenure_shards_plan(s, command, &o.text, &o.needed, err)
+#define WHERE(s, shard) tenure_shards_locate(s, shard, &o.text, &o.needed, err)
+#define ASK_READS(s, peer) tenure_shards_read_index_request(s, peer, &o.text, &o.needed, err)
+#define ANSWER_READS(s, q) tenure_shards_read_index_respond(s, q, &o.text, &o.needed, err)
+#define ACKS(s, group) tenure_shards_acks(s, group, &o.replicas, &o.needed, err)
 
 static void never(void *user) {
   (void)user;
@@ -39,13 +38,15 @@ int main(void) {
   const tenure_bytes empty = {NULL, 0}, null_with_length = {NULL, 5}, huge = {long_text, SIZE_MAX},
                      not_utf8 = {"\xff\xfe", 2};
   const tenure_bytes bad[] = {null_with_length, huge, not_utf8};
+  tenure_shard_command define = TENURE_SHARD_COMMAND_INIT;
+  define.action = TENURE_SHARD_ACTION_DEFINE, define.count = 16;
   tenure_node node = open_node(NULL);
   tenure_shards s;
   tenure_read read;
   memset(long_text, 'x', sizeof long_text);
-  OK(tenure_shards_open(node, NULL, empty, &s, err));
-  OK(tenure_shards_order(s, text("{\"define\": 16}"), NULL, err));
-  OK(tenure_reads_begin(s, text("eventual"), &read, err));
+  OK(tenure_shards_open(node, NULL, NULL, &s, err));
+  OK(tenure_shards_execute(s, &define, NULL, err));
+  OK(tenure_shards_begin_read(s, text("eventual"), &read, err));
   memset(&canary, 0x5a, sizeof canary);
   memset(&o, 0x5a, sizeof o);
 
@@ -54,87 +55,105 @@ int main(void) {
   for (size_t i = 0; i < sizeof ids / sizeof ids[0]; i++) {
     const tenure_shards g = {ids[i]};
     const tenure_node n = {ids[i] == node.id ? s.id : ids[i]};
-    REFUSED(TENURE_BAD_HANDLE, OPEN(n, NULL, empty));
-    REFUSED(TENURE_BAD_HANDLE, tenure_shards_close(g, 0, err));
-    REFUSED(TENURE_BAD_HANDLE, tenure_shards_routes(g, &o.routes, err));
-    REFUSED(TENURE_BAD_HANDLE, tenure_shards_gate(g, text("g1"), &o.cell, err));
-    REFUSED(TENURE_BAD_HANDLE, ORDER(g, text("{\"define\": 16}")));
-    REFUSED(TENURE_BAD_HANDLE, PLAN(g, empty));
-    REFUSED(TENURE_BAD_HANDLE, tenure_shards_wait(g, 1, 0, err));
-    REFUSED(TENURE_BAD_HANDLE, tenure_shards_wait_node(g, text("a"), 0, err));
-    REFUSED(TENURE_BAD_HANDLE, ASK(g, text("groups"), empty));
-    REFUSED(TENURE_BAD_HANDLE, WHERE(g, 0));
-    REFUSED(TENURE_BAD_HANDLE, ACKS(g, text("g1")));
-    REFUSED(TENURE_BAD_HANDLE, tenure_shards_may_copy(g, 1, 1, err));
-    REFUSED(TENURE_BAD_HANDLE, tenure_reads_begin(g, text("strong"), &o.read, err));
-    REFUSED(TENURE_BAD_HANDLE, tenure_reads_can(g, read, 0, 0, &o.decision, &o.id, err));
-    REFUSED(TENURE_BAD_HANDLE, ASK_READS(g, text("a")));
-    REFUSED(TENURE_BAD_HANDLE, ANSWER_READS(g, empty));
-    REFUSED(TENURE_BAD_HANDLE, tenure_reads_heard(g, empty, err));
-    REFUSED(TENURE_BAD_HANDLE, tenure_reads_closed(g, text("g1"), &o.id, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, OPEN(n, NULL, NULL));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_close(g, 0, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_routes(g, &o.routes, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_gate(g, text("g1"), &o.cell, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, ORDER(g, &define));
+    REFUSED(TENURE_ERR_BAD_HANDLE, PLAN(g, NULL));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_wait(g, 1, 0, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_wait_node(g, text("a"), 0, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_ranges(g, &o.text, NULL, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_route(g, 0, &o.text, NULL, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_groups(g, &o.text, NULL, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_nodes(g, &o.text, NULL, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_migrations(g, &o.text, NULL, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_explain(g, empty, 0, &o.text, NULL, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, WHERE(g, 0));
+    REFUSED(TENURE_ERR_BAD_HANDLE, ACKS(g, text("g1")));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_may_copy(g, 1, 1, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_begin_read(g, text("strong"), &o.read, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_may_read(g, read, 0, 0, &o.decision, &o.id, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, ASK_READS(g, text("a")));
+    REFUSED(TENURE_ERR_BAD_HANDLE, ANSWER_READS(g, empty));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_read_index_receive(g, empty, err));
+    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_closed_time(g, text("g1"), &o.id, err));
     tenure_shards_free(g);
   }
   for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
-    REFUSED(TENURE_INVALID_ARGUMENT, OPEN(node, NULL, bad[i]));
-    REFUSED(TENURE_INVALID_ARGUMENT, tenure_shards_gate(s, bad[i], &o.cell, err));
-    REFUSED(TENURE_INVALID_ARGUMENT, ORDER(s, bad[i]));
-    REFUSED(TENURE_INVALID_ARGUMENT, PLAN(s, bad[i]));
-    REFUSED(TENURE_INVALID_ARGUMENT, tenure_shards_wait_node(s, bad[i], 0, err));
-    REFUSED(TENURE_INVALID_ARGUMENT, ASK(s, bad[i], empty));
-    REFUSED(TENURE_INVALID_ARGUMENT, ASK(s, text("why"), bad[i]));
-    REFUSED(TENURE_INVALID_ARGUMENT, ACKS(s, bad[i]));
-    REFUSED(TENURE_INVALID_ARGUMENT, tenure_reads_begin(s, bad[i], &o.read, err));
-    REFUSED(TENURE_INVALID_ARGUMENT, ASK_READS(s, bad[i]));
-    REFUSED(TENURE_INVALID_ARGUMENT, ANSWER_READS(s, bad[i]));
-    REFUSED(TENURE_INVALID_ARGUMENT, tenure_reads_heard(s, bad[i], err));
-    REFUSED(TENURE_INVALID_ARGUMENT, tenure_reads_closed(s, bad[i], &o.id, err));
+    tenure_shards_opts opts = TENURE_SHARDS_OPTS_INIT;
+    tenure_shard_command command = TENURE_SHARD_COMMAND_INIT;
+    command.action = TENURE_SHARD_ACTION_EVACUATE;
+    opts.address = command.node = bad[i];
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, NULL, &opts));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_gate(s, bad[i], &o.cell, err));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, ORDER(s, &command));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, PLAN(s, &command));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_wait_node(s, bad[i], 0, err));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_explain(s, bad[i], 0, &o.text, NULL, err));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, ACKS(s, bad[i]));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_begin_read(s, bad[i], &o.read, err));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, ASK_READS(s, bad[i]));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, ANSWER_READS(s, bad[i]));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_read_index_receive(s, bad[i], err));
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_closed_time(s, bad[i], &o.id, err));
   }
-  const char *const options[] = {"{", "[]", "{\"colour\": 1}", "{\"address\": 1}",
-                                 "{\"office_ttl_ms\": 0}", "{\"copies\": 0}"};
-  for (size_t i = 0; i < sizeof options / sizeof options[0]; i++) {
-    REFUSED(TENURE_INVALID_ARGUMENT, OPEN(node, NULL, text(options[i])));
+  for (int i = 0; i < 3; i++) {
+    tenure_shards_opts opts = TENURE_SHARDS_OPTS_INIT;
+    if (i == 0) opts.struct_size = 8;
+    if (i == 1) opts.lease_ttl_ms = 0;
+    if (i == 2) opts.copies = 0;
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, NULL, &opts));
   }
-  const char *const orders[] = {"", "{}", "{\"moove\": \"1\"}", "{\"move\": \"1\"}",
-                                "{\"move\": \"4-3\", \"to\": \"g1\"}", "{\"balance\": \"maybe\"}"};
-  for (size_t i = 0; i < sizeof orders / sizeof orders[0]; i++) {
-    REFUSED(TENURE_INVALID_ARGUMENT, ORDER(s, text(orders[i])));
+  /* Invalid fields, and fields that the action would ignore. */
+  for (int i = 0; i < 5; i++) {
+    tenure_shard_command c = TENURE_SHARD_COMMAND_INIT;
+    if (i == 1) c.action = TENURE_SHARD_ACTION_MIGRATE;
+    if (i == 2) c.action = TENURE_SHARD_ACTION_MIGRATE, c.shards = text("4-3");
+    if (i == 3) c = define, c.node = text("a");
+    if (i == 4) c.action = TENURE_SHARD_ACTION_BALANCE_NOW, c.revision = 1;
+    REFUSED(TENURE_ERR_INVALID_ARGUMENT, ORDER(s, &c));
   }
-  REFUSED(TENURE_MISUSE, ORDER(s, text("{\"define\": 17}")));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, ORDER(s, NULL));
+  tenure_shard_command redefine = define;
+  redefine.count = 17;
+  REFUSED(TENURE_ERR_MISUSE, ORDER(s, &redefine));
+  REFUSED(TENURE_ERR_ABI_MISMATCH, tenure_shards_routes_abi(0, s, &o.routes, err));
+  REFUSED(TENURE_ERR_ABI_MISMATCH, tenure_shards_gate_abi(0, s, text("g1"), &o.cell, err));
   tenure_shard_host host = TENURE_SHARD_HOST_INIT;
   host.free = never;
-  REFUSED(TENURE_INVALID_ARGUMENT, OPEN(node, &host, empty));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, &host, NULL));
   host.reserved[0] = 1;
-  REFUSED(TENURE_INVALID_ARGUMENT, OPEN(node, &host, empty));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, &host, NULL));
   host.struct_size = 8;
-  REFUSED(TENURE_INVALID_ARGUMENT, OPEN(node, &host, empty));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_shards_open(node, NULL, empty, NULL, err));
-  REFUSED(TENURE_MISUSE, tenure_shards_routes(s, &o.routes, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_shards_routes(s, NULL, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_shards_gate(s, text("g1"), &o.cell, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_shards_gate(s, text("g1"), NULL, err));
-  REFUSED(TENURE_INVALID_ARGUMENT,
-          tenure_shards_order(s, text("{\"define\": 16}"), (uint64_t *)((char *)&o.id + 1), err));
-  REFUSED(TENURE_TIMEOUT, tenure_shards_wait(s, 99, 0, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, &host, NULL));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_open(node, NULL, NULL, NULL, err));
+  REFUSED(TENURE_ERR_MISUSE, tenure_shards_routes(s, &o.routes, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_routes(s, NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_gate(s, text("g1"), &o.cell, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_gate(s, text("g1"), NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_shards_execute(s, &define, (uint64_t *)((char *)&o.id + 1), err));
+  REFUSED(TENURE_ERR_TIMEOUT, tenure_shards_wait(s, 99, 0, err));
   OK(tenure_shards_wait(s, 0, 0, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, ASK(s, text("colour"), empty));
-  REFUSED(TENURE_INVALID_ARGUMENT, ASK(s, text("route"), empty));
-  REFUSED(TENURE_INVALID_ARGUMENT,
-          tenure_shards_ask(s, text("groups"), empty, 0, NULL, 5, &o.needed, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, WHERE(s, 16));
-  REFUSED(TENURE_UNAVAILABLE, WHERE(s, 0));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_shards_where(s, 0, NULL, 0, NULL, err));
-  REFUSED(TENURE_UNAVAILABLE, ACKS(s, text("g1")));
-  REFUSED(TENURE_TIMEOUT, tenure_shards_may_copy(s, 99, 1, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_reads_begin(s, text("session"), &o.read, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_reads_begin(s, text("strong"), NULL, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_reads_can(s, read, 0, 0, NULL, &o.id, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_reads_closed(s, text("g1"), &o.id, err));
-  REFUSED(TENURE_INVALID_ARGUMENT, tenure_reads_closed(s, text("g1"), NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_route(s, 99, &o.text, NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_shards_groups(s, NULL, &o.needed, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, WHERE(s, 16));
+  REFUSED(TENURE_ERR_UNAVAILABLE, WHERE(s, 0));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_locate(s, 0, NULL, NULL, err));
+  REFUSED(TENURE_ERR_UNAVAILABLE, ACKS(s, text("g1")));
+  REFUSED(TENURE_ERR_TIMEOUT, tenure_shards_may_copy(s, 99, 1, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_begin_read(s, text("session"), &o.read, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_begin_read(s, text("strong"), NULL, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_may_read(s, read, 0, 0, NULL, &o.id, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_closed_time(s, text("g1"), &o.id, err));
+  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_closed_time(s, text("g1"), NULL, err));
 
   OK(tenure_shards_close(s, 60000, err));
   OK(tenure_shards_close(s, 60000, err));
   tenure_shards_free(s);
-  REFUSED(TENURE_BAD_HANDLE, ORDER(s, text("{\"define\": 16}")));
+  REFUSED(TENURE_ERR_BAD_HANDLE, ORDER(s, &define));
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   tenure_node_free(node);
   return 0;

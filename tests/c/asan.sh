@@ -24,7 +24,7 @@ cat > "$out/freed.c" <<'END'
 int main(void) {
   tenure_error *volatile err = malloc(sizeof *err);
   free(err);
-  return tenure_config_set((tenure_config){0}, text("ttl_ms"), text("1"), err) == TENURE_OK;
+  return tenure_gate_reset((tenure_gate){0}, err) == TENURE_OK;
 }
 END
 cc -std=c11 $flags -I"$root/tests/c" "$out/freed.c" $library -o "$out/freed" $system

@@ -36,31 +36,82 @@ static inline tenure_bytes text(const char *s) {
   return b;
 }
 
+static const tenure_bytes NO_BYTES = {NULL, 0};
+
+static inline bool equals(tenure_bytes b, const char *s) {
+  return b.len == strlen(s) && memcmp(b.ptr, s, b.len) == 0;
+}
+
+/* Frees the previous result in a variable, and returns its address for the next one. */
+#define fresh(result) (tenure_free(*(result)), *(result) = NULL, (result))
+
+/* Returns node options that apply these `name = value` lines. They are valid until the next call.
+ */
+static inline const tenure_node_opts *configured(const char *format, ...) {
+  static __thread char lines[4096];
+  static __thread tenure_node_opts opts = TENURE_NODE_OPTS_INIT;
+  va_list rest;
+  va_start(rest, format);
+  vsnprintf(lines, sizeof lines, format, rest);
+  va_end(rest);
+  opts.config = text(lines);
+  return &opts;
+}
+
+/* Returns a singleton schedule with one task, which it stores in `task`. */
+static inline tenure_schedule singleton(const char *id, const char *kind, tenure_task_spec *task) {
+  const tenure_task_spec defaults = TENURE_TASK_SPEC_INIT;
+  tenure_schedule schedule = TENURE_SCHEDULE_INIT;
+  *task = defaults;
+  task->kind = text(kind);
+  schedule.id = text(id);
+  schedule.scope = TENURE_RUN_SCOPE_SINGLETON;
+  schedule.tasks = task;
+  schedule.task_count = 1;
+  return schedule;
+}
+
+/* Creates a singleton schedule with one task. */
+static inline void put_singleton(tenure_orchestrator x, const char *id, const char *kind) {
+  tenure_task_spec task;
+  const tenure_schedule schedule = singleton(id, kind, &task);
+  OK(tenure_orchestrator_put(x, &schedule, 0, NULL, err));
+}
+
+/* Opens an orchestrator without a ramp-up. */
+static inline tenure_orchestrator open_orchestrator(tenure_node node) {
+  tenure_orchestrator_opts opts = TENURE_ORCHESTRATOR_OPTS_INIT;
+  tenure_orchestrator x;
+  opts.ramp_up_ms = 0;
+  OK(tenure_orchestrator_open(node, &opts, &x, err));
+  return x;
+}
+
 /* Folder in which open_node() gives each node a data directory of its own. NULL: nodes are in
  * memory. */
 static const char *data_base;
 
 /* Opens a node with these settings: name, value, ..., NULL. */
 static inline tenure_node open_node(const char *name, ...) {
-  tenure_config config;
+  tenure_pair settings[16];
+  tenure_node_opts opts = TENURE_NODE_OPTS_INIT;
   tenure_node node = {0};
+  char path[1024];
   va_list rest;
-  OK(tenure_config_new(&config, err));
   va_start(rest, name);
-  while (name != NULL) {
-    const char *value = va_arg(rest, const char *);
-    OK(tenure_config_set(config, text(name), text(value), err));
-    name = va_arg(rest, const char *);
+  for (; name != NULL; name = va_arg(rest, const char *)) {
+    settings[opts.setting_count].name = text(name);
+    settings[opts.setting_count++].value = text(va_arg(rest, const char *));
   }
   va_end(rest);
   if (data_base) {
     static int count;
-    char path[1024];
     snprintf(path, sizeof path, "%s/node%d", data_base, count++);
-    OK(tenure_config_set(config, text("data_dir"), text(path), err));
+    settings[opts.setting_count].name = text("data_dir");
+    settings[opts.setting_count++].value = text(path);
   }
-  OK(tenure_node_open(config, &node, err));
-  tenure_config_free(config);
+  opts.settings = settings;
+  OK(tenure_node_open(&opts, &node, err));
   return node;
 }
 

@@ -13,12 +13,8 @@ static void member_again(const char *base) {
   snprintf(listen, sizeof listen, "127.%d.%d.%d:7000", 64 + (pid >> 16) % 128, (pid >> 8) % 256,
            pid % 256);
   snprintf(peers, sizeof peers, "a=%s", listen);
-  tenure_config c;
-  OK(tenure_config_new(&c, err));
-  OK(tenure_config_set(c, text("data_dir"), text(path), err));
-  OK(tenure_config_set(c, text("node_id"), text("a"), err));
-  OK(tenure_config_set(c, text("listen"), text(listen), err));
-  OK(tenure_config_set(c, text("peers"), text(peers), err));
+  const tenure_node_opts *c =
+      configured("data_dir = %s\nnode_id = a\nlisten = %s\npeers = %s", path, listen, peers);
   tenure_node first, second;
   OK(tenure_node_open(c, &first, err));
   OK(tenure_node_close(first, TENURE_FOREVER, err));
@@ -26,7 +22,6 @@ static void member_again(const char *base) {
   OK(tenure_node_close(second, TENURE_FOREVER, err));
   tenure_node_free(second);
   tenure_node_free(first);
-  tenure_config_free(c);
 }
 
 int main(int argc, char **argv) {
@@ -34,46 +29,41 @@ int main(int argc, char **argv) {
   const char *base = argv[1];
   char path[1024];
   snprintf(path, sizeof path, "%s/missing", base);
-  tenure_config c;
-  OK(tenure_config_new(&c, err));
-  OK(tenure_config_set(c, text("data_dir"), text(path), err));
-  OK(tenure_config_set(c, text("data_dir_create"), text("false"), err));
+  const tenure_node_opts *c = configured("data_dir = %s\ndata_dir_create = false", path);
   tenure_node n = {77};
   tenure_error e;
   const int32_t lost = tenure_node_open(c, &n, &e);
-  CHECK(lost == TENURE_DATA_LOST);
+  CHECK(lost == TENURE_ERR_DATA_LOST);
   CHECK(n.id == 77 && strstr(e.message, path) != NULL && access(path, F_OK) != 0);
   /* The parent directory does not exist. */
   snprintf(path, sizeof path, "%s/missing/deeper", base);
-  OK(tenure_config_set(c, text("data_dir"), text(path), err));
+  c = configured("data_dir = %s\ndata_dir_create = false", path);
   const int32_t deeper = tenure_node_open(c, &n, &e);
-  CHECK(deeper == TENURE_IO && e.os_errno == ENOENT && n.id == 77);
+  CHECK(deeper == TENURE_ERR_IO && e.os_errno == ENOENT && n.id == 77);
   /* The path is that of a file. */
   snprintf(path, sizeof path, "%s/file", base);
   FILE *f = fopen(path, "w");
   CHECK(f != NULL && fputs("x", f) >= 0 && fclose(f) == 0);
-  OK(tenure_config_set(c, text("data_dir"), text(path), err));
+  c = configured("data_dir = %s\ndata_dir_create = false", path);
   const int32_t file = tenure_node_open(c, &n, &e);
   CHECK(file >= 200 && file < 300 && n.id == 77 && strstr(e.message, path) != NULL);
   /* The directory holds other files. */
-  OK(tenure_config_set(c, text("data_dir"), text(base), err));
+  c = configured("data_dir = %s\ndata_dir_create = false", base);
   const int32_t foreign = tenure_node_open(c, &n, &e);
   CHECK(foreign >= 200 && foreign < 300 && n.id == 77 && strstr(e.message, base) != NULL);
   /* The directory is already open. */
   snprintf(path, sizeof path, "%s/data", base);
-  OK(tenure_config_set(c, text("data_dir"), text(path), err));
-  OK(tenure_config_set(c, text("data_dir_create"), text("true"), err));
+  c = configured("data_dir = %s", path);
   tenure_node first;
   OK(tenure_node_open(c, &first, err));
-  CHECK_STATUS(TENURE_DATA_LOCKED, tenure_node_open(c, &n, err));
+  CHECK_STATUS(TENURE_ERR_DATA_LOCKED, tenure_node_open(c, &n, err));
   CHECK(n.id == 77);
   OK(tenure_node_close(first, TENURE_FOREVER, err));
   tenure_node_free(first);
   /* The directory belongs to another node. */
-  OK(tenure_config_set(c, text("node_id"), text("somebody-else"), err));
-  CHECK_STATUS(TENURE_DATA_FOREIGN, tenure_node_open(c, &n, err));
+  c = configured("data_dir = %s\nnode_id = somebody-else", path);
+  CHECK_STATUS(TENURE_ERR_DATA_FOREIGN, tenure_node_open(c, &n, err));
   CHECK(n.id == 77);
-  tenure_config_free(c);
   member_again(base);
   return 0;
 }

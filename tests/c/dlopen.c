@@ -27,22 +27,21 @@ static void find(void *lib, const char *name, void *out_function) {
 }
 
 static void use(void *lib) {
-  __typeof__(tenure_node_open) *open;
+  __typeof__(tenure_node_open_abi) *open;
   __typeof__(tenure_node_session) *session;
   __typeof__(tenure_session_try_acquire) *acquire;
   __typeof__(tenure_node_close) *close;
   __typeof__(tenure_node_free) *release;
-  find(lib, "tenure_node_open", &open);
+  find(lib, "tenure_node_open_abi", &open);
   find(lib, "tenure_node_session", &session);
   find(lib, "tenure_session_try_acquire", &acquire);
   find(lib, "tenure_node_close", &close);
   find(lib, "tenure_node_free", &release);
-  const tenure_config none = {0};
   const tenure_bytes key = {"k", 1};
   tenure_node n;
   tenure_session s;
   uint64_t token;
-  CHECK(open(none, &n, NULL) == TENURE_OK && session(n, &s, NULL) == TENURE_OK);
+  CHECK(open(TENURE_ABI_VERSION, NULL, &n, NULL) == TENURE_OK && session(n, &s, NULL) == TENURE_OK);
   CHECK(acquire(s, key, NULL, &token, NULL) == TENURE_OK);
   CHECK(close(n, TENURE_FOREVER, NULL) == TENURE_OK);
   release(n);

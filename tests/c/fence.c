@@ -26,12 +26,12 @@ static void records(void) {
   OK(tenure_epoch_read(record_bytes(&second), &epoch, err));
   CHECK(epoch == 9);
   first = second;
-  CHECK(tenure_epoch_admit(record_bytes(&second), 8, &first, &raised, &e) == TENURE_FENCED);
+  CHECK(tenure_epoch_admit(record_bytes(&second), 8, &first, &raised, &e) == TENURE_ERR_FENCED);
   CHECK(e.token == 9 && memcmp(&first, &second, sizeof first) == 0);
   OK(tenure_epoch_read(none, &epoch, err));
   CHECK(epoch == 0);
   second.bytes[9] ^= 1;
-  CHECK_STATUS(TENURE_DATA_CORRUPT,
+  CHECK_STATUS(TENURE_ERR_DATA_CORRUPT,
                tenure_epoch_admit(record_bytes(&second), 10, &first, NULL, err));
 }
 
@@ -45,19 +45,19 @@ int main(int argc, char **argv) {
   snprintf(path, sizeof path, "%s/epochs", argv[1]);
   records();
 
-  CHECK_STATUS(TENURE_DATA_LOST, tenure_epoch_fence_open(text(path), &fence, err));
+  CHECK_STATUS(TENURE_ERR_DATA_LOST, tenure_epoch_fence_open(text(path), &fence, err));
   OK(tenure_epoch_fence_create(text(path), err));
-  CHECK_STATUS(TENURE_MISUSE, tenure_epoch_fence_create(text(path), err));
+  CHECK_STATUS(TENURE_ERR_MISUSE, tenure_epoch_fence_create(text(path), err));
   OK(tenure_epoch_fence_open(text(path), &fence, err));
-  CHECK_STATUS(TENURE_DATA_LOCKED, tenure_epoch_fence_open(text(path), &again, err));
+  CHECK_STATUS(TENURE_ERR_DATA_LOCKED, tenure_epoch_fence_open(text(path), &again, err));
 
   OK(tenure_epoch_fence_enter(fence, text("wal"), 7, 0, &old, err));
-  CHECK(tenure_epoch_fence_enter(fence, text("wal"), 6, 0, &pass, &e) == TENURE_FENCED &&
+  CHECK(tenure_epoch_fence_enter(fence, text("wal"), 6, 0, &pass, &e) == TENURE_ERR_FENCED &&
         e.token == 7);
   /* A write of epoch 7 is under way. The first write of epoch 8 waits for it, and no other write of
    * epoch 7 may begin. */
-  CHECK_STATUS(TENURE_TIMEOUT, tenure_epoch_fence_enter(fence, text("wal"), 8, 1, &pass, err));
-  CHECK(tenure_epoch_fence_enter(fence, text("wal"), 7, 0, &pass, &e) == TENURE_FENCED &&
+  CHECK_STATUS(TENURE_ERR_TIMEOUT, tenure_epoch_fence_enter(fence, text("wal"), 8, 1, &pass, err));
+  CHECK(tenure_epoch_fence_enter(fence, text("wal"), 7, 0, &pass, &e) == TENURE_ERR_FENCED &&
         e.token == 8);
   tenure_epoch_pass_free(old);
   OK(tenure_epoch_fence_enter(fence, text("wal"), 8, 0, &pass, err));
@@ -67,7 +67,8 @@ int main(int argc, char **argv) {
   const pid_t child = fork();
   CHECK(child >= 0);
   if (child == 0)
-    _exit(tenure_epoch_fence_enter(fence, text("wal"), 9, 0, &pass, NULL) == TENURE_FORKED ? 0 : 1);
+    _exit(tenure_epoch_fence_enter(fence, text("wal"), 9, 0, &pass, NULL) == TENURE_ERR_FORKED ? 0
+                                                                                               : 1);
   int status = -1;
   CHECK(waitpid(child, &status, 0) == child && status == 0);
 
@@ -79,6 +80,6 @@ int main(int argc, char **argv) {
   CHECK(epoch == 0);
   tenure_epoch_fence_free(fence);
   CHECK(remove(path) == 0);
-  CHECK_STATUS(TENURE_DATA_LOST, tenure_epoch_fence_open(text(path), &fence, err));
+  CHECK_STATUS(TENURE_ERR_DATA_LOST, tenure_epoch_fence_open(text(path), &fence, err));
   return 0;
 }

@@ -7,7 +7,7 @@
 #include <unistd.h>
 
 #include "common.h"
-#include "tenure_gate.h"
+#include "tenure/permit.h"
 
 #define THREADS 64
 #define POOL 48
@@ -44,11 +44,9 @@ static uint64_t some_handle(source *s) {
 
 static void release(uint64_t h) {
   /* The handle has one of these types. The other calls have no effect. */
-  const tenure_config c = {h};
   const tenure_session s = {h};
   const tenure_gate g = {h};
   const tenure_node n = {h};
-  tenure_config_free(c);
   tenure_session_free(s);
   tenure_gate_free(g);
   tenure_node_free(n);
@@ -67,10 +65,15 @@ static void on_done(void *user, int32_t status, uint64_t token, const tenure_err
 static void on_event(void *user, const tenure_event *e) { (void)user, (void)e; }
 
 static void call(source *s) {
-  static const tenure_config none = {0};
-  char name[2] = {(char)('a' + next(s) % 6), 0}, buf[512];
+  char name[2] = {(char)('a' + next(s) % 6), 0}, *text_out = NULL;
   const tenure_bytes key = text(name);
-  const tenure_config c = {some_handle(s)};
+  const tenure_pair setting = {text("gate.trust_receipt"), text(next(s) % 8 ? "true" : "x")};
+  tenure_node_opts node_opts = TENURE_NODE_OPTS_INIT;
+  tenure_gate_opts gate_opts = TENURE_GATE_OPTS_INIT;
+  tenure_holder *holder = NULL;
+  tenure_lock_info *locks = NULL;
+  tenure_leader *leader = NULL;
+  tenure_contenders *contenders = NULL;
   const tenure_node n = {some_handle(s)};
   const tenure_session ses = {some_handle(s)};
   const tenure_gate g = {some_handle(s)};
@@ -87,21 +90,19 @@ static void call(source *s) {
   opts.ttl_ms = next(s) % 400;
   opts.mode = (int32_t)(next(s) % 4);
   opts.flags = (uint32_t)(next(s) % 5);
+  opts.owner = next(s) % 3;
+  node_opts.settings = gate_opts.settings = &setting;
+  node_opts.setting_count = gate_opts.setting_count = 1;
   h.epoch = next(s) % 50, h.ttl_ms = next(s) % 3000;
   switch (next(s) % 44) {
-    case 0: {
-      tenure_config made;
-      status = tenure_config_new(&made, &e);
-      if (status == TENURE_OK) keep(s, made.id);
-      break;
-    }
-    case 1: status = tenure_config_set(c, text("gate.mode"), text("log-only"), &e); break;
-    case 2: status = tenure_config_get(c, text("gate.mode"), buf, sizeof buf, &needed, &e); break;
-    case 3: status = tenure_config_load(c, text("gate.trust_receipt = true"), &e); break;
-    case 4: tenure_config_free(c); break;
+    case 0: status = tenure_gate_wait(g, next(s) % 3, &number, &e); break;
+    case 1: status = tenure_gate_leader(g, &leader, &e); break;
+    case 2: status = tenure_session_contenders(ses, key, &contenders, &e); break;
+    case 3: status = tenure_session_holder_local(ses, key, &holder, NULL, NULL, &e); break;
+    case 4: status = tenure_gate_ping_watchdog(g, &e); break;
     case 5: {
       tenure_node made;
-      status = tenure_node_open(next(s) % 2 ? c : none, &made, &e);
+      status = tenure_node_open(next(s) % 2 ? &node_opts : NULL, &made, &e);
       if (status == TENURE_OK) keep(s, made.id);
       break;
     }
@@ -113,9 +114,9 @@ static void call(source *s) {
       if (status == TENURE_OK) keep(s, made.id);
       break;
     }
-    case 9: status = tenure_node_id(n, buf, sizeof buf, &needed, &e); break;
-    case 10: status = tenure_node_status(n, buf, sizeof buf, &needed, &e); break;
-    case 11: status = tenure_node_locks(n, key, 5, buf, sizeof buf, &needed, &e); break;
+    case 9: status = tenure_node_id(n, &text_out, &needed, &e); break;
+    case 10: status = tenure_node_status(n, &text_out, &needed, &e); break;
+    case 11: status = tenure_node_locks(n, key, 5, &locks, &needed, &e); break;
     case 12: status = tenure_node_subscribe(n, on_event, NULL, &number, &e); break;
     case 13: status = tenure_node_unsubscribe(n, next(s) % 9, &e); break;
     case 14: status = tenure_node_event_fd(n, &fd, &e); break;
@@ -155,19 +156,19 @@ static void call(source *s) {
     case 32: status = tenure_session_release_all(ses, &number, &e); break;
     case 33: status = tenure_session_force_release(ses, key, next(s) % 5, &flag, &e); break;
     case 34:
-      status = tenure_session_holder(ses, key, buf, sizeof buf, &needed, &number, tokens, &e);
+      status = tenure_session_holder(ses, key, &holder, &e);
       break;
     case 35: status = tenure_session_remaining(ses, key, next(s) % 5000, &number, &e); break;
     case 36: {
       tenure_gate made;
-      status = tenure_gate_open(n, key, c, &made, &e);
+      status = tenure_gate_open(n, key, &gate_opts, &made, &e);
       if (status == TENURE_OK) keep(s, made.id);
       break;
     }
     case 37: {
       status = tenure_gate_cell_of(g, &cell, &e);
       tenure_gate_permit p;
-      if (status == TENURE_OK && tenure_gate_enter(cell, &p) == TENURE_GATE_GRANTED)
+      if (status == TENURE_OK && tenure_gate_enter(cell, &p) == TENURE_REASON_NONE)
         tenure_gate_finish(&p);
       break;
     }
@@ -176,14 +177,14 @@ static void call(source *s) {
       status =
           next(s) % 2 ? tenure_gate_observe(g, next(s) % 60, key, &e) : tenure_gate_reset(g, &e);
       break;
-    case 40: status = tenure_gate_hold(g, key, 300, &e); break;
+    case 40: status = tenure_gate_hold(g, key, 300, NO_BYTES, &e); break;
     case 41:
       status = next(s) % 2 ? tenure_gate_drain(g, next(s) % 3, &e)
                            : tenure_gate_resign(g, next(s) % 3, &e);
       break;
     case 42:
-      status = next(s) % 2 ? tenure_gate_set_mode(g, text("log-only"), &e)
-                           : tenure_gate_status(g, buf, sizeof buf, &needed, &e);
+      status = next(s) % 2 ? tenure_gate_set_mode(g, TENURE_GATE_MODE_LOG_ONLY, &e)
+                           : tenure_gate_status(g, &text_out, &needed, &e);
       break;
     case 43:
       if (next(s) % 2) {
@@ -193,8 +194,14 @@ static void call(source *s) {
       }
       break;
   }
+  tenure_free(text_out);
+  tenure_free(holder);
+  tenure_free(locks);
+  tenure_free(leader);
+  tenure_free(contenders);
   CHECK(strcmp(tenure_status_name(status), "TENURE_?") != 0);
-  if (status == TENURE_PANIC || status == TENURE_INTERNAL || status == TENURE_POISONED) {
+  if (status == TENURE_ERR_PANIC || status == TENURE_ERR_INTERNAL ||
+      status == TENURE_ERR_POISONED) {
     fprintf(stderr, "%s: %s\n", tenure_status_name(status), e.message);
     abort();
   }

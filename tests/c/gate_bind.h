@@ -1,9 +1,9 @@
-/* Functions of the library that tenure_gate.h needs, for shared objects that gate/writers.rs
+/* Functions of the library that tenure/permit.h needs, for shared objects that gate/writers.rs
  * loads. They call the functions of the process that loads the object. */
 #ifndef GATE_BIND_H
 #define GATE_BIND_H
 
-#include "tenure_gate.h"
+#include "tenure/permit.h"
 
 typedef struct {
   uint32_t (*thread_index)(void);

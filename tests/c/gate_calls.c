@@ -1,4 +1,4 @@
-/* The inline functions of tenure_gate.h as exported functions, for gate/writers.rs. */
+/* The inline functions of tenure/permit.h as exported functions, for gate/writers.rs. */
 #include "gate_bind.h"
 
 int call_enter(const tenure_gate_cell *cell, uint32_t write_class, tenure_gate_permit *permit) {

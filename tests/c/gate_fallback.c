@@ -9,7 +9,7 @@
 #include <unistd.h>
 
 #include "common.h"
-#include "tenure_gate.h"
+#include "tenure/permit.h"
 
 static const tenure_gate_cell *cell;
 static uint64_t written;
@@ -19,7 +19,7 @@ static void *writer(void *unused) {
   (void)unused;
   while (!__atomic_load_n(&stop, __ATOMIC_SEQ_CST)) {
     tenure_gate_permit permit;
-    if (tenure_gate_enter(cell, &permit) != TENURE_GATE_GRANTED) continue;
+    if (tenure_gate_enter(cell, &permit) != TENURE_REASON_NONE) continue;
     /* The writer holds a permit here, so the drain cannot have returned. */
     if (__atomic_load_n(&drained, __ATOMIC_SEQ_CST)) __atomic_store_n(&late, 1, __ATOMIC_SEQ_CST);
     __atomic_fetch_add(&written, 1, __ATOMIC_RELAXED);
@@ -42,13 +42,12 @@ int main(void) {
   CHECK(syscall(SYS_membarrier, 0, 0, 0) == -1 && errno == ENOSYS);
 
   tenure_node node = open_node(NULL);
-  const tenure_config none = {0};
   tenure_gate gate;
-  char json[4096];
+  static char *json;
   size_t needed;
-  OK(tenure_gate_open(node, text("master"), none, &gate, err));
+  OK(tenure_gate_open(node, text("master"), NULL, &gate, err));
   OK(tenure_gate_cell_of(gate, &cell, err));
-  OK(tenure_gate_status(gate, json, sizeof json, &needed, err));
+  OK(tenure_gate_status(gate, fresh(&json), &needed, err));
   CHECK(strstr(json, "\"barrier\":\"fence\"") != NULL);
 
   pthread_t threads[3];

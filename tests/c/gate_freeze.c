@@ -13,7 +13,7 @@ typedef struct {
 void log_write(const tenure_gate_cell *cell, frozen_log *log) {
   while (!__atomic_load_n(&log->stop, __ATOMIC_RELAXED)) {
     tenure_gate_permit permit;
-    if (tenure_gate_enter(cell, &permit) != TENURE_GATE_GRANTED) continue;
+    if (tenure_gate_enter(cell, &permit) != TENURE_REASON_NONE) continue;
     /* The permit is counted first and the log is looked at second. */
     if (__atomic_load_n(&log->frozen, __ATOMIC_RELAXED))
       __atomic_fetch_add(&log->parked, 1, __ATOMIC_RELAXED);

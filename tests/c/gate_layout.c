@@ -1,11 +1,12 @@
-/* Prints the layout that tenure_gate.h and tenure_route.h declare, one "type.field offset" on each
- * line. gate/inline_header.rs compares it. */
+/* Prints the layout that tenure/permit.h and tenure/route.h declare, one "type.field offset" on
+ * each line. gate/inline_header.rs compares it. */
 #include <stdio.h>
 
-#include "tenure_route.h"
+#include "tenure/route.h"
 
 #define FIELD(type, field) printf("%s.%s %zu\n", #type, #field, offsetof(tenure_gate_##type, field))
 #define VALUE(name) printf("%s %llu\n", #name, (unsigned long long)TENURE_GATE_##name)
+#define CONSTANT(prefix, name) printf("%s %d\n", #name, (int)TENURE_##prefix##_##name)
 #define ROUTES(field) printf("routes.%s %zu\n", #field, offsetof(tenure_routes, field))
 #define ROUTE_VALUE(name) printf("ROUTE_%s %u\n", #name, (unsigned)TENURE_ROUTE_##name)
 
@@ -41,34 +42,16 @@ int main(void) {
   VALUE(SLOTS);
   VALUE(SLOTS_OFFSET);
   VALUE(PHASE);
-  VALUE(MODE_WIPED);
-  VALUE(MODE_DISABLED);
-  VALUE(MODE_BOOTTIME);
-  VALUE(MODE_TSC);
-  VALUE(MODE_EMPTY);
-  VALUE(NEVER_GRANTED);
-  VALUE(EXPIRED);
-  VALUE(SUPERSEDED);
-  VALUE(DRAINING);
-  VALUE(CLOCK);
-  VALUE(POISONED);
-  VALUE(FORKED);
-  VALUE(CLOSED);
-  VALUE(SUSPENDED);
-  VALUE(RESTORED);
-  VALUE(HOST_SILENT);
-  VALUE(CLIENT);
-  VALUE(REPLICATION);
-  VALUE(BOOTSTRAP);
-  VALUE(DEFERRABLE);
+  CONSTANT(CELL, MODE_WIPED);
+  CONSTANT(CELL, MODE_DISABLED);
+  CONSTANT(CELL, MODE_BOOTTIME);
+  CONSTANT(CELL, MODE_TSC);
+  CONSTANT(CELL, MODE_EMPTY);
   ROUTES(layout);
   ROUTES(shards);
   ROUTES(words);
   ROUTES(gates);
   ROUTE_VALUE(GATE_BITS);
   ROUTE_VALUE(OPEN);
-  ROUTE_VALUE(AWAY);
-  ROUTE_VALUE(FROZEN);
-  ROUTE_VALUE(UNKNOWN);
   return 0;
 }

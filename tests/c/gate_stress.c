@@ -27,9 +27,9 @@ static void finish(world *w, tenure_gate_permit *permit) {
   const uint64_t epoch = permit->epoch;
   int held;
   if (epoch <= __atomic_load_n(&w->released, __ATOMIC_ACQUIRE)) count(&w->violations);
-  held = tenure_gate_finish(permit) == TENURE_GATE_HELD;
+  held = tenure_gate_finish(permit) == TENURE_VERDICT_HELD;
   count(held ? &w->held : &w->uncertain);
-  if (tenure_gate_finish(permit) != TENURE_GATE_UNCERTAIN) count(&w->violations);
+  if (tenure_gate_finish(permit) != TENURE_VERDICT_UNCERTAIN) count(&w->violations);
 }
 
 /* Leaves a permit in the mailbox, so that another thread can finish the write. */
@@ -60,14 +60,14 @@ void stress_write(const tenure_gate_cell *cell, world *w) {
   while (!__atomic_load_n(&w->stop, __ATOMIC_RELAXED)) {
     tenure_gate_permit permit;
     take_over(w);
-    if (tenure_gate_enter(cell, &permit) != TENURE_GATE_GRANTED) {
+    if (tenure_gate_enter(cell, &permit) != TENURE_REASON_NONE) {
       count(&w->refused);
       sched_yield();
       continue;
     }
     for (i = 0; i < (n & 63); i++)
       if (permit.epoch <= __atomic_load_n(&w->released, __ATOMIC_ACQUIRE)) count(&w->violations);
-    if (tenure_gate_precommit(&permit) != TENURE_GATE_HELD) count(&w->uncertain);
+    if (tenure_gate_precommit(&permit) != TENURE_VERDICT_HELD) count(&w->uncertain);
     n++;
     if ((n & 31) == 0 && hand_over(w, &permit)) continue;
     if ((n & 127) == 7)

@@ -1,26 +1,25 @@
 /* A granter on one node, and the gate that it grants an office to on another. */
 #include "common.h"
-#include "tenure_gate.h"
+#include "tenure/permit.h"
 
 int main(void) {
   tenure_node controller = open_node(NULL), server = open_node(NULL);
   tenure_granter first, second;
   tenure_gate gate;
   const tenure_gate_cell *cell;
-  tenure_heartbeat h;
+  tenure_lease_grant *grant;
+  tenure_issued_lease *leases;
   tenure_heartbeat_reply r = TENURE_HEARTBEAT_REPLY_INIT;
   tenure_error e;
   uint64_t epoch = 0, nonce = 0, term = 0, later = 0;
   bool in_office = false;
-  char holder[65], json[1024];
   size_t needed;
   const tenure_bytes shard = text("shard");
-  const tenure_config none = {0};
 
-  OK(tenure_gate_open(server, text("master"), none, &gate, err));
+  OK(tenure_gate_open(server, text("master"), NULL, &gate, err));
   OK(tenure_gate_cell_of(gate, &cell, err));
   OK(tenure_granter_open(controller, text("controller"), 60000, 0, &first, err));
-  CHECK_STATUS(TENURE_BUSY,
+  CHECK_STATUS(TENURE_ERR_BUSY,
                tenure_granter_open(controller, text("controller"), 60000, 0, &second, err));
   OK(tenure_granter_term(first, &term, &in_office, err));
   CHECK(term != 0 && in_office);
@@ -29,23 +28,24 @@ int main(void) {
   CHECK(epoch == 5);
   OK(tenure_gate_next_nonce(gate, &nonce, err));
   const uint64_t promised = now_ms();
-  OK(tenure_granter_heartbeat(first, shard, 60000, &nonce, &h, holder, sizeof holder, &needed,
-                              err));
-  CHECK(strcmp(holder, "a") == 0 && h.epoch == 5 && h.nonce == nonce &&
+  OK(tenure_granter_heartbeat(first, shard, 60000, &nonce, &grant, err));
+  const tenure_heartbeat h = grant->heartbeat;
+  CHECK(equals(grant->holder, "a") && h.epoch == 5 && h.nonce == nonce &&
         h.flags == TENURE_HEARTBEAT_NONCE);
+  tenure_free(grant);
   OK(tenure_gate_heartbeat(gate, &h, &r, err));
-  CHECK(r.accepted && tenure_gate_check(cell, NULL) == TENURE_GATE_GRANTED);
+  CHECK(r.accepted && tenure_gate_check(cell, NULL) == TENURE_REASON_NONE);
 
   /* No other holder can be promoted while the current one may still write. The error gives the
    * remaining time. */
-  CHECK(tenure_granter_promote(first, shard, text("b"), 0, &epoch, &e) == TENURE_TOO_EARLY);
+  CHECK(tenure_granter_promote(first, shard, text("b"), 0, &epoch, &e) == TENURE_ERR_TOO_EARLY);
   const uint64_t passed = now_ms() - promised;
   CHECK(e.token == 5 && e.retry_after_ms + passed > 55000 && e.retry_after_ms < 62000 &&
         epoch == 5);
   /* A heartbeat without a nonce is allowed only in the weaker mode. */
   CHECK_STATUS(
-      TENURE_INVALID_ARGUMENT,
-      tenure_granter_heartbeat(first, shard, 60000, NULL, &h, holder, sizeof holder, &needed, err));
+      TENURE_ERR_INVALID_ARGUMENT,
+      tenure_granter_heartbeat(first, shard, 60000, NULL, &grant, err));
 
   /* A replaced granter cannot extend a lease, and its promises bind its successor. */
   bool had = false;
@@ -53,22 +53,23 @@ int main(void) {
   OK(tenure_granter_open(controller, text("controller"), 60000, TENURE_FOREVER, &second, err));
   OK(tenure_granter_term(second, &later, NULL, err));
   CHECK(later > term);
-  CHECK(tenure_granter_heartbeat(first, shard, 60000, &nonce, &h, holder, sizeof holder, &needed,
-                                 &e) == TENURE_FENCED);
+  CHECK(tenure_granter_heartbeat(first, shard, 60000, &nonce, &grant, &e) == TENURE_ERR_FENCED);
   CHECK(e.token == later);
-  CHECK_STATUS(TENURE_TOO_EARLY, tenure_granter_promote(second, shard, text("b"), 0, &epoch, err));
+  CHECK_STATUS(TENURE_ERR_TOO_EARLY,
+               tenure_granter_promote(second, shard, text("b"), 0, &epoch, err));
 
   /* After the holder has confirmed that it stepped down, the next holder is promoted at once. */
   OK(tenure_gate_drain(gate, 60000, err));
   OK(tenure_granter_acknowledge(second, shard, 5, err));
   OK(tenure_granter_promote(second, shard, text("b"), 0, &epoch, err));
   CHECK(epoch == 6);
-  OK(tenure_node_promises(controller, text("sh"), 10, json, sizeof json, &needed, err));
-  CHECK(strstr(json, "\"office\":\"shard\"") && strstr(json, "\"epoch\":6") &&
-        strstr(json, "\"holder\":\"b\""));
+  OK(tenure_node_issued_leases(controller, text("sh"), 10, &leases, &needed, err));
+  CHECK(needed == 1 && equals(leases->key, "shard") && leases->epoch == 6 &&
+        equals(leases->holder, "b"));
+  tenure_free(leases);
 
   OK(tenure_granter_resign(second, err));
-  CHECK_STATUS(TENURE_NOT_HOLDER, tenure_granter_resign(second, err));
+  CHECK_STATUS(TENURE_ERR_NOT_HOLDER, tenure_granter_resign(second, err));
   tenure_granter_free(first);
   tenure_granter_free(second);
   tenure_gate_free(gate);

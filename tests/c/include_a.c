@@ -1,10 +1,10 @@
-/* Together with include_b.c: the headers can be included twice, in any order, and in two translation
- * units of one program. */
+/* Together with include_b.c: the headers can be included twice, in any order, and in two
+ * translation units of one program. */
 #include "tenure.h"
-#include "tenure_gate.h"
-#include "tenure_route.h"
+#include "tenure/permit.h"
+#include "tenure/route.h"
 #include "tenure.h"
-#include "tenure_gate.h"
+#include "tenure/permit.h"
 
 uint32_t version_of_b(void);
 

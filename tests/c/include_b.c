@@ -1,5 +1,5 @@
-#include "tenure_route.h"
-#include "tenure_gate.h"
+#include "tenure/route.h"
+#include "tenure/permit.h"
 #include "tenure.h"
 
 uint32_t version_of_b(void);

@@ -5,9 +5,7 @@
 #include <unistd.h>
 
 #include "common.h"
-#include "tenure_gate.h"
-
-static const tenure_config none = {0};
+#include "tenure/permit.h"
 
 static void write_under(const char *directory, uint64_t epoch) {
   tenure_node node = open_node("data_dir", directory, NULL);
@@ -17,20 +15,20 @@ static void write_under(const char *directory, uint64_t epoch) {
   tenure_gate_permit permit;
   tenure_error error;
   tenure_gate gate;
-  OK(tenure_gate_open(node, text("writes"), none, &gate, err));
+  OK(tenure_gate_open(node, text("writes"), NULL, &gate, err));
   OK(tenure_gate_cell_of(gate, &cell, err));
-  CHECK(tenure_gate_enter(cell, &permit) != TENURE_GATE_GRANTED);
+  CHECK(tenure_gate_enter(cell, &permit) != TENURE_REASON_NONE);
   OK(tenure_gate_next_nonce(gate, &heartbeat.nonce, err));
   heartbeat.flags = TENURE_HEARTBEAT_NONCE;
   heartbeat.epoch = epoch;
   heartbeat.ttl_ms = 60000;
-  if (tenure_gate_heartbeat(gate, &heartbeat, &reply, &error) == TENURE_FENCED) {
-    CHECK(tenure_gate_enter(cell, &permit) != TENURE_GATE_GRANTED);
+  if (tenure_gate_heartbeat(gate, &heartbeat, &reply, &error) == TENURE_ERR_FENCED) {
+    CHECK(tenure_gate_enter(cell, &permit) != TENURE_REASON_NONE);
     printf("fenced by %" PRIu64 "\n", error.token);
   } else {
-    CHECK(tenure_gate_enter(cell, &permit) == TENURE_GATE_GRANTED);
+    CHECK(tenure_gate_enter(cell, &permit) == TENURE_REASON_NONE);
     printf("wrote under %" PRIu64 "\n", permit.epoch);
-    CHECK(tenure_gate_finish(&permit) == TENURE_GATE_HELD);
+    CHECK(tenure_gate_finish(&permit) == TENURE_VERDICT_HELD);
   }
   fflush(stdout);
   _exit(0);
@@ -45,18 +43,15 @@ static void check_omitted(const char *directory) {
   size_t needed;
   OK(tenure_session_try_acquire(session_of(memory), text("k"), NULL, &token, err));
   OK(tenure_session_release(session_of(memory), text("k"), token, err));
-  CHECK_STATUS(TENURE_UNSUPPORTED,
+  CHECK_STATUS(TENURE_ERR_UNSUPPORTED,
                tenure_session_try_acquire(session_of(durable), text("k"), NULL, &token, err));
-  CHECK(tenure_node_members(memory, NULL, 0, &needed, &error) == TENURE_UNSUPPORTED);
+  CHECK(tenure_node_members(memory, NULL, &needed, &error) == TENURE_ERR_UNSUPPORTED);
   CHECK(strstr(error.message, "tenure_node_members") != NULL);
-  CHECK_STATUS(TENURE_UNSUPPORTED, tenure_node_remove_member(memory, text("a"), err));
+  CHECK_STATUS(TENURE_ERR_UNSUPPORTED, tenure_node_remove_member(memory, text("a"), err));
   tenure_shards_free(no_shards);
   for (size_t i = 0; i < sizeof settings / sizeof *settings; i++) {
-    tenure_config config;
-    OK(tenure_config_new(&config, err));
-    OK(tenure_config_set(config, text(settings[i]), text("127.0.0.1:7001"), err));
-    CHECK_STATUS(TENURE_UNSUPPORTED, tenure_node_open(config, &node, err));
-    tenure_config_free(config);
+    CHECK_STATUS(TENURE_ERR_UNSUPPORTED,
+                 tenure_node_open(configured("%s = 127.0.0.1:7001", settings[i]), &node, err));
   }
   OK(tenure_node_close(durable, 60000, err));
   OK(tenure_node_close(memory, 60000, err));

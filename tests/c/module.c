@@ -4,7 +4,7 @@
  * Usage: module FILE */
 #ifdef MODULE
 
-#include "tenure_gate.h"
+#include "tenure/permit.h"
 
 uint32_t tenure_gate_thread_index(void) { return 3; }
 

@@ -30,7 +30,7 @@ static int32_t work(void *user, tenure_task task, tenure_error *e) {
   tenure_task_info info = TENURE_TASK_INFO_INIT;
   uint64_t left = 0;
   int32_t why = -1;
-  char saved[16];
+  static char *saved;
   size_t needed = 0;
   OK(tenure_task_get_info(task, &info, err));
   CHECK(is(info.schedule, "s") && is(info.target, "") && is(info.kind, "work") &&
@@ -38,21 +38,21 @@ static int32_t work(void *user, tenure_task task, tenure_error *e) {
   CHECK(info.run != 0 && info.token != 0 && info.attempt == 1 &&
         memcmp(info.idempotency_key.ptr, "s//", 3) == 0);
   OK(tenure_task_check(task, &left, err));
-  OK(tenure_task_stop(task, 0, &why, err));
-  CHECK(left > 0 && left <= 15000 && why == TENURE_STOP_NO && e->message[0] == 0);
+  OK(tenure_task_stop_reason(task, 0, &why, err));
+  CHECK(left > 0 && left <= 15000 && why == TENURE_STOP_REASON_NONE && e->message[0] == 0);
   OK(tenure_task_progress(task, 500, err));
   OK(tenure_task_pace(task, 100, &why, err));
-  CHECK(why == TENURE_STOP_NO);
-  OK(tenure_task_checkpoint(task, saved, sizeof saved, &needed, err));
+  CHECK(why == TENURE_STOP_REASON_NONE);
+  OK(tenure_task_checkpoint(task, fresh(&saved), &needed, err));
   if (info.try_number == 1) {
-    CHECK(needed == 1);
+    CHECK(needed == 0);
     OK(tenure_task_save_checkpoint(task, text("half"), err));
-    OK(tenure_task_checkpoint(task, saved, sizeof saved, &needed, err));
+    OK(tenure_task_checkpoint(task, fresh(&saved), &needed, err));
     CHECK(strcmp(saved, "half") == 0);
     strcpy(e->message, "not yet");
-    return TENURE_UNAVAILABLE;
+    return TENURE_ERR_UNAVAILABLE;
   }
-  CHECK(needed == 5 && strcmp(saved, "half") == 0);
+  CHECK(needed == 4 && strcmp(saved, "half") == 0);
   add(user, 1);
   return TENURE_OK;
 }
@@ -65,12 +65,12 @@ static int32_t fail(void *user, tenure_task task, tenure_error *e) {
 
 static int32_t longer(void *user, tenure_task task, tenure_error *e) {
   (void)e;
-  int32_t why = TENURE_STOP_NO;
+  int32_t why = TENURE_STOP_REASON_NONE;
   add(&begun, 1);
-  OK(tenure_task_stop(task, 60000, &why, err));
-  CHECK(why == TENURE_STOP_CANCELLED);
+  OK(tenure_task_stop_reason(task, 60000, &why, err));
+  CHECK(why == TENURE_STOP_REASON_CANCELLED);
   add(user, 1);
-  return TENURE_CANCELLED;
+  return TENURE_ERR_CANCELLED;
 }
 
 static int32_t later(void *user, tenure_task task, tenure_error *e) {
@@ -84,22 +84,24 @@ static int32_t later(void *user, tenure_task task, tenure_error *e) {
 static void gone(void *user) { add(user, 1); }
 
 static int run_is(uint64_t run, const char *words) {
-  char json[4096];
+  static char *json;
   size_t needed;
-  OK(tenure_orchestrator_ask(orchestrator, text("run"), text(""), run, json, sizeof json, &needed,
+  OK(tenure_orchestrator_run(orchestrator, run, fresh(&json), &needed,
                              err));
   return strstr(json, words) != NULL;
 }
 
 int main(int argc, char **argv) {
   tenure_error e;
-  char json[8192];
+  static char *json;
   size_t needed;
   uint64_t revision = 0, other = 0, run = 0, again = 0, count = 0;
   data_base = argc > 1 ? argv[1] : NULL;
   tenure_node node = open_node(NULL);
-  OK(tenure_orchestrator_open(node, text("{\"ramp_up_ms\": 0, \"labels\": {\"disk\": \"ssd\"}}"),
-                              &orchestrator, err));
+  const tenure_pair ssd = {text("disk"), text("ssd")};
+  tenure_orchestrator_opts opts = TENURE_ORCHESTRATOR_OPTS_INIT;
+  opts.ramp_up_ms = 0, opts.labels = &ssd, opts.label_count = 1;
+  OK(tenure_orchestrator_open(node, &opts, &orchestrator, err));
   OK(tenure_orchestrator_register(orchestrator, text("work"), work, &done, gone, 0, err));
   OK(tenure_orchestrator_register(orchestrator, text("fail"), fail, NULL, NULL, 0, err));
   OK(tenure_orchestrator_register(orchestrator, text("longer"), longer, &stopped, NULL, 0, err));
@@ -108,43 +110,37 @@ int main(int argc, char **argv) {
 
   /* A schedule can only be changed with its current revision. A failed task is tried again, and
    * finds its checkpoint. */
-  const char *s =
-      "{\"id\": \"s\", \"scope\": \"singleton\", \"params\": \"{\\\"n\\\":1}\", \"requires\": {\"disk\": \"ssd\"},"
-      "\"tasks\": [{\"kind\": \"work\", \"retry\": {\"max\": 3, \"base_ms\": 1}}]}";
-  OK(tenure_orchestrator_put(orchestrator, text(s), 0, &revision, err));
-  CHECK(tenure_orchestrator_put(orchestrator, text(s), 0, &other, &e) == TENURE_FENCED);
+  tenure_task_spec spec;
+  tenure_schedule s = singleton("s", "work", &spec);
+  s.params = text("{\"n\":1}"), s.required_labels = &ssd, s.required_label_count = 1;
+  spec.retry_max = 3, spec.retry_base_ms = 1;
+  tenure_run_opts keyed = TENURE_RUN_OPTS_INIT;
+  keyed.key = text("k");
+  OK(tenure_orchestrator_put(orchestrator, &s, 0, &revision, err));
+  CHECK(tenure_orchestrator_put(orchestrator, &s, 0, &other, &e) == TENURE_ERR_FENCED);
   CHECK(e.token == revision && other == 0);
-  OK(tenure_orchestrator_run_now(orchestrator, text("s"), text("{\"key\": \"k\"}"), &run, err));
-  OK(tenure_orchestrator_run_now(orchestrator, text("s"), text("{\"key\": \"k\"}"), &again, err));
+  OK(tenure_orchestrator_run_now(orchestrator, text("s"), &keyed, &run, err));
+  OK(tenure_orchestrator_run_now(orchestrator, text("s"), &keyed, &again, err));
   CHECK(run == again);
   WAIT_UNTIL(run_is(run, "\"state\":\"succeeded\""));
   CHECK(value(&done) == 1);
 
-  OK(tenure_orchestrator_put(
-      orchestrator,
-      text("{\"id\": \"f\", \"scope\": \"singleton\", \"tasks\": [{\"kind\": \"fail\"}]}"),
-      TENURE_ANY_REVISION, NULL, err));
-  OK(tenure_orchestrator_run_now(orchestrator, text("f"), text(""), &run, err));
+  put_singleton(orchestrator, "f", "fail");
+  OK(tenure_orchestrator_run_now(orchestrator, text("f"), NULL, &run, err));
   WAIT_UNTIL(run_is(run, "\"state\":\"failed\""));
   CHECK(run_is(run, "fail: disk full"));
 
-  OK(tenure_orchestrator_put(
-      orchestrator,
-      text("{\"id\": \"l\", \"scope\": \"singleton\", \"tasks\": [{\"kind\": \"longer\"}]}"), 0,
-      NULL, err));
-  OK(tenure_orchestrator_run_now(orchestrator, text("l"), text(""), &run, err));
+  put_singleton(orchestrator, "l", "longer");
+  OK(tenure_orchestrator_run_now(orchestrator, text("l"), NULL, &run, err));
   /* The test waits for the handler: a run that is cancelled before that would not call it. */
   WAIT_UNTIL(value(&begun) == 1);
   OK(tenure_orchestrator_cancel(orchestrator, run, text("by hand"), err));
   WAIT_UNTIL(run_is(run, "\"state\":\"cancelled\""));
   WAIT_UNTIL(value(&stopped) == 1);
 
-  OK(tenure_orchestrator_put(
-      orchestrator,
-      text("{\"id\": \"d\", \"scope\": \"singleton\", \"tasks\": [{\"kind\": \"later\"}]}"), 0,
-      NULL, err));
+  put_singleton(orchestrator, "d", "later");
   for (int freed_unfinished = 0; freed_unfinished < 2; freed_unfinished++) {
-    OK(tenure_orchestrator_run_now(orchestrator, text("d"), text(""), &run, err));
+    OK(tenure_orchestrator_run_now(orchestrator, text("d"), NULL, &run, err));
     tenure_task task = {0};
     WAIT_UNTIL(
         (pthread_mutex_lock(&mutex), task = kept, pthread_mutex_unlock(&mutex), task.id != 0));
@@ -153,24 +149,22 @@ int main(int argc, char **argv) {
     if (!freed_unfinished) OK(tenure_task_finish(task, TENURE_OK, text(""), err));
     tenure_task_free(task);
     WAIT_UNTIL(run_is(run, freed_unfinished ? "\"state\":\"failed\"" : "\"state\":\"succeeded\""));
-    CHECK_STATUS(TENURE_BAD_HANDLE, tenure_task_check(task, NULL, err));
+    CHECK_STATUS(TENURE_ERR_BAD_HANDLE, tenure_task_check(task, NULL, err));
   }
 
   /* Queries, and changes to a schedule. */
-  OK(tenure_orchestrator_put(
-      orchestrator,
-      text(
-          "{\"id\": \"c\", \"scope\": \"singleton\", \"cron\": \"0 3 * * *\", \"tasks\": [{\"kind\": \"nobody\"}]}"),
-      0, NULL, err));
-  OK(tenure_orchestrator_ask(orchestrator, text("next"), text("c"), 3, json, sizeof json, &needed,
-                             err));
-  CHECK(json[0] == '[' && strchr(json, ',') != NULL);
+  int64_t *ticks;
+  s = singleton("c", "nobody", &spec);
+  s.cron = text("0 3 * * *");
+  OK(tenure_orchestrator_put(orchestrator, &s, 0, NULL, err));
+  OK(tenure_orchestrator_next_fires(orchestrator, text("c"), 3, &ticks, &needed, err));
+  CHECK(needed == 3 && ticks[1] - ticks[0] == 86400000);
+  tenure_free(ticks);
   OK(tenure_orchestrator_backfill(orchestrator, text("c"), text(""), INT64_C(1767225600000),
                                   INT64_C(1767484800000), &count, err));
   CHECK(count == 3);
   OK(tenure_orchestrator_pause(orchestrator, text("c"), text("repair"), TENURE_NEVER, err));
-  OK(tenure_orchestrator_ask(orchestrator, text("schedule"), text("c"), 0, json, sizeof json,
-                             &needed, err));
+  OK(tenure_orchestrator_schedule(orchestrator, text("c"), fresh(&json), &needed, err));
   CHECK(strstr(json, "\"repair\"") != NULL);
   OK(tenure_orchestrator_unpause(orchestrator, text("c"), err));
   OK(tenure_orchestrator_reset(orchestrator, text("c"), err));
@@ -178,26 +172,23 @@ int main(int argc, char **argv) {
   OK(tenure_orchestrator_unpause(orchestrator, text(""), err));
   OK(tenure_orchestrator_enable(orchestrator, text("c"), false, err));
   OK(tenure_orchestrator_set_budget(orchestrator, text("io"), 4, err));
-  OK(tenure_orchestrator_ask(orchestrator, text("status"), text(""), 0, json, sizeof json, &needed,
+  OK(tenure_orchestrator_status(orchestrator, fresh(&json), &needed,
                              err));
   CHECK(strstr(json, "\"io\":{\"limit\":4,\"used\":0}") != NULL);
-  OK(tenure_orchestrator_ask(orchestrator, text("handlers"), text(""), 0, json, sizeof json,
-                             &needed, err));
+  OK(tenure_orchestrator_handlers(orchestrator, fresh(&json), &needed, err));
   CHECK(strcmp(json, "[\"fail\",\"later\",\"longer\",\"work\"]") == 0);
   OK(tenure_orchestrator_remove(orchestrator, text("c"), TENURE_ANY_REVISION, err));
-  OK(tenure_orchestrator_ask(orchestrator, text("schedule"), text("c"), 0, json, sizeof json,
-                             &needed, err));
+  OK(tenure_orchestrator_schedule(orchestrator, text("c"), fresh(&json), &needed, err));
   CHECK(strcmp(json, "null") == 0);
 
   /* A schedule in ThemisDB's format. */
-  OK(tenure_orchestrator_put_themis(
-      orchestrator,
-      text(
-          "{\"id\": \"t\", \"name\": \"Nightly\", \"frequency\": \"weekly\", \"tasks\": [\"work\"]}"),
-      0, NULL, err));
-  OK(tenure_orchestrator_patch_themis(orchestrator, text("t"), text("{\"enabled\": false}"),
+  OK(tenure_themis_put(orchestrator,
+                       text("{\"id\": \"t\", \"name\": \"Nightly\", \"frequency\": \"weekly\", "
+                            "\"tasks\": [\"work\"]}"),
+                       0, NULL, err));
+  OK(tenure_themis_patch(orchestrator, text("t"), text("{\"enabled\": false}"),
                                       &revision, err));
-  OK(tenure_orchestrator_ask(orchestrator, text("themis"), text("t"), 0, json, sizeof json, &needed,
+  OK(tenure_themis_schedule(orchestrator, text("t"), fresh(&json), &needed,
                              err));
   CHECK(strstr(json, "\"cron_expression\":\"0 2 * * 0\"") != NULL &&
         strstr(json, "\"enabled\":false") != NULL);
@@ -206,7 +197,7 @@ int main(int argc, char **argv) {
   OK(tenure_orchestrator_register(orchestrator, text("work"), work, &freed, gone, 0, err));
   WAIT_UNTIL(value(&done) == 2);
   OK(tenure_orchestrator_close(orchestrator, 60000, err));
-  CHECK_STATUS(TENURE_CLOSED, tenure_orchestrator_enable(orchestrator, text("s"), true, err));
+  CHECK_STATUS(TENURE_ERR_CLOSED, tenure_orchestrator_enable(orchestrator, text("s"), true, err));
   tenure_orchestrator_free(orchestrator);
   WAIT_UNTIL(value(&freed) == 1);
   OK(tenure_node_close(node, TENURE_FOREVER, err));

@@ -45,19 +45,19 @@ static int32_t disk(void *user, tenure_bytes schedule, tenure_bytes target, tenu
   if (!is(schedule, "s") || !value(user)) return TENURE_OK;
   add(&asked);
   strcpy(e->message, "disk 12 % free");
-  return TENURE_UNAVAILABLE;
+  return TENURE_ERR_UNAVAILABLE;
 }
 
 enum { OWNERS, FAILS, TWICE, NO_UTF8, NOT_ALIGNED, TOO_MANY };
 
-static int32_t shards(void *user, tenure_bytes schedule, tenure_shard_fn give, void *place,
+static int32_t shards(void *user, tenure_bytes schedule, tenure_target_fn give, void *place,
                       tenure_error *e) {
   const tenure_bytes here[] = {text("elsewhere"), text("n1")}, other[] = {text("elsewhere")},
                      not_utf8[] = {{"\xff", 1}};
   CHECK(is(schedule, "shards"));
   switch (value(user)) {
     case OWNERS:
-      CHECK(give(NULL, text("a"), here, 2) == TENURE_INVALID_ARGUMENT);
+      CHECK(give(NULL, text("a"), here, 2) == TENURE_ERR_INVALID_ARGUMENT);
       CHECK(give(place, text("a"), here, 2) == TENURE_OK &&
             give(place, text("b"), here, 2) == TENURE_OK);
       CHECK(give(place, text("c"), other, 1) == TENURE_OK &&
@@ -71,55 +71,57 @@ static int32_t shards(void *user, tenure_bytes schedule, tenure_shard_fn give, v
             give(place, text("a"), here, 2) == TENURE_OK);
       return TENURE_OK;
     case NO_UTF8:
-      CHECK(give(place, text("a"), not_utf8, 1) == TENURE_INVALID_ARGUMENT);
+      CHECK(give(place, text("a"), not_utf8, 1) == TENURE_ERR_INVALID_ARGUMENT);
       return TENURE_OK;
     case NOT_ALIGNED:
-      CHECK(give(place, text("a"), NULL, 1) == TENURE_INVALID_ARGUMENT);
+      CHECK(give(place, text("a"), NULL, 1) == TENURE_ERR_INVALID_ARGUMENT);
       CHECK(give(place, text("a"), (const tenure_bytes *)((const char *)here + 1), 1) ==
-            TENURE_INVALID_ARGUMENT);
+            TENURE_ERR_INVALID_ARGUMENT);
       return TENURE_OK;
     default:
-      CHECK(give(place, text("a"), here, SIZE_MAX) == TENURE_INVALID_ARGUMENT);
+      CHECK(give(place, text("a"), here, SIZE_MAX) == TENURE_ERR_INVALID_ARGUMENT);
       return TENURE_OK;
   }
 }
 
-static int says(const char *what, const char *name, uint64_t number, const char *words) {
-  static char json[65536];
-  size_t needed;
-  OK(tenure_orchestrator_ask(orchestrator, text(what), text(name), number, json, sizeof json,
-                             &needed, err));
+static int says(const char *report, uint64_t run, const char *words) {
+  static char *json;
+  if (strcmp(report, "run") == 0)
+    OK(tenure_orchestrator_run(orchestrator, run, fresh(&json), NULL, err));
+  else if (strcmp(report, "health") == 0)
+    OK(tenure_orchestrator_health(orchestrator, fresh(&json), NULL, err));
+  else
+    OK(tenure_orchestrator_status(orchestrator, fresh(&json), NULL, err));
   return strstr(json, words) != NULL;
-}
-
-static void put(const char *schedule) {
-  OK(tenure_orchestrator_put(orchestrator, text(schedule), 0, NULL, err));
 }
 
 int main(void) {
   uint64_t run = 0;
   tenure_node node = open_node("node_id", "n1", NULL);
-  OK(tenure_orchestrator_open(node, text("{\"ramp_up_ms\": 0}"), &orchestrator, err));
+  orchestrator = open_orchestrator(node);
   OK(tenure_orchestrator_register(orchestrator, text("work"), work, NULL, NULL, 0, err));
   set(&full, 1);
-  OK(tenure_orchestrator_add_gate(orchestrator, disk, &full, NULL, err));
+  OK(tenure_orchestrator_add_precondition(orchestrator, disk, &full, NULL, err));
 
   /* The run waits while the gate refuses it, and shows the gate's reason. Then it runs once. */
-  put("{\"id\": \"s\", \"scope\": \"singleton\", \"tasks\": [{\"kind\": \"work\"}]}");
-  OK(tenure_orchestrator_run_now(orchestrator, text("s"), text(""), &run, err));
-  WAIT_UNTIL(says("run", "", run, "disk 12 % free"));
-  CHECK(says("run", "", run, "\"state\":\"due\"") && value(&ran[0]) == 0 && value(&asked) >= 1);
+  put_singleton(orchestrator, "s", "work");
+  OK(tenure_orchestrator_run_now(orchestrator, text("s"), NULL, &run, err));
+  WAIT_UNTIL(says("run", run, "disk 12 % free"));
+  CHECK(says("run", run, "\"state\":\"due\"") && value(&ran[0]) == 0 && value(&asked) >= 1);
   set(&full, 0);
 
   /* Each shard of this node gets its run. Shards of other nodes, or of none, get no run here. */
-  put("{\"id\": \"shards\", \"scope\": {\"each_shard\": {\"max_parallel\": 1}}, \"every_ms\": 1000, \"tasks\": [{\"kind\": \"work\"}]}");
-  WAIT_UNTIL(says("status", "", 0, "this node has no topology") &&
-             says("health", "", 0, "degraded"));
+  tenure_task_spec task;
+  tenure_schedule each = singleton("shards", "work", &task);
+  each.scope = TENURE_RUN_SCOPE_EACH_TARGET, each.every_ms = 1000, each.max_parallel = 1;
+  OK(tenure_orchestrator_put(orchestrator, &each, 0, NULL, err));
+  WAIT_UNTIL(says("status", 0, "this node has no topology") &&
+             says("health", 0, "degraded"));
   OK(tenure_orchestrator_set_topology(orchestrator, shards, &topology, gone, err));
   WAIT_UNTIL(value(&ran[1]) >= 2 && value(&ran[2]) >= 2);
-  WAIT_UNTIL(says("run", "", run, "\"state\":\"succeeded\""));
-  CHECK(value(&ran[0]) == 1 && says("health", "", 0, "\"status\":\"healthy\"") &&
-        says("status", "", 0, "{\"count\":4,\"failure\":null}"));
+  WAIT_UNTIL(says("run", run, "\"state\":\"succeeded\""));
+  CHECK(value(&ran[0]) == 1 && says("health", 0, "\"status\":\"healthy\"") &&
+        says("status", 0, "{\"count\":4,\"failure\":null}"));
 
   /* After a failure the orchestrator keeps the shards it knew, and reports the failure. */
   const struct {
@@ -129,23 +131,24 @@ int main(void) {
                {TWICE, "twice"},
                {NO_UTF8, "node"},
                {NOT_ALIGNED, "aligned"},
-               {TOO_MANY, "above 1024"}};
+               {TOO_MANY, "limit of 1024"}};
   for (size_t i = 0; i < sizeof wrong / sizeof wrong[0]; i++) {
     set(&topology, wrong[i].how);
-    WAIT_UNTIL(says("status", "", 0, wrong[i].words));
+    WAIT_UNTIL(says("status", 0, wrong[i].words));
     const int before = value(&ran[1]);
     WAIT_UNTIL(value(&ran[1]) > before + 1);
-    CHECK(says("health", "", 0, "degraded") && says("status", "", 0, "\"count\":4"));
+    CHECK(says("health", 0, "degraded") && says("status", 0, "\"count\":4"));
   }
 
   /* The topology is removed, and the host's data for it is freed. */
   CHECK(value(&freed) == 0);
   OK(tenure_orchestrator_set_topology(orchestrator, NULL, NULL, NULL, err));
   WAIT_UNTIL(value(&freed) == 1);
-  OK(tenure_orchestrator_add_gate(orchestrator, disk, &full, NULL, err));
+  OK(tenure_orchestrator_add_precondition(orchestrator, disk, &full, NULL, err));
   OK(tenure_orchestrator_close(orchestrator, 60000, err));
-  CHECK_STATUS(TENURE_CLOSED, tenure_orchestrator_add_gate(orchestrator, disk, &full, gone, err));
-  CHECK_STATUS(TENURE_CLOSED,
+  CHECK_STATUS(TENURE_ERR_CLOSED,
+               tenure_orchestrator_add_precondition(orchestrator, disk, &full, gone, err));
+  CHECK_STATUS(TENURE_ERR_CLOSED,
                tenure_orchestrator_set_topology(orchestrator, shards, &topology, gone, err));
   tenure_orchestrator_free(orchestrator);
   OK(tenure_node_close(node, TENURE_FOREVER, err));

@@ -1,9 +1,9 @@
-/* A panic inside each function and each callback. The host gets TENURE_PANIC, the node is poisoned,
- * its gate refuses writes, and the process lives on. Needs a library with the feature `inject`. */
+/* A panic inside each function and each callback. The host gets TENURE_ERR_PANIC, the node is
+ * poisoned, its gate refuses writes, and the process lives on. Needs a library with the feature
+ * `inject`. */
 #include "common.h"
-#include "tenure_gate.h"
+#include "tenure/permit.h"
 
-static const tenure_config none = {0};
 static tenure_node node;
 static tenure_session session;
 static tenure_gate gate;
@@ -40,12 +40,12 @@ static void set_up(void) {
   node = open_node(NULL);
   session = session_of(node);
   OK(tenure_statements_open(node, &statements, err));
-  OK(tenure_gate_open(node, text("g"), none, &gate, err));
+  OK(tenure_gate_open(node, text("g"), NULL, &gate, err));
   OK(tenure_gate_cell_of(gate, &cell, err));
   OK(tenure_gate_next_nonce(gate, &nonce, err));
   h.epoch = 1, h.ttl_ms = 60000, h.nonce = nonce, h.flags = TENURE_HEARTBEAT_NONCE;
   OK(tenure_gate_heartbeat(gate, &h, &r, err));
-  CHECK(tenure_gate_check(cell, NULL) == TENURE_GATE_GRANTED);
+  CHECK(tenure_gate_check(cell, NULL) == TENURE_REASON_NONE);
 }
 
 static void tear_down(void) {
@@ -58,12 +58,12 @@ static void tear_down(void) {
 #define PANICS(call)                                                                              \
   do {                                                                                            \
     tenure_error panic_err;                                                                       \
-    tenure_error *const err = &panic_err;                                                         \
+    tenure_error* const err = &panic_err;                                                         \
     tenure_test_inject(1, 0);                                                                     \
     const int32_t got = (call);                                                                   \
     tenure_test_inject(0, 0);                                                                     \
-    if (got != TENURE_PANIC) fprintf(stderr, "%s gave %s\n", #call, tenure_status_name(got));     \
-    CHECK(got == TENURE_PANIC && err->status == got && err->message[0] != 0);                     \
+    if (got != TENURE_ERR_PANIC) fprintf(stderr, "%s gave %s\n", #call, tenure_status_name(got)); \
+    CHECK(got == TENURE_ERR_PANIC && err->status == got && err->message[0] != 0);                 \
     CHECK(err->flags == (TENURE_IS_FATAL | TENURE_IS_MAYBE_APPLIED));                             \
     panics++;                                                                                     \
   } while (0)
@@ -72,27 +72,28 @@ static void tear_down(void) {
 #define POISONS(call)                                                                         \
   do {                                                                                        \
     uint64_t poisoned_token;                                                                  \
-    char poisoned_json[8192];                                                                 \
+    static char *poisoned_json;                                                                 \
     size_t poisoned_needed;                                                                   \
     set_up();                                                                                 \
     PANICS(call);                                                                             \
-    CHECK_STATUS(TENURE_POISONED,                                                             \
+    CHECK_STATUS(TENURE_ERR_POISONED,                                                             \
                  tenure_session_try_acquire(session, text("x"), NULL, &poisoned_token, err)); \
-    CHECK(tenure_gate_check(cell, NULL) == TENURE_GATE_POISONED);                             \
-    OK(tenure_node_status(node, poisoned_json, sizeof poisoned_json, &poisoned_needed, err)); \
+    CHECK(tenure_gate_check(cell, NULL) == TENURE_REASON_POISONED);                             \
+    OK(tenure_node_status(node, fresh(&poisoned_json), &poisoned_needed, err)); \
     CHECK(strstr(poisoned_json, "\"state\":\"poisoned\"") != NULL);                           \
     tear_down();                                                                              \
   } while (0)
 
 int main(void) {
-  tenure_config config, c;
   tenure_node n;
   tenure_session s;
   tenure_statements opened;
   tenure_gate g;
   const struct tenure_gate_cell *p;
-  const char *word;
-  char buf[64];
+  tenure_holder *holder;
+  uint8_t secret[TENURE_SECRET_SIZE];
+  int32_t reason;
+  static char *buf;
   size_t needed;
   uint64_t number, token;
   bool flag;
@@ -102,41 +103,35 @@ int main(void) {
   const tenure_bytes key = text("k"), empty = {NULL, 0};
 
   OK(tenure_log_set(TENURE_LOG_LEVEL_ERROR, on_line, NULL, err));
-  OK(tenure_config_new(&config, err));
   PANICS(tenure_log_set(TENURE_LOG_LEVEL_OFF, NULL, NULL, err));
-  PANICS(tenure_config_new(&c, err));
-  PANICS(tenure_config_set(config, text("gate.mode"), text("disabled"), err));
-  PANICS(tenure_config_get(config, text("gate.mode"), buf, sizeof buf, &needed, err));
-  PANICS(tenure_config_load(config, text("gate.mode = disabled"), err));
-  PANICS(tenure_node_open(none, &n, err));
-  PANICS(tenure_node_open_with_service(none, NULL, &n, err));
-  PANICS(tenure_client_open(text("127.0.0.1:1"), none, &n, err));
+  PANICS(tenure_node_open(NULL, &n, err));
+  PANICS(tenure_node_open_with_service(NULL, NULL, &n, err));
+  PANICS(tenure_connect(text("127.0.0.1:1"), NULL, &n, err));
 
   POISONS(tenure_node_close(node, 0, err));
   POISONS(tenure_node_session(node, &s, err));
-  POISONS(tenure_node_id(node, buf, sizeof buf, &needed, err));
-  POISONS(tenure_node_status(node, buf, sizeof buf, &needed, err));
-  POISONS(tenure_node_locks(node, empty, 10, buf, sizeof buf, &needed, err));
+  POISONS(tenure_node_id(node, fresh(&buf), &needed, err));
+  POISONS(tenure_node_status(node, fresh(&buf), &needed, err));
+  POISONS(tenure_node_locks(node, empty, 10, NULL, &needed, err));
   POISONS(tenure_node_once(node, key, 1, &number, err));
-  POISONS(tenure_node_job_ticks(node, empty, 10, buf, sizeof buf, &needed, err));
+  POISONS(tenure_node_job_ticks(node, empty, 10, fresh(&buf), &needed, err));
   POISONS(tenure_node_subscribe(node, on_event, &calls, &number, err));
   POISONS(tenure_node_unsubscribe(node, 1, err));
   POISONS(tenure_node_event_fd(node, &fd, err));
   POISONS(tenure_node_wait_ready(node, 0, err));
-  POISONS(tenure_node_members(node, buf, sizeof buf, &needed, err));
+  POISONS(tenure_node_members(node, NULL, &needed, err));
   POISONS(tenure_node_transfer_leader(node, empty, err));
   POISONS(tenure_node_remove_member(node, key, err));
-  POISONS(tenure_node_join_token(node, key, 60000, buf, sizeof buf, &needed, err));
-  POISONS(tenure_node_rights(node, buf, sizeof buf, &needed, err));
-  POISONS(tenure_node_set_rights(node, empty, err));
-  POISONS(tenure_node_client_usage(node, buf, sizeof buf, &needed, err));
-  POISONS(tenure_node_gates(node, buf, sizeof buf, &needed, err));
+  POISONS(tenure_node_join_token_create(node, key, 60000, fresh(&buf), &needed, err));
+  POISONS(tenure_node_acl(node, fresh(&buf), &needed, err));
+  POISONS(tenure_node_set_acl(node, empty, err));
+  POISONS(tenure_node_client_usage(node, fresh(&buf), &needed, err));
+  POISONS(tenure_node_gate_leases(node, fresh(&buf), &needed, err));
   POISONS(tenure_node_switchover(node, key, empty, 0, NULL, NULL, err));
-  POISONS(tenure_node_ops(node, text("GET"), text("/health"), empty, buf, sizeof buf, &needed, err));
+  POISONS(tenure_node_ops(node, text("GET"), text("/health"), empty, fresh(&buf), &needed, err));
   POISONS(tenure_statements_open(node, &opened, err));
-  POISONS(tenure_execute(statements, key, err));
-  POISONS(tenure_statements_answer(statements, buf, sizeof buf, &needed, err));
-  POISONS(tenure_node_peers(node, buf, sizeof buf, &needed, err));
+  POISONS(tenure_statements_execute(statements, key, fresh(&buf), NULL, err));
+  POISONS(tenure_node_peers(node, NULL, &needed, err));
   POISONS(tenure_node_watch_peers(node, on_peer, &calls, &number, err));
   POISONS(tenure_node_gossip_key(node, TENURE_GOSSIP_KEY_ROTATE, 0, NULL, err));
   POISONS(tenure_node_dispatch(node, 1, &needed, err));
@@ -152,43 +147,42 @@ int main(void) {
   POISONS(tenure_session_renew(session, key, 1, 1000, &number, err));
   POISONS(tenure_session_release_all(session, &number, err));
   POISONS(tenure_session_force_release(session, key, 0, &flag, err));
-  POISONS(tenure_session_holder(session, key, buf, sizeof buf, &needed, &token, &number, err));
+  POISONS(tenure_session_holder(session, key, &holder, err));
   POISONS(tenure_session_remaining(session, key, 1, &number, err));
   POISONS(tenure_session_revoke(session, key, 0, empty, 0, &number, err));
-  POISONS(tenure_session_contenders(session, key, buf, sizeof buf, &needed, err));
-  POISONS(tenure_session_holder_local(session, key, buf, sizeof buf, &needed, &token, &number,
+  POISONS(tenure_session_contenders(session, key, NULL, err));
+  POISONS(tenure_session_holder_local(session, key, &holder, &number,
                                       &number, err));
   POISONS(tenure_session_annotate(session, key, 1, empty, err));
-  POISONS(tenure_session_ensure(session, key, 1, 0, &number, err));
-  POISONS(tenure_session_loss(session, 1, buf, sizeof buf, &needed, err));
-  POISONS(tenure_session_secret(session, (uint8_t *)buf, err));
-  POISONS(tenure_session_inherited(session, buf, sizeof buf, &needed, err));
+  POISONS(tenure_session_require_ttl(session, key, 1, 0, &number, err));
+  POISONS(tenure_session_loss_reason(session, 1, &reason, err));
+  POISONS(tenure_session_secret(session, secret, err));
+  POISONS(tenure_session_inherited(session, NULL, &needed, err));
   POISONS(tenure_node_take_over(node, key, 1000, empty, true, &s, err));
   POISONS(tenure_node_watch(node, key, 0, on_event, &calls, &number, err));
   POISONS(tenure_node_unwatch(node, 1, err));
   POISONS(tenure_election_campaign(session, key, empty, 1000, 0, &token, err));
   POISONS(tenure_election_proclaim(session, key, 1, empty, err));
-  POISONS(tenure_election_leader(session, key, buf, sizeof buf, &needed, &token, err));
+  POISONS(tenure_election_leader(session, key, &holder, err));
   POISONS(tenure_election_resign(session, key, 1, err));
-  POISONS(tenure_gate_open(node, text("h"), none, &g, err));
+  POISONS(tenure_gate_open(node, text("h"), NULL, &g, err));
   POISONS(tenure_gate_cell_of(gate, &p, err));
-  POISONS(tenure_gate_mode(gate, &word, err));
-  POISONS(tenure_gate_set_mode(gate, text("disabled"), err));
+  POISONS(tenure_gate_wait(gate, 0, NULL, err));
+  POISONS(tenure_gate_set_mode(gate, TENURE_GATE_MODE_DISABLED, err));
   POISONS(tenure_gate_heartbeat(gate, &h, &r, err));
   POISONS(tenure_gate_next_nonce(gate, &number, err));
   POISONS(tenure_gate_observe(gate, 1, text("b"), err));
   POISONS(tenure_gate_reset(gate, err));
-  POISONS(tenure_gate_beat(gate, err));
-  POISONS(tenure_node_beat(node, err));
-  POISONS(tenure_gate_hold(gate, key, 1000, err));
-  POISONS(tenure_gate_hold_as(gate, key, 1000, key, err));
-  POISONS(tenure_gate_leader(gate, buf, sizeof buf, &needed, &token, err));
+  POISONS(tenure_gate_ping_watchdog(gate, err));
+  POISONS(tenure_node_ping_watchdog(node, err));
+  POISONS(tenure_gate_hold(gate, key, 1000, key, err));
+  POISONS(tenure_gate_leader(gate, NULL, err));
   POISONS(tenure_gate_drain(gate, 0, err));
   POISONS(tenure_gate_cancel_drain(gate, err));
   POISONS(tenure_gate_grace(gate, 0, err));
   POISONS(tenure_gate_resign(gate, 0, err));
   POISONS(tenure_gate_resign_to(gate, text("b"), 0, err));
-  POISONS(tenure_gate_status(gate, buf, sizeof buf, &needed, err));
+  POISONS(tenure_gate_status(gate, fresh(&buf), &needed, err));
   tenure_gate_state state = TENURE_GATE_STATE_INIT;
   POISONS(tenure_gate_state_of(gate, &state, err));
   POISONS(tenure_gate_close(gate, err));
@@ -197,11 +191,11 @@ int main(void) {
 
   /* Functions that return no status. */
   tenure_test_inject(1, 0);
-  CHECK(strcmp(tenure_status_name(TENURE_BUSY), "TENURE_?") == 0);
+  CHECK(strcmp(tenure_status_name(TENURE_ERR_BUSY), "TENURE_?") == 0);
   tenure_test_inject(1, 0);
-  CHECK(strcmp(tenure_status_text(TENURE_BUSY), "unknown status") == 0);
+  CHECK(strcmp(tenure_status_text(TENURE_ERR_BUSY), "unknown status") == 0);
   tenure_test_inject(1, 0);
-  CHECK(!tenure_status_is(TENURE_BUSY, TENURE_IS_RETRIABLE));
+  CHECK(!tenure_status_is(TENURE_ERR_BUSY, TENURE_IS_RETRIABLE));
   tenure_test_inject(1, 0);
   CHECK(tenure_version_number() == 0);
   tenure_test_inject(1, 0);
@@ -211,19 +205,21 @@ int main(void) {
   set_up();
   tenure_test_inject(1, 0);
   tenure_session_release_later(session, key, 1);
-  CHECK(tenure_gate_check(cell, NULL) == TENURE_GATE_POISONED);
+  CHECK(tenure_gate_check(cell, NULL) == TENURE_REASON_POISONED);
   tenure_test_inject(1, 0);
   tenure_gate_free(gate);
   tenure_test_inject(1, 0);
   tenure_session_free(session);
+  /* The panic leaks the result, which the second call frees. */
+  OK(tenure_node_id(node, fresh(&buf), NULL, err));
   tenure_test_inject(1, 0);
-  tenure_config_free(config);
+  tenure_free(buf);
+  tenure_free(buf);
   tenure_test_inject(1, 0);
   tenure_node_free(node);
   /* Handles that a panic kept from being freed can still be freed. */
   tenure_test_inject(0, 0);
   tear_down();
-  tenure_config_free(config);
 
   /* A panic while a callback is delivered loses only that callback. The library and later callbacks
    * go on. */

@@ -13,9 +13,9 @@ static int32_t apply(void *user, const tenure_catalog_batch *batch, tenure_error
     OK(tenure_catalog_change_begin(catalog, &change, err));                             \
     OK(tenure_catalog_lease_open(catalog, &lease, err));                                \
     tenure_test_inject(1, 0);                                                           \
-    CHECK_STATUS(TENURE_PANIC, call);                                                   \
+    CHECK_STATUS(TENURE_ERR_PANIC, call);                                                   \
     tenure_test_inject(0, 0);                                                           \
-    CHECK_STATUS(TENURE_POISONED, tenure_catalog_change_commit(change, 0, &done, err)); \
+    CHECK_STATUS(TENURE_ERR_POISONED, tenure_catalog_change_commit(change, 0, &done, err)); \
     tenure_catalog_lease_free(lease);                                                   \
     tenure_catalog_change_free(change);                                                 \
     tenure_catalog_free(catalog);                                                       \

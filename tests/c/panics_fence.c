@@ -5,7 +5,7 @@
 #define PANICS(call)                           \
   do {                                         \
     tenure_test_inject(1, 0);                  \
-    CHECK_STATUS(TENURE_PANIC, call);          \
+    CHECK_STATUS(TENURE_ERR_PANIC, call);          \
     tenure_test_inject(0, 0);                  \
   } while (0)
 
@@ -31,12 +31,12 @@ int main(int argc, char **argv) {
   tenure_test_inject(1, 0);
   tenure_epoch_pass_free(pass);
   tenure_test_inject(0, 0);
-  CHECK_STATUS(TENURE_TIMEOUT, tenure_epoch_fence_enter(fence, none, 2, 0, &other, err));
+  CHECK_STATUS(TENURE_ERR_TIMEOUT, tenure_epoch_fence_enter(fence, none, 2, 0, &other, err));
   tenure_epoch_pass_free(pass);
   tenure_test_inject(1, 0);
   tenure_epoch_fence_free(fence);
   tenure_test_inject(0, 0);
-  CHECK_STATUS(TENURE_DATA_LOCKED, tenure_epoch_fence_open(text(path), &second, err));
+  CHECK_STATUS(TENURE_ERR_DATA_LOCKED, tenure_epoch_fence_open(text(path), &second, err));
   tenure_epoch_fence_free(fence);
   OK(tenure_epoch_fence_open(text(path), &second, err));
   tenure_epoch_fence_free(second);

@@ -7,11 +7,11 @@
 #define POISONS(call)                                                                    \
   do {                                                                                   \
     node = open_node(NULL);                                                              \
-    OK(tenure_orchestrator_open(node, empty, &x, err));                                  \
+    OK(tenure_orchestrator_open(node, NULL, &x, err));                                  \
     tenure_test_inject(1, 0);                                                            \
-    CHECK_STATUS(TENURE_PANIC, call);                                                    \
+    CHECK_STATUS(TENURE_ERR_PANIC, call);                                                    \
     tenure_test_inject(0, 0);                                                            \
-    CHECK_STATUS(TENURE_POISONED, tenure_orchestrator_set_budget(x, text("b"), 1, err)); \
+    CHECK_STATUS(TENURE_ERR_POISONED, tenure_orchestrator_set_budget(x, text("b"), 1, err)); \
     tenure_orchestrator_free(x);                                                         \
     OK(tenure_node_close(node, TENURE_FOREVER, err));                                    \
     tenure_node_free(node);                                                              \
@@ -20,7 +20,7 @@
 #define FAILS(call)                          \
   do {                                       \
     tenure_test_inject(1, 0);                \
-    CHECK_STATUS(TENURE_PANIC, call);        \
+    CHECK_STATUS(TENURE_ERR_PANIC, call);        \
     tenure_test_inject(0, 0);                \
   } while (0)
 
@@ -35,13 +35,13 @@ static int32_t work(void *user, tenure_task task, tenure_error *e) {
   tenure_task_info info = TENURE_TASK_INFO_INIT;
   int32_t why;
   size_t needed;
-  char buf[64];
+  static char *buf;
   atomic_fetch_add(&working, 1);
   FAILS(tenure_task_get_info(task, &info, err));
-  FAILS(tenure_task_stop(task, 0, &why, err));
+  FAILS(tenure_task_stop_reason(task, 0, &why, err));
   FAILS(tenure_task_check(task, NULL, err));
   FAILS(tenure_task_progress(task, 1, err));
-  FAILS(tenure_task_checkpoint(task, buf, sizeof buf, &needed, err));
+  FAILS(tenure_task_checkpoint(task, fresh(&buf), &needed, err));
   FAILS(tenure_task_save_checkpoint(task, text("x"), err));
   FAILS(tenure_task_pace(task, 1, &why, err));
   FAILS(tenure_task_finish(task, TENURE_OK, text(""), err));
@@ -51,7 +51,7 @@ static int32_t work(void *user, tenure_task task, tenure_error *e) {
   /* The handle is still valid. The first of these panics has failed the run, and the task expires
    * when that is recorded. */
   const int32_t left = tenure_task_check(task, NULL, NULL);
-  CHECK(left == TENURE_OK || left == TENURE_EXPIRED);
+  CHECK(left == TENURE_OK || left == TENURE_ERR_EXPIRED);
   atomic_fetch_sub(&working, 1);
   return TENURE_OK;
 }
@@ -60,25 +60,29 @@ static int32_t work(void *user, tenure_task task, tenure_error *e) {
 static int32_t gate(void *user, tenure_bytes id, tenure_bytes target, tenure_error *e) {
   (void)user, (void)id, (void)target;
   strcpy(e->message, "never");
-  return TENURE_UNAVAILABLE;
+  return TENURE_ERR_UNAVAILABLE;
 }
 
 /* Reports a shard, which the orchestrator takes over only after the panics are over. */
-static int32_t topology(void *user, tenure_bytes id, tenure_shard_fn add, void *shards,
+static int32_t topology(void *user, tenure_bytes id, tenure_target_fn add, void *shards,
                         tenure_error *e) {
   (void)user, (void)id, (void)e;
   const int panics = panicking;
   if (panics) tenure_test_inject(1, 0);
   const int32_t answer = add(shards, text("a"), NULL, 0);
   if (panics) tenure_test_inject(0, 0);
-  CHECK(answer == (panics ? TENURE_PANIC : TENURE_OK));
+  CHECK(answer == (panics ? TENURE_ERR_PANIC : TENURE_OK));
   return TENURE_OK;
 }
 
-static int says(tenure_orchestrator x, const char *what, uint64_t number, const char *words) {
-  static char json[8192];
-  size_t needed;
-  OK(tenure_orchestrator_ask(x, text(what), text(""), number, json, sizeof json, &needed, err));
+static int says(tenure_orchestrator x, const char *report, uint64_t run, const char *words) {
+  static char *json;
+  if (strcmp(report, "run") == 0)
+    OK(tenure_orchestrator_run(x, run, fresh(&json), NULL, err));
+  else if (strcmp(report, "health") == 0)
+    OK(tenure_orchestrator_health(x, fresh(&json), NULL, err));
+  else
+    OK(tenure_orchestrator_status(x, fresh(&json), NULL, err));
   return strstr(json, words) != NULL;
 }
 
@@ -86,9 +90,9 @@ static int says(tenure_orchestrator x, const char *what, uint64_t number, const 
  * topology's callback leaves the known shards as they were. */
 static void asks(tenure_orchestrator x) {
   uint64_t run = 0;
-  OK(tenure_orchestrator_add_gate(x, gate, NULL, NULL, err));
+  OK(tenure_orchestrator_add_precondition(x, gate, NULL, NULL, err));
   tenure_test_inject(0, 1);
-  OK(tenure_orchestrator_run_now(x, text("s"), text(""), &run, err));
+  OK(tenure_orchestrator_run_now(x, text("s"), NULL, &run, err));
   /* Each try replaces the message of the one before, so each poll injects a panic again. */
   WAIT_UNTIL((tenure_test_inject(0, 1), says(x, "run", run, "a gate panicked")));
   tenure_test_inject(0, 0);
@@ -97,12 +101,11 @@ static void asks(tenure_orchestrator x) {
   OK(tenure_orchestrator_set_topology(x, topology, NULL, NULL, err));
   /* This kind has no handler. Its runs would otherwise call the gate and the handler, and take the
    * injected panic. */
-  OK(tenure_orchestrator_put(
-      x,
-      text(
-          "{\"id\": \"e\", \"scope\": {\"each_shard\": {}}, \"every_ms\": 1000, \"tasks\": [{\"kind\": \"nobody's\"}]}"),
-      0, NULL, err));
-  WAIT_UNTIL(says(x, "status", 0, "a panic while a shard was taken"));
+  tenure_task_spec task;
+  tenure_schedule each = singleton("e", "nobody's", &task);
+  each.scope = TENURE_RUN_SCOPE_EACH_TARGET, each.every_ms = 1000;
+  OK(tenure_orchestrator_put(x, &each, 0, NULL, err));
+  WAIT_UNTIL(says(x, "status", 0, "panic while adding a target"));
   panicking = 0;
   WAIT_UNTIL(says(x, "status", 0, "{\"count\":1,\"failure\":null}"));
   WAIT_UNTIL((tenure_test_inject(0, 1), says(x, "status", 0, "the topology panicked")));
@@ -112,12 +115,12 @@ static void asks(tenure_orchestrator x) {
 
 static void fails(tenure_orchestrator x, uint32_t callbacks) {
   uint64_t run = 0;
-  char json[4096];
+  static char *json;
   size_t needed;
   tenure_test_inject(0, callbacks);
-  OK(tenure_orchestrator_run_now(x, text("s"), text(""), &run, err));
+  OK(tenure_orchestrator_run_now(x, text("s"), NULL, &run, err));
   WAIT_UNTIL(
-      (tenure_orchestrator_ask(x, text("run"), text(""), run, json, sizeof json, &needed, NULL),
+      (tenure_orchestrator_run(x, run, fresh(&json), &needed, NULL),
        strstr(json, "\"failed\"")));
   WAIT_UNTIL(atomic_load(&working) == 0);
   tenure_test_inject(0, 0);
@@ -125,22 +128,22 @@ static void fails(tenure_orchestrator x, uint32_t callbacks) {
 
 int main(void) {
   const tenure_bytes empty = {NULL, 0}, s = text("s");
-  const tenure_bytes schedule =
-      text("{\"id\": \"s\", \"scope\": \"singleton\", \"tasks\": [{\"kind\": \"work\"}]}");
+  tenure_task_spec task;
+  const tenure_schedule definition = singleton("s", "work", &task), *const schedule = &definition;
   tenure_node node;
   tenure_orchestrator x, other;
   uint64_t number;
   size_t needed;
-  char buf[256];
-  POISONS(tenure_orchestrator_open(node, empty, &other, err));
+  static char *buf;
+  POISONS(tenure_orchestrator_open(node, NULL, &other, err));
   POISONS(tenure_orchestrator_close(x, 0, err));
   POISONS(tenure_orchestrator_register(x, text("k"), work, NULL, NULL, 0, err));
   POISONS(tenure_orchestrator_put(x, schedule, 0, &number, err));
-  POISONS(tenure_orchestrator_put_themis(x, schedule, 0, &number, err));
-  POISONS(tenure_orchestrator_patch_themis(x, s, text("{}"), &number, err));
-  POISONS(tenure_orchestrator_replace_themis(x, s, text("{}"), &number, err));
+  POISONS(tenure_themis_put(x, empty, 0, &number, err));
+  POISONS(tenure_themis_patch(x, s, text("{}"), &number, err));
+  POISONS(tenure_themis_replace(x, s, text("{}"), &number, err));
   POISONS(tenure_orchestrator_set_lock(x, NULL, err));
-  POISONS(tenure_orchestrator_add_gate(x, gate, NULL, NULL, err));
+  POISONS(tenure_orchestrator_add_precondition(x, gate, NULL, NULL, err));
   POISONS(tenure_orchestrator_set_topology(x, topology, NULL, NULL, err));
   POISONS(tenure_orchestrator_remove(x, s, 0, err));
   POISONS(tenure_orchestrator_enable(x, s, true, err));
@@ -148,13 +151,25 @@ int main(void) {
   POISONS(tenure_orchestrator_unpause(x, s, err));
   POISONS(tenure_orchestrator_reset(x, s, err));
   POISONS(tenure_orchestrator_set_budget(x, s, 1, err));
-  POISONS(tenure_orchestrator_run_now(x, s, empty, &number, err));
+  POISONS(tenure_orchestrator_run_now(x, s, NULL, &number, err));
   POISONS(tenure_orchestrator_backfill(x, s, empty, 0, 1, &number, err));
   POISONS(tenure_orchestrator_cancel(x, 1, empty, err));
-  POISONS(tenure_orchestrator_ask(x, text("status"), empty, 0, buf, sizeof buf, &needed, err));
+  POISONS(tenure_orchestrator_schedule(x, text("s"), fresh(&buf), &needed, err));
+  POISONS(tenure_orchestrator_schedules(x, empty, 1, fresh(&buf), &needed, err));
+  POISONS(tenure_orchestrator_history(x, text("s"), 1, fresh(&buf), &needed, err));
+  POISONS(tenure_orchestrator_run(x, 1, fresh(&buf), &needed, err));
+  POISONS(tenure_orchestrator_runs(x, 1, fresh(&buf), &needed, err));
+  POISONS(tenure_orchestrator_status(x, fresh(&buf), &needed, err));
+  POISONS(tenure_orchestrator_health(x, fresh(&buf), &needed, err));
+  POISONS(tenure_orchestrator_handlers(x, fresh(&buf), &needed, err));
+  POISONS(tenure_themis_schedule(x, text("s"), fresh(&buf), &needed, err));
+  POISONS(tenure_themis_schedules(x, empty, fresh(&buf), &needed, err));
+  POISONS(tenure_themis_job(x, 1, fresh(&buf), &needed, err));
+  POISONS(tenure_themis_jobs(x, true, fresh(&buf), &needed, err));
+  POISONS(tenure_orchestrator_next_fires(x, text("s"), 1, NULL, NULL, err));
 
   node = open_node(NULL);
-  OK(tenure_orchestrator_open(node, text("{\"ramp_up_ms\": 0}"), &x, err));
+  x = open_orchestrator(node);
   OK(tenure_orchestrator_register(x, text("work"), work, NULL, NULL, 0, err));
   OK(tenure_orchestrator_put(x, schedule, 0, NULL, err));
   fails(x, 1);

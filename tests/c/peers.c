@@ -13,20 +13,17 @@ static void on_change(void *user, const tenure_peer_change *change) {
 }
 
 int main(int argc, char **argv) {
-  tenure_config config;
   tenure_node node;
   uint64_t watch;
   if (argc != 4) return 2;
   watched = argv[3];
-  OK(tenure_config_new(&config, err));
-  OK(tenure_config_set(config, text("node_id"), text("c"), err));
-  OK(tenure_config_set(config, text("gossip_listen"), text(argv[2]), err));
   /* Nobody is suspected during the test for not answering. */
-  OK(tenure_config_load(config,
-                        text("gossip_interval_ms = 60000\ngossip_direct_ms = 25000\n"
-                             "gossip_indirect_ms = 25000\ngossip_suspicion_min_ms = 60000"),
-                        err));
-  OK(tenure_client_open(text(argv[1]), config, &node, err));
+  const tenure_node_opts *config =
+      configured("node_id = c\ngossip_listen = %s\ngossip_interval_ms = 60000\n"
+                 "gossip_direct_ms = 25000\ngossip_indirect_ms = 25000\n"
+                 "gossip_suspicion_min_ms = 60000",
+                 argv[2]);
+  OK(tenure_connect(text(argv[1]), config, &node, err));
   OK(tenure_node_wait_ready(node, 60000, err));
   OK(tenure_node_watch_peers(node, on_change, NULL, &watch, err));
   while (getchar() != EOF) {
@@ -34,6 +31,5 @@ int main(int argc, char **argv) {
   OK(tenure_node_unwatch(node, watch, err));
   OK(tenure_node_close(node, 60000, err));
   tenure_node_free(node);
-  tenure_config_free(config);
   return 0;
 }

@@ -52,10 +52,10 @@ static struct row *row_of(tenure_bytes key) {
 static bool held(const struct row *r) { return r->end_ms > now_ms(CLOCK_MONOTONIC); }
 
 static int32_t take(struct service *s, struct row *r, uint64_t ttl_ms, uint64_t *out_token) {
-  if (r == NULL) return TENURE_LIMIT;
+  if (r == NULL) return TENURE_ERR_LIMIT;
   if (held(r)) {
     *out_token = r->token;
-    return TENURE_BUSY;
+    return TENURE_ERR_BUSY;
   }
   memcpy(r->node, s->node, sizeof r->node);
   r->token = ++last_token;
@@ -69,7 +69,7 @@ static int32_t try_acquire(void *user, tenure_bytes key, uint64_t ttl_ms, uint64
   (void)timeout_ms;
   if (key.len >= 5 && memcmp(key.ptr, "fails", 5) == 0) {
     strcpy(err->message, "the table is full");
-    return TENURE_LIMIT;
+    return TENURE_ERR_LIMIT;
   }
   if (key.len >= 5 && memcmp(key.ptr, "wrong", 5) == 0) return 12345;
   pthread_mutex_lock(&mutex);
@@ -85,7 +85,7 @@ static int32_t acquire(void *user, tenure_bytes key, uint64_t ttl_ms, uint64_t w
   pthread_mutex_lock(&mutex);
   struct row *r = row_of(key);
   int32_t status;
-  while ((status = take(user, r, ttl_ms, out_token)) == TENURE_BUSY &&
+  while ((status = take(user, r, ttl_ms, out_token)) == TENURE_ERR_BUSY &&
          now_ms(CLOCK_MONOTONIC) < end) {
     /* Rows expire without a signal, so the thread checks again after 20 ms at the latest. */
     const uint64_t until = now_ms(CLOCK_REALTIME) + 20;
@@ -99,7 +99,7 @@ static int32_t acquire(void *user, tenure_bytes key, uint64_t ttl_ms, uint64_t w
 static int32_t end_or_extend(tenure_bytes key, uint64_t token, uint64_t ttl_ms) {
   pthread_mutex_lock(&mutex);
   struct row *r = row_of(key);
-  int32_t status = TENURE_NOT_HOLDER;
+  int32_t status = TENURE_ERR_NOT_HOLDER;
   if (r != NULL && held(r) && r->token == token) {
     r->end_ms = ttl_ms == 0 ? 0 : now_ms(CLOCK_MONOTONIC) + ttl_ms;
     status = TENURE_OK;
@@ -124,7 +124,7 @@ static int32_t renew(void *user, tenure_bytes key, uint64_t token, uint64_t ttl_
 static int32_t holder(void *user, tenure_bytes key, uint64_t timeout_ms, tenure_lock_holder *out,
                       tenure_error *err) {
   (void)user, (void)timeout_ms, (void)err;
-  int32_t status = TENURE_NOT_HOLDER;
+  int32_t status = TENURE_ERR_NOT_HOLDER;
   pthread_mutex_lock(&mutex);
   const struct row *r = row_of(key);
   if (r != NULL && held(r)) {
@@ -147,7 +147,7 @@ EXPORT int plugin_live(void) { return __atomic_load_n(&live, __ATOMIC_SEQ_CST); 
 
 EXPORT int32_t plugin_open(const char *node_id, tenure_node *out_node, tenure_error *err) {
   struct service *s = calloc(1, sizeof *s);
-  if (s == NULL) return TENURE_LIMIT;
+  if (s == NULL) return TENURE_ERR_LIMIT;
   strncpy(s->node, node_id, sizeof s->node - 1);
   tenure_lock_service table = TENURE_LOCK_SERVICE_INIT;
   table.capabilities = TENURE_LOCK_SERVICE_FENCING | TENURE_LOCK_SERVICE_LINEARIZABLE_READS;
@@ -160,9 +160,8 @@ EXPORT int32_t plugin_open(const char *node_id, tenure_node *out_node, tenure_er
   table.renew = renew;
   table.holder = holder;
   table.free = free_service;
-  const tenure_config none = {0};
   __atomic_add_fetch(&live, 1, __ATOMIC_SEQ_CST);
-  const int32_t status = tenure_node_open_with_service(none, &table, out_node, err);
+  const int32_t status = tenure_node_open_with_service(NULL, &table, out_node, err);
   if (status != TENURE_OK) free_service(s);
   return status;
 }

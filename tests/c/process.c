@@ -15,9 +15,7 @@
 #include <unistd.h>
 
 #include "common.h"
-#include "tenure_gate.h"
-
-static const tenure_config none = {0};
+#include "tenure/permit.h"
 
 static void on_line(void *user, int32_t level, tenure_bytes target, tenure_bytes message) {
   (void)user, (void)level, (void)target, (void)message;
@@ -39,11 +37,11 @@ static tenure_node busy_node(const char *data_dir, const char *delivery) {
   uint64_t token;
   OK(tenure_log_set(TENURE_LOG_LEVEL_TRACE, on_line, NULL, err));
   OK(tenure_node_subscribe(node, on_event, NULL, NULL, err));
-  OK(tenure_gate_open(node, text("g"), none, &gate, err));
-  OK(tenure_gate_hold(gate, text("office"), 10000, err));
+  OK(tenure_gate_open(node, text("g"), NULL, &gate, err));
+  OK(tenure_gate_hold(gate, text("office"), 10000, NO_BYTES, err));
   OK(tenure_gate_cell_of(gate, &cell, err));
   OK(tenure_session_acquire(session_of(node), text("k"), NULL, TENURE_FOREVER, &token, err));
-  WAIT_UNTIL(tenure_gate_check(cell, NULL) == TENURE_GATE_GRANTED);
+  WAIT_UNTIL(tenure_gate_check(cell, NULL) == TENURE_REASON_NONE);
   return node;
 }
 
@@ -140,7 +138,7 @@ static int fds(const char *directory) {
   /* Even a panic must not write to the host's file. */
   tenure_error e;
   tenure_test_inject(1, 0);
-  if (tenure_node_session(node, NULL, &e) != TENURE_PANIC) {
+  if (tenure_node_session(node, NULL, &e) != TENURE_ERR_PANIC) {
     dprintf(out, "no panic: %s\n", e.message);
     return 1;
   }
@@ -165,6 +163,7 @@ static int closed(const char *directory) {
   tenure_error e = {0};
   uint64_t token;
   int victims[64];
+  static char *json;
   size_t needed;
   memset(own, 'h', sizeof own);
   for (int fd = 3; fd < 1024; fd++) close(fd);
@@ -175,12 +174,12 @@ static int closed(const char *directory) {
   }
   /* The node can no longer store its locks, and the error says why. */
   const int32_t status = tenure_session_try_acquire(session, text("after"), NULL, &token, &e);
-  CHECK((status == TENURE_IO || status == TENURE_POISONED) &&
+  CHECK((status == TENURE_ERR_IO || status == TENURE_ERR_POISONED) &&
         strstr(e.message, "closed a descriptor") != NULL);
-  CHECK_STATUS(TENURE_POISONED,
+  CHECK_STATUS(TENURE_ERR_POISONED,
                tenure_session_try_acquire(session, text("after"), NULL, &token, err));
-  OK(tenure_node_status(node, found, sizeof found, &needed, err));
-  CHECK(strstr(found, "\"state\":\"poisoned\"") != NULL);
+  OK(tenure_node_status(node, fresh(&json), &needed, err));
+  CHECK(strstr(json, "\"state\":\"poisoned\"") != NULL);
   tenure_node_close(node, 1000, NULL);
   tenure_node_free(node);
   for (int i = 0; i < 64; i++) {
@@ -214,21 +213,23 @@ static int in_child(tenure_node node, tenure_session session, tenure_gate gate,
                     const tenure_gate_cell *cell) {
   tenure_gate_permit p;
   uint64_t token = 42;
-  char buf[64];
+  static char *buf;
   size_t needed;
   const struct tenure_gate_cell *again;
-  CHECK_STATUS(TENURE_FORKED, tenure_session_try_acquire(session, text("mine"), NULL, &token, err));
-  CHECK_STATUS(TENURE_FORKED, tenure_session_acquire(session, text("k"), NULL, 10, &token, err));
-  CHECK_STATUS(TENURE_FORKED, tenure_session_release_all(session, NULL, err));
-  CHECK_STATUS(TENURE_FORKED, tenure_session_close(session, err));
-  CHECK_STATUS(TENURE_FORKED, tenure_node_id(node, buf, sizeof buf, &needed, err));
-  CHECK_STATUS(TENURE_FORKED, tenure_node_status(node, buf, sizeof buf, &needed, err));
-  CHECK_STATUS(TENURE_FORKED, tenure_node_close(node, TENURE_FOREVER, err));
-  CHECK_STATUS(TENURE_FORKED, tenure_gate_cell_of(gate, &again, err));
-  CHECK_STATUS(TENURE_FORKED, tenure_gate_drain(gate, 10, err));
+  CHECK_STATUS(TENURE_ERR_FORKED,
+               tenure_session_try_acquire(session, text("mine"), NULL, &token, err));
+  CHECK_STATUS(TENURE_ERR_FORKED,
+               tenure_session_acquire(session, text("k"), NULL, 10, &token, err));
+  CHECK_STATUS(TENURE_ERR_FORKED, tenure_session_release_all(session, NULL, err));
+  CHECK_STATUS(TENURE_ERR_FORKED, tenure_session_close(session, err));
+  CHECK_STATUS(TENURE_ERR_FORKED, tenure_node_id(node, fresh(&buf), &needed, err));
+  CHECK_STATUS(TENURE_ERR_FORKED, tenure_node_status(node, fresh(&buf), &needed, err));
+  CHECK_STATUS(TENURE_ERR_FORKED, tenure_node_close(node, TENURE_FOREVER, err));
+  CHECK_STATUS(TENURE_ERR_FORKED, tenure_gate_cell_of(gate, &again, err));
+  CHECK_STATUS(TENURE_ERR_FORKED, tenure_gate_drain(gate, 10, err));
   CHECK(token == 42);
-  CHECK(tenure_gate_enter(cell, &p) == TENURE_GATE_FORKED &&
-        tenure_gate_check(cell, NULL) == TENURE_GATE_FORKED);
+  CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_FORKED &&
+        tenure_gate_check(cell, NULL) == TENURE_REASON_FORKED);
   tenure_session_release_later(session, text("k"), 1);
   tenure_gate_free(gate);
   tenure_session_free(session);
@@ -267,17 +268,17 @@ static int forks(const char *wipe) {
   uint64_t nonce, token;
   tenure_heartbeat h = TENURE_HEARTBEAT_INIT;
   tenure_heartbeat_reply r = TENURE_HEARTBEAT_REPLY_INIT;
-  OK(tenure_gate_open(node, text("forked"), none, &gate, err));
+  OK(tenure_gate_open(node, text("forked"), NULL, &gate, err));
   OK(tenure_gate_cell_of(gate, &cell, err));
   OK(tenure_gate_next_nonce(gate, &nonce, err));
   h.epoch = 1, h.ttl_ms = 300000, h.nonce = nonce, h.flags = TENURE_HEARTBEAT_NONCE;
   OK(tenure_gate_heartbeat(gate, &h, &r, err));
-  CHECK(r.accepted && tenure_gate_enter(cell, &p) == TENURE_GATE_GRANTED &&
-        tenure_gate_finish(&p) == TENURE_GATE_HELD);
+  CHECK(r.accepted && tenure_gate_enter(cell, &p) == TENURE_REASON_NONE &&
+        tenure_gate_finish(&p) == TENURE_VERDICT_HELD);
 
-  char json[8192];
+  static char *json;
   size_t needed;
-  OK(tenure_node_status(node, json, sizeof json, &needed, err));
+  OK(tenure_node_status(node, fresh(&json), &needed, err));
   CHECK((strstr(json, "fork: gates stay open") != NULL) ==
         (wipe != NULL && strcmp(wipe, "refused") == 0));
 
@@ -298,8 +299,8 @@ static int forks(const char *wipe) {
     }
   }
   /* The parent is not affected. */
-  CHECK(tenure_gate_enter(cell, &p) == TENURE_GATE_GRANTED &&
-        tenure_gate_finish(&p) == TENURE_GATE_HELD);
+  CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_NONE &&
+        tenure_gate_finish(&p) == TENURE_VERDICT_HELD);
   OK(tenure_session_try_acquire(session, text("mine"), NULL, &token, err));
   OK(tenure_node_close(other, TENURE_FOREVER, err));
   CHECK(pthread_join(t, NULL) == 0);

@@ -3,27 +3,26 @@
 #include <pthread.h>
 
 #include "common.h"
-#include "tenure_gate.h"
+#include "tenure/permit.h"
 
 #define STACK (64u << 10)
 
-static const tenure_config none = {0};
 static const char *address;
 
 static void locks(tenure_node node) {
   tenure_session own, other;
   uint64_t token, tokens[2];
   const tenure_bytes keys[2] = {text("a"), text("b")};
-  char json[4096];
+  static tenure_lock_info *held;
   size_t needed;
   OK(tenure_node_wait_ready(node, 60000, err));
   OK(tenure_node_session(node, &own, err));
   OK(tenure_session_open(node, text("other"), 60000, &other, err));
   OK(tenure_session_try_acquire(own, text("k"), NULL, &token, err));
-  CHECK_STATUS(TENURE_TIMEOUT, tenure_session_acquire(other, text("k"), NULL, 1, tokens, err));
+  CHECK_STATUS(TENURE_ERR_TIMEOUT, tenure_session_acquire(other, text("k"), NULL, 1, tokens, err));
   OK(tenure_session_release(own, text("k"), token, err));
   OK(tenure_session_acquire_all(other, keys, 2, NULL, 60000, tokens, err));
-  OK(tenure_node_locks(node, text(""), 10, json, sizeof json, &needed, err));
+  OK(tenure_node_locks(node, text(""), 10, fresh(&held), &needed, err));
   OK(tenure_session_close(other, err));
   tenure_session_free(other);
 }
@@ -34,13 +33,13 @@ static void gates(tenure_node node) {
   tenure_gate_permit p;
   tenure_heartbeat h = TENURE_HEARTBEAT_INIT;
   tenure_heartbeat_reply r = TENURE_HEARTBEAT_REPLY_INIT;
-  OK(tenure_gate_open(node, text("g"), none, &gate, err));
+  OK(tenure_gate_open(node, text("g"), NULL, &gate, err));
   OK(tenure_gate_cell_of(gate, &cell, err));
   OK(tenure_gate_next_nonce(gate, &h.nonce, err));
   h.epoch = 1, h.ttl_ms = 60000, h.flags = TENURE_HEARTBEAT_NONCE;
   OK(tenure_gate_heartbeat(gate, &h, &r, err));
-  CHECK(tenure_gate_enter(cell, &p) == TENURE_GATE_GRANTED &&
-        tenure_gate_finish(&p) == TENURE_GATE_HELD);
+  CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_NONE &&
+        tenure_gate_finish(&p) == TENURE_VERDICT_HELD);
   OK(tenure_gate_drain(gate, 60000, err));
   OK(tenure_gate_close(gate, err));
   tenure_gate_free(gate);
@@ -49,14 +48,16 @@ static void gates(tenure_node node) {
 static void schedules(tenure_node node) {
   tenure_orchestrator orchestrator;
   uint64_t revision;
-  char json[4096];
-  size_t needed;
-  const char *const nightly =
-      "{\"id\": \"nightly\", \"scope\": \"singleton\", \"tasks\": [{\"kind\": \"x\"}], \"cron\": \"0 3 * * *\", \"zone\": \"Europe/Berlin\"}";
-  OK(tenure_orchestrator_open(node, text(""), &orchestrator, err));
-  OK(tenure_orchestrator_put(orchestrator, text(nightly), TENURE_ANY_REVISION, &revision, err));
-  OK(tenure_orchestrator_ask(orchestrator, text("next"), text("nightly"), 5, json, sizeof json,
-                             &needed, err));
+  int64_t *ticks;
+  size_t count;
+  tenure_task_spec task;
+  tenure_schedule nightly = singleton("nightly", "x", &task);
+  nightly.cron = text("0 3 * * *");
+  nightly.zone = text("Europe/Berlin");
+  OK(tenure_orchestrator_open(node, NULL, &orchestrator, err));
+  OK(tenure_orchestrator_put(orchestrator, &nightly, TENURE_ANY_REVISION, &revision, err));
+  OK(tenure_orchestrator_next_fires(orchestrator, text("nightly"), 5, &ticks, &count, err));
+  tenure_free(ticks);
   OK(tenure_orchestrator_close(orchestrator, 60000, err));
   tenure_orchestrator_free(orchestrator);
 }
@@ -90,7 +91,7 @@ static void *in_a_cluster(void *directory) {
   snprintf(peers, sizeof peers, "a=%s", address);
   member = open_node("node_id", "a", "data_dir", path, "listen", address, "peers", peers, NULL);
   OK(tenure_node_wait_ready(member, 60000, err));
-  OK(tenure_client_open(text(address), none, &client, err));
+  OK(tenure_connect(text(address), NULL, &client, err));
   use(client);
   use(member);
   return NULL;

@@ -6,8 +6,6 @@
 
 #include "common.h"
 
-static const tenure_config none = {0};
-
 static tenure_session second(tenure_node node, const char *name) {
   tenure_session s;
   OK(tenure_session_open(node, text(name), 10000, &s, err));
@@ -22,25 +20,24 @@ static void one_thread(void) {
   OK(tenure_session_try_acquire(a, text("k"), NULL, &t1, err));
   CHECK(t1 != 0);
   tenure_error e;
-  CHECK(tenure_session_try_acquire(b, text("k"), NULL, &t2, &e) == TENURE_BUSY);
+  CHECK(tenure_session_try_acquire(b, text("k"), NULL, &t2, &e) == TENURE_ERR_BUSY);
   CHECK(e.token == t1 && tenure_status_is(e.status, TENURE_IS_RETRIABLE) &&
         e.flags == TENURE_IS_RETRIABLE);
-  CHECK(tenure_session_acquire(b, text("k"), NULL, 20, &t2, &e) == TENURE_TIMEOUT);
+  CHECK(tenure_session_acquire(b, text("k"), NULL, 20, &t2, &e) == TENURE_ERR_TIMEOUT);
 
-  char name[80], json[4096];
+  static char *json;
+  static tenure_holder *holder;
+  static tenure_lock_info *locks;
   size_t needed;
-  OK(tenure_session_holder(b, text("k"), name, sizeof name, &needed, &t2, &left, err));
-  CHECK(strcmp(name, "one") == 0 && needed == 4 && t2 == t1 && left > 0 && left <= 10000);
-  CHECK(tenure_session_holder(b, text("k"), NULL, 0, &needed, NULL, NULL, NULL) ==
-            TENURE_BUFFER_TOO_SMALL &&
-        needed == 4);
-  OK(tenure_session_holder(b, text("free"), name, sizeof name, &needed, &t2, &left, err));
-  CHECK(name[0] == 0 && needed == 1 && t2 == 0 && left == 0);
+  OK(tenure_session_holder(b, text("k"), fresh(&holder), err));
+  CHECK(equals(holder->node, "one") && holder->token == t1 && holder->remaining_ms > 0 &&
+        holder->remaining_ms <= 10000);
+  OK(tenure_session_holder(b, text("free"), fresh(&holder), err));
+  CHECK(holder == NULL);
   OK(tenure_session_remaining(a, text("k"), t1, &left, err));
   CHECK(left > 0 && left <= 10000);
-  OK(tenure_node_locks(node, text("k"), 10, json, sizeof json, &needed, err));
-  CHECK(strstr(json, "\"key\":\"k\"") && strstr(json, "\"node\":\"one\"") &&
-        strlen(json) + 1 == needed);
+  OK(tenure_node_locks(node, text("k"), 10, fresh(&locks), &needed, err));
+  CHECK(needed == 1 && equals(locks->key, "k") && equals(locks->holders->node, "one"));
   OK(tenure_session_renew(a, text("k"), t1, 20000, &left, err));
   CHECK(left > 0);
 
@@ -48,16 +45,16 @@ static void one_thread(void) {
   uint64_t first, later = 0;
   OK(tenure_node_once(node, text("k"), 1000, &first, err));
   CHECK(first > t1);
-  CHECK(tenure_node_once(node, text("k"), 1000, &later, &e) == TENURE_BUSY && e.token == first &&
-        later == 0);
+  CHECK(tenure_node_once(node, text("k"), 1000, &later, &e) == TENURE_ERR_BUSY &&
+        e.token == first && later == 0);
   OK(tenure_node_once(node, text("k"), 2000, &later, err));
   CHECK(later > first);
-  OK(tenure_node_job_ticks(node, text("k"), 10, json, sizeof json, &needed, err));
+  OK(tenure_node_job_ticks(node, text("k"), 10, fresh(&json), &needed, err));
   CHECK(strstr(json, "\"job\":\"k\"") && strstr(json, "\"tick_ms\":2000"));
 
-  CHECK(tenure_session_release(b, text("k"), t1, &e) == TENURE_NOT_HOLDER);
+  CHECK(tenure_session_release(b, text("k"), t1, &e) == TENURE_ERR_NOT_HOLDER);
   OK(tenure_session_release(a, text("k"), t1, err));
-  CHECK(tenure_session_release(a, text("k"), t1, &e) == TENURE_NOT_HOLDER);
+  CHECK(tenure_session_release(a, text("k"), t1, &e) == TENURE_ERR_NOT_HOLDER);
   OK(tenure_session_try_acquire(b, text("k"), NULL, &t2, err));
   CHECK(t2 > t1);
   bool released = false;
@@ -70,25 +67,28 @@ static void one_thread(void) {
   opts.mode = TENURE_LOCK_MODE_SHARED;
   OK(tenure_session_try_acquire(a, text("s"), &opts, &t1, err));
   OK(tenure_session_try_acquire(b, text("s"), &opts, &t2, err));
-  opts.mode = TENURE_LOCK_MODE_PERMITS;
-  opts.permits = 2, opts.permits_limit = 3;
+  opts.mode = TENURE_LOCK_MODE_SEMAPHORE;
+  opts.units = 2, opts.limit = 3;
   OK(tenure_session_try_acquire(a, text("p"), &opts, &t1, err));
-  CHECK_STATUS(TENURE_BUSY, tenure_session_try_acquire(b, text("p"), &opts, &t2, err));
-  opts.permits = 1;
+  CHECK_STATUS(TENURE_ERR_BUSY, tenure_session_try_acquire(b, text("p"), &opts, &t2, err));
+  opts.units = 1;
   OK(tenure_session_try_acquire(b, text("p"), &opts, &t2, err));
   tenure_lock_opts again = TENURE_LOCK_OPTS_INIT;
-  again.flags = TENURE_LOCK_REENTRANT;
+  again.owner = 1;
   again.metadata.ptr = "why\n", again.metadata.len = 4;
   OK(tenure_session_try_acquire(a, text("r"), &again, &t1, err));
   OK(tenure_session_try_acquire(a, text("r"), &again, &t2, err));
-  OK(tenure_node_locks(node, text("r"), 10, json, sizeof json, &needed, err));
-  CHECK(strstr(json, "why\\\\n"));
+  CHECK(t1 == t2);
+  again.owner = 2;
+  CHECK_STATUS(TENURE_ERR_BUSY, tenure_session_try_acquire(a, text("r"), &again, &t2, err));
+  OK(tenure_node_locks(node, text("r"), 10, fresh(&locks), &needed, err));
+  CHECK(equals(locks->holders->metadata, "why\n"));
 
   const tenure_bytes both[] = {text("x"), text("y")};
   uint64_t tokens[2] = {0, 0};
   OK(tenure_session_acquire_all(a, both, 2, NULL, 60000, tokens, err));
   CHECK(tokens[0] != 0 && tokens[1] != 0 && tokens[0] != tokens[1]);
-  CHECK_STATUS(TENURE_BUSY, tenure_session_acquire_all(b, both, 2, NULL, 0, tokens, err));
+  CHECK_STATUS(TENURE_ERR_BUSY, tenure_session_acquire_all(b, both, 2, NULL, 0, tokens, err));
   tenure_session_release_later(a, text("x"), tokens[0]);
   OK(tenure_session_release_all(a, &count, err));
   CHECK(count >= 4);
@@ -97,8 +97,9 @@ static void one_thread(void) {
   tenure_lock_opts brief = TENURE_LOCK_OPTS_INIT;
   brief.flags = TENURE_LOCK_MANUAL;
   /* On a slow machine, a short grant can expire before the call returns. */
-  int32_t status = TENURE_UNAVAILABLE;
-  for (brief.ttl_ms = 100; status == TENURE_UNAVAILABLE && brief.ttl_ms < 30000; brief.ttl_ms *= 2)
+  int32_t status = TENURE_ERR_UNAVAILABLE;
+  for (brief.ttl_ms = 100; status == TENURE_ERR_UNAVAILABLE && brief.ttl_ms < 30000;
+       brief.ttl_ms *= 2)
     status = tenure_session_acquire(a, text("m"), &brief, 60000, &t1, NULL);
   CHECK(status == TENURE_OK);
   OK(tenure_session_acquire(b, text("m"), NULL, 60000, &t2, err));
@@ -109,7 +110,7 @@ static void one_thread(void) {
   OK(tenure_session_try_acquire(c, text("c"), NULL, &t1, err));
   OK(tenure_session_close(c, err));
   OK(tenure_session_close(c, err));
-  CHECK_STATUS(TENURE_CLOSED, tenure_session_try_acquire(c, text("c"), NULL, &t1, err));
+  CHECK_STATUS(TENURE_ERR_CLOSED, tenure_session_try_acquire(c, text("c"), NULL, &t1, err));
   OK(tenure_session_try_acquire(a, text("c"), NULL, &t1, err));
   OK(tenure_session_release(a, text("c"), t1, err));
   tenure_session_free(c);
@@ -120,10 +121,10 @@ static void one_thread(void) {
 
   tenure_session_free(b);
   OK(tenure_node_close(node, TENURE_FOREVER, err));
-  OK(tenure_node_status(node, json, sizeof json, &needed, err));
+  OK(tenure_node_status(node, fresh(&json), &needed, err));
   CHECK(strstr(json, "\"state\":\"closed\""));
   tenure_node_free(node);
-  CHECK_STATUS(TENURE_BAD_HANDLE, tenure_session_release_all(a, NULL, err));
+  CHECK_STATUS(TENURE_ERR_BAD_HANDLE, tenure_session_release_all(a, NULL, err));
 }
 
 struct ended {
@@ -158,7 +159,7 @@ static void on_done_that_misbehaves(void *user, int32_t status, uint64_t token,
   x->in_callback[1] = tenure_node_close(x->node, 0, NULL);
   x->in_callback[2] = tenure_session_acquire_all(x->session, &key, 1, NULL, 10, &t, NULL);
   x->in_callback[3] = tenure_session_close(x->session, NULL);
-  x->in_callback[4] = tenure_node_open(none, &n, NULL);
+  x->in_callback[4] = tenure_node_open(NULL, &n, NULL);
   x->in_callback[5] = tenure_session_open(x->node, text("z"), 10000, &s, NULL);
   x->in_callback[6] = tenure_node_dispatch(x->node, 1, NULL, NULL);
   CHECK(tenure_session_try_acquire(x->session, key, NULL, &t, NULL) == TENURE_OK);
@@ -177,7 +178,7 @@ static void callbacks(void) {
   OK(tenure_session_acquire_async(a, text("k"), NULL, 0, on_done_that_misbehaves, &x, &op, err));
   WAIT_UNTIL(atomic_load(&x.calls) == 1);
   CHECK(x.status == TENURE_OK && !pthread_equal(x.thread, pthread_self()));
-  for (int i = 0; i < 7; i++) CHECK(x.in_callback[i] == TENURE_WOULD_DEADLOCK);
+  for (int i = 0; i < 7; i++) CHECK(x.in_callback[i] == TENURE_ERR_WOULD_DEADLOCK);
   OK(tenure_session_cancel(a, op, &cancelled, err));
   CHECK(!cancelled);
 
@@ -191,19 +192,19 @@ static void callbacks(void) {
   OK(tenure_session_cancel(a, op, &cancelled, err));
   CHECK(cancelled);
   WAIT_UNTIL(atomic_load(&x.calls) == 3);
-  CHECK(x.status == TENURE_CANCELLED);
+  CHECK(x.status == TENURE_ERR_CANCELLED);
   OK(tenure_session_acquire_async(a, text("k"), NULL, 10, on_done, &x, NULL, err));
   WAIT_UNTIL(atomic_load(&x.calls) == 4);
-  CHECK(x.status == TENURE_TIMEOUT);
+  CHECK(x.status == TENURE_ERR_TIMEOUT);
   OK(tenure_session_release_async(a, text("k"), 1, on_done, &x, err));
   WAIT_UNTIL(atomic_load(&x.calls) == 5);
-  CHECK(x.status == TENURE_NOT_HOLDER);
+  CHECK(x.status == TENURE_ERR_NOT_HOLDER);
 
   /* Closing the node ends waiting requests, and no callback comes after that. */
   OK(tenure_session_acquire_async(a, text("k"), NULL, TENURE_FOREVER, on_done, &x, NULL, err));
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   CHECK(atomic_load(&x.calls) == 6 && x.status != TENURE_OK);
-  CHECK_STATUS(TENURE_CLOSED, tenure_session_try_acquire(a, text("z"), NULL, &t, err));
+  CHECK_STATUS(TENURE_ERR_CLOSED, tenure_session_try_acquire(a, text("z"), NULL, &t, err));
   tenure_session_free(b);
   tenure_node_free(node);
   CHECK(atomic_load(&x.calls) == 6 && atomic_load(&y.calls) == 1);
@@ -246,7 +247,7 @@ static void eventfd(void) {
   WAIT_UNTIL(readable(fd));
   OK(tenure_node_dispatch(node, 10, &done, err));
   CHECK(done == 1 && atomic_load(&x.calls) == 4 && x.status == TENURE_OK);
-  for (int i = 0; i < 7; i++) CHECK(x.in_callback[i] == TENURE_WOULD_DEADLOCK);
+  for (int i = 0; i < 7; i++) CHECK(x.in_callback[i] == TENURE_ERR_WOULD_DEADLOCK);
   /* Closing the node runs the callbacks that are still due. */
   OK(tenure_session_acquire_async(a, text("e"), NULL, 0, on_done, &x, NULL, err));
   OK(tenure_node_close(node, TENURE_FOREVER, err));
@@ -255,7 +256,7 @@ static void eventfd(void) {
 }
 
 struct told {
-  atomic_int at_risk, lost, gate, poisoned;
+  atomic_int at_risk, lost, poisoned;
   atomic_ulong token;
   uint64_t number;
   tenure_node node;
@@ -267,11 +268,10 @@ static void on_event(void *user, const tenure_event *e) {
   switch (e->kind) {
     case TENURE_EVENT_KIND_AT_RISK: atomic_fetch_add(&x->at_risk, 1); break;
     case TENURE_EVENT_KIND_LOST:
-      CHECK(e->key.len > 0 && e->text.len > 0);
+      CHECK(e->key.len > 0 && e->loss_reason == TENURE_LOSS_REASON_FORCED);
       atomic_store(&x->token, e->token);
       atomic_fetch_add(&x->lost, 1);
       break;
-    case TENURE_EVENT_KIND_GATE: atomic_fetch_add(&x->gate, 1); break;
     case TENURE_EVENT_KIND_POISONED: atomic_fetch_add(&x->poisoned, 1); break;
     default: CHECK(!"an event of no known kind");
   }
@@ -299,7 +299,7 @@ static void events(void) {
     CHECK(released && atomic_load(&x.token) == t);
   }
   CHECK(atomic_load(&y.lost) == 1);
-  CHECK_STATUS(TENURE_INVALID_ARGUMENT, tenure_node_unsubscribe(node, y.number, err));
+  CHECK_STATUS(TENURE_ERR_INVALID_ARGUMENT, tenure_node_unsubscribe(node, y.number, err));
   OK(tenure_node_unsubscribe(node, x.number, err));
   OK(tenure_session_try_acquire(a, text("k"), NULL, &t, err));
   OK(tenure_session_force_release(a, text("k"), 0, NULL, err));
@@ -330,7 +330,10 @@ static void watches(void) {
   tenure_session a = session_of(node), b = second(node, "two");
   struct seen one = {0}, all = {0}, holder = {0};
   uint64_t w1, w2, sub, t, number, left;
-  char json[4096], value[64];
+  static tenure_holder *found;
+  static tenure_contenders *contenders;
+  tenure_grant *grants;
+  int32_t loss;
   size_t needed;
   OK(tenure_node_watch(node, text("e"), 0, on_watch, &one, &w1, err));
   WAIT_UNTIL(atomic_load(&one.freed) == 1);
@@ -346,22 +349,21 @@ static void watches(void) {
   OK(tenure_election_proclaim(a, text("e"), t, text("v2"), err));
   WAIT_UNTIL(atomic_load(&one.held) == 2 && atomic_load(&all.held) == 2);
   CHECK(strcmp(one.text, "v2") == 0);
-  OK(tenure_election_leader(b, text("e"), value, sizeof value, &needed, &number, err));
-  CHECK(strcmp(value, "v2") == 0 && number == t);
-  OK(tenure_session_holder_local(b, text("e"), value, sizeof value, &needed, &number, &left, NULL,
-                                 err));
-  CHECK(strcmp(value, "one") == 0 && number == t);
-  OK(tenure_session_ensure(a, text("e"), t, 1, &left, err));
+  OK(tenure_election_leader(b, text("e"), fresh(&found), err));
+  CHECK(equals(found->metadata, "v2") && found->token == t);
+  OK(tenure_session_holder_local(b, text("e"), fresh(&found), &left, NULL, err));
+  CHECK(equals(found->node, "one") && found->token == t);
+  OK(tenure_session_require_ttl(a, text("e"), t, 1, &left, err));
   CHECK(left > 0);
-  CHECK_STATUS(TENURE_EXPIRED, tenure_session_ensure(a, text("e"), t, 60000, &left, err));
-  OK(tenure_session_loss(a, t, value, sizeof value, &needed, err));
-  CHECK(needed == 1);
+  CHECK_STATUS(TENURE_ERR_EXPIRED, tenure_session_require_ttl(a, text("e"), t, 60000, &left, err));
+  OK(tenure_session_loss_reason(a, t, &loss, err));
+  CHECK(loss == TENURE_LOSS_REASON_NONE);
   uint64_t op;
   struct ended call = {0};
   OK(tenure_session_acquire_async(b, text("e"), NULL, TENURE_FOREVER, on_done, &call, &op, err));
-  do OK(tenure_session_contenders(a, text("e"), json, sizeof json, &needed, err));
-  while (!strstr(json, "\"waiters\":[{"));
-  CHECK(strstr(json, "\"node\":\"two\""));
+  do OK(tenure_session_contenders(a, text("e"), fresh(&contenders), err));
+  while (contenders->waiter_count == 0);
+  CHECK(equals(contenders->waiters->node, "two"));
 
   /* The holder is asked to release the lock. It does not, and loses the lock. */
   OK(tenure_session_revoke(b, text("e"), 0, text("please"), 50, &number, err));
@@ -370,14 +372,14 @@ static void watches(void) {
   CHECK(strcmp(holder.name, "two") == 0 && strcmp(holder.text, "please") == 0 &&
         atomic_load(&holder.token) == t);
   WAIT_UNTIL(atomic_load(&call.calls) == 1);
-  OK(tenure_session_loss(a, t, value, sizeof value, &needed, err));
-  CHECK(strcmp(value, "revoked") == 0);
-  CHECK_STATUS(TENURE_NOT_HOLDER, tenure_election_proclaim(a, text("e"), t, text("v3"), err));
-  CHECK_STATUS(TENURE_NOT_HOLDER, tenure_election_resign(a, text("e"), t, err));
+  OK(tenure_session_loss_reason(a, t, &loss, err));
+  CHECK(loss == TENURE_LOSS_REASON_REVOKED);
+  CHECK_STATUS(TENURE_ERR_NOT_HOLDER, tenure_election_proclaim(a, text("e"), t, text("v3"), err));
+  CHECK_STATUS(TENURE_ERR_NOT_HOLDER, tenure_election_resign(a, text("e"), t, err));
   WAIT_UNTIL(atomic_load(&one.held) == 3 && atomic_load(&all.held) == 3);
 
   OK(tenure_node_unwatch(node, w1, err));
-  CHECK_STATUS(TENURE_INVALID_ARGUMENT, tenure_node_unwatch(node, w1, err));
+  CHECK_STATUS(TENURE_ERR_INVALID_ARGUMENT, tenure_node_unwatch(node, w1, err));
 
   /* The owner returns in another session, and its lock moves there with a new token. */
   uint8_t proof[TENURE_SECRET_SIZE];
@@ -385,13 +387,15 @@ static void watches(void) {
   OK(tenure_session_secret(b, proof, err));
   OK(tenure_node_take_over(node, text("three"), 10000, (tenure_bytes){proof, sizeof proof}, true,
                            &c, err));
-  OK(tenure_session_inherited(c, json, sizeof json, &needed, err));
-  CHECK(strstr(json, "\"key\":\"e\""));
-  OK(tenure_session_holder(a, text("e"), value, sizeof value, &needed, &number, &left, err));
-  CHECK(strcmp(value, "three") == 0 && number > t);
+  OK(tenure_session_inherited(c, &grants, &needed, err));
+  CHECK(needed == 1 && equals(grants->key, "e"));
+  number = grants->token;
+  tenure_free(grants);
+  OK(tenure_session_holder(a, text("e"), fresh(&found), err));
+  CHECK(equals(found->node, "three") && found->token == number && number > t);
   OK(tenure_session_release(c, text("e"), number, err));
   WAIT_UNTIL(atomic_load(&all.freed) >= 1);
-  CHECK_STATUS(TENURE_EXPIRED,
+  CHECK_STATUS(TENURE_ERR_EXPIRED,
                tenure_node_take_over(node, text("four"), 10000, (tenure_bytes){proof, sizeof proof},
                                      true, &c, err));
   OK(tenure_node_close(node, TENURE_FOREVER, err));
@@ -412,8 +416,8 @@ static void logging(void) {
   /* Changes of a gate are logged. */
   tenure_node node = open_node(NULL);
   tenure_gate gate;
-  OK(tenure_gate_open(node, text("g"), none, &gate, err));
-  OK(tenure_gate_hold(gate, text("office"), 10000, err));
+  OK(tenure_gate_open(node, text("g"), NULL, &gate, err));
+  OK(tenure_gate_hold(gate, text("office"), 10000, NO_BYTES, err));
   WAIT_UNTIL(atomic_load(&lines) > 0);
   OK(tenure_log_set(TENURE_LOG_LEVEL_OFF, NULL, NULL, err));
   const int before = atomic_load(&lines);

@@ -11,6 +11,6 @@ int main() {
   auto grant = session->acquire("job", std::chrono::seconds(1));
   if (!grant || grant->lost()) return 3;
   auto gate = node->gate("writes", {{"gate.mode", "disabled"}});
-  if (!gate || !gate->enter().finish()) return 4;
+  if (!gate || gate->enter().finish() != tenure::Verdict::Held) return 4;
   std::puts(tenure_version_string());
 }

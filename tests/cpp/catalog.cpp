@@ -13,12 +13,12 @@ using namespace std::chrono_literals;
 
 class MemoryStore final : public tenure::CatalogHost {
  public:
-  tenure::Status apply(const tenure::CatalogBatch& batch) override {
+  tenure::Result<void> apply(const tenure::CatalogBatch& batch) override {
     if (asked_++ == 0) return failed();
     const std::lock_guard<std::mutex> lock(mutex_);
     if (batch.is_reset) objects_.clear();
     for (const tenure::CatalogEffect& effect : batch.effects) {
-      if (effect.action == TENURE_CATALOG_ACTION_DROP) {
+      if (effect.action == tenure::CatalogAction::Drop) {
         objects_.erase(effect.id);
         continue;
       }
@@ -30,9 +30,10 @@ class MemoryStore final : public tenure::CatalogHost {
     position_ = batch.position;
     return {};
   }
-  tenure::Status check(const std::vector<tenure::CatalogStep>& steps) override {
+  tenure::Result<void> check(const std::vector<tenure::CatalogStep>& steps) override {
     for (const tenure::CatalogStep& step : steps)
-      if (step.payload == "bad") return {TENURE_INVALID_ARGUMENT, "a bad definition"};
+      if (step.payload == "bad")
+        return tenure::Error(tenure::Status::InvalidArgument, "a bad definition");
     return {};
   }
 
@@ -49,11 +50,11 @@ class MemoryStore final : public tenure::CatalogHost {
   }
 
  private:
-  static tenure::Status failed() {
+  static tenure::Result<void> failed() {
 #if defined(__cpp_exceptions)
     throw std::runtime_error("disk full");
 #else
-    return {TENURE_IO, "disk full"};
+    return tenure::Error(tenure::Status::Io, "disk full");
 #endif
   }
   std::mutex mutex_;
@@ -71,9 +72,9 @@ int main() {
     change.create("collection", "orders", "v1").value();
     change.create("index", "by_day", "day", "orders").value();
     const auto done = change.commit(60s).value();
-    CHECK(done.is_settled && done.waits_for.empty() && done.position == store.position());
+    CHECK(done.converged && done.pending_hosts.empty() && done.position == store.position());
     CHECK(change.commit(60s).value().position == done.position);
-    CHECK(change.drop("index", "by_day").error().code() == TENURE_MISUSE);
+    CHECK(change.drop("index", "by_day").error().status() == tenure::Status::Misuse);
   }
   CHECK(store.text() == "orders=v1;by_day=day;");
 
@@ -81,37 +82,37 @@ int main() {
   const auto orders = lease.get("collection", "orders").value();
   CHECK(orders.version == 1 && orders.payload == "v1");
   CHECK(lease.child("collection", "orders", 0).value().name == "by_day");
-  CHECK(lease.child("collection", "orders", 1).error().code() == TENURE_NOT_FOUND);
-  CHECK(lease.get("collection", "by_day").error().code() == TENURE_NOT_FOUND);
+  CHECK(lease.child("collection", "orders", 1).error().status() == tenure::Status::NotFound);
+  CHECK(lease.get("collection", "by_day").error().status() == tenure::Status::NotFound);
   {
     auto change = catalog.change().value();
     change.alter("collection", "orders", "v2", 1).value();
     change.rename("collection", "orders", "sales").value();
     const auto done = change.commit(0ms).value();
-    CHECK(!done.is_settled && done.waits_for == "c++");
+    CHECK(!done.converged && done.pending_hosts == "c++");
     auto next = catalog.change().value();
     next.drop("index", "by_day").value();
-    CHECK(next.commit(0ms).error().code() == TENURE_NOT_CONVERGED);
+    CHECK(next.commit(0ms).error().status() == tenure::Status::NotConverged);
   }
   WAIT_UNTIL(lease.replaced());
   CHECK(orders.payload == "v1");
   lease.finish().value();
-  CHECK(lease.finish().error().code() == TENURE_BAD_HANDLE);
+  CHECK(lease.finish().error().status() == tenure::Status::BadHandle);
   {
     auto change = catalog.change().value();
     change.drop("collection", "sales").value();
-    CHECK(change.commit(60s).error().code() == TENURE_UNSAFE);
+    CHECK(change.commit(60s).error().status() == tenure::Status::Unsafe);
     auto bad = catalog.change().value();
     bad.create("collection", "x", "bad").value();
     CHECK(bad.commit(60s).error().message() == "a bad definition");
-    const auto refused = node.execute("CREATE COLLECTION x AS 'bad'");
+    const auto refused = tenure::Admin(node).execute("CREATE COLLECTION x AS 'bad'");
     CHECK(refused.error().message() == "a bad definition (SQLSTATE 22023)");
     auto unknown = catalog.change().value();
     unknown.create("trigger", "x", "").value();
-    CHECK(unknown.commit(60s).error().code() == TENURE_UNSUPPORTED);
+    CHECK(unknown.commit(60s).error().status() == tenure::Status::Unsupported);
     auto all = catalog.change().value();
     all.drop("collection", "sales", true).value();
-    CHECK(all.commit(60s).value().is_settled && store.text().empty());
+    CHECK(all.commit(60s).value().converged && store.text().empty());
   }
   catalog.close(60s).value();
 

@@ -1,6 +1,6 @@
-#include <tenure_lock.hpp>
-#include <tenure_node.hpp>
-#include <tenure_gate.hpp>
+#include <tenure/lock.hpp>
+#include <tenure/node.hpp>
+#include <tenure/permit.hpp>
 #include <tenure.hpp>
 
 uint32_t version_of_b();

@@ -13,6 +13,12 @@
 using namespace std::chrono_literals;
 using tenure::DatabaseMaintenanceOrchestrator;
 
+static tenure::OrchestratorOptions no_ramp_up() {
+  tenure::OrchestratorOptions options;
+  options.ramp_up_ms = 0;
+  return options;
+}
+
 static bool says(const tenure::Result<std::string>& json, const char* words) {
   return json && json->find(words) != std::string::npos;
 }
@@ -75,9 +81,9 @@ static std::string run(DatabaseMaintenanceOrchestrator& o, const char* id, const
 // Several threads set locks and handlers, ask for the status, and stop and start the orchestrator,
 // while jobs run.
 static void from_many_threads(const tenure::Node& node) {
-  DatabaseMaintenanceOrchestrator o(node, R"({"ramp_up_ms": 0})");
+  DatabaseMaintenanceOrchestrator o(node, no_ramp_up());
   std::atomic<int> ran{0};
-  const auto handler = [&](const tenure::Task&) -> tenure::TaskResult {
+  const auto handler = [&](const tenure::Task&) -> tenure::Result<void> {
     ran++;
     return {};
   };
@@ -122,11 +128,11 @@ static void from_many_threads(const tenure::Node& node) {
 
 // A handler may stop the orchestrator. The stop then does not wait for that handler.
 static void stopped_by_a_job(const tenure::Node& node) {
-  DatabaseMaintenanceOrchestrator o(node, R"({"ramp_up_ms": 0})");
+  DatabaseMaintenanceOrchestrator o(node, no_ramp_up());
   std::atomic<bool> ended{false};
-  const auto handler = [&](const tenure::Task& task) -> tenure::TaskResult {
+  const auto handler = [&](const tenure::Task& task) -> tenure::Result<void> {
     o.stop(1h);
-    WAIT_UNTIL(task.stop() == TENURE_STOP_CLOSING);
+    WAIT_UNTIL(task.stop_reason() == tenure::StopReason::Closing);
     ended = true;
     return {};
   };
@@ -140,22 +146,25 @@ static void stopped_by_a_job(const tenure::Node& node) {
 
 int main() {
   CHECK(tenure::set_log(
-      TENURE_LOG_LEVEL_DEBUG, [](tenure_log_level level, std::string_view, std::string_view text) {
+      tenure::LogLevel::Debug, [](tenure::LogLevel level, std::string_view, std::string_view text) {
         const std::lock_guard<std::mutex> lock(mutex);
-        if (level == TENURE_LOG_LEVEL_DEBUG && text.find("lock held by") != std::string_view::npos)
+        if (level == tenure::LogLevel::Debug && text.find("lock held by") != std::string_view::npos)
           lines.emplace_back(text);
       }));
   auto node = tenure::Node::open();
   CHECK(node);
-  DatabaseMaintenanceOrchestrator o(*node, R"({"ramp_up_ms": 0})");
+  DatabaseMaintenanceOrchestrator o(*node, no_ramp_up());
   CHECK(!o.isRunning() && !o.getStatus() && !o.triggerNow("a"));
   std::atomic<int> ran{0};
-  CHECK(o.registerTaskHandler("storage_compaction", [&](const tenure::Task&) -> tenure::TaskResult {
-    ran++;
-    return {};
-  }));
+  CHECK(
+      o.registerTaskHandler("storage_compaction", [&](const tenure::Task&) -> tenure::Result<void> {
+        ran++;
+        return {};
+      }));
   CHECK(o.registerTaskHandler("consistency_check",
-                              [](const tenure::Task&) -> tenure::TaskResult { return "broken"; }));
+                              [](const tenure::Task&) -> tenure::Result<void> {
+                                return tenure::Error(tenure::Status::Internal, "broken");
+                              }));
   CHECK(o.start() && o.start() && o.isRunning());
 
   // Schedules.
@@ -165,7 +174,7 @@ int main() {
   CHECK(says(a, "\"cron_expression\":\"0 2 * * 0\"") && says(a, "\"enforce_window\":true"));
   auto again =
       o.createSchedule("a", R"({"id": "a", "name": "A", "tasks": ["storage_compaction"]})");
-  CHECK(!again && again.error().code() == TENURE_FENCED);
+  CHECK(!again && again.error().status() == tenure::Status::Fenced);
   auto replaced = o.updateSchedule(
       "a",
       R"({"id": "ignored", "name": "B", "tasks": ["storage_compaction"], "enforce_window": false, "tenant_id": "t"})");
@@ -174,11 +183,11 @@ int main() {
   auto cycle = o.patchSchedule(
       "a",
       R"({"task_dependencies": [{"task_type": "storage_compaction", "depends_on": ["storage_compaction"]}]})");
-  CHECK(!cycle && cycle.error().code() == TENURE_INVALID_ARGUMENT);
+  CHECK(!cycle && cycle.error().status() == tenure::Status::InvalidArgument);
   auto unknown = o.updateSchedule(
       "a",
       R"({"name": "B", "tasks": ["storage_compaction"], "task_dependencies": [{"task_type": "storage_compaction", "depends_on": ["nothing"]}]})");
-  CHECK(!unknown && unknown.error().code() == TENURE_INVALID_ARGUMENT);
+  CHECK(!unknown && unknown.error().status() == tenure::Status::InvalidArgument);
   CHECK(!o.createSchedule(
       "x",
       R"({"id": "x", "name": "X", "tasks": ["a", "b"], "task_dependencies": [{"task_type": "a", "depends_on": ["b"]}, {"task_type": "b", "depends_on": ["a"]}]})"));
@@ -192,7 +201,7 @@ int main() {
       R"({"id": "busy", "name": "B", "tasks": ["storage_compaction"], "max_schedule_changes_per_interval": 2})"));
   CHECK(o.patchSchedule("busy", R"({"name": "C"})"));
   auto churn = o.patchSchedule("busy", R"({"name": "D"})");
-  CHECK(!churn && churn.error().code() == TENURE_LIMIT);
+  CHECK(!churn && churn.error().status() == tenure::Status::Limit);
   CHECK(o.enableSchedule("busy", false) && says(o.getSchedule("busy"), "\"enabled\":false") &&
         o.deleteSchedule("busy"));
 

@@ -15,35 +15,42 @@ static bool says(const tenure::Result<std::string>& json, const char* words) {
   return json && json->find(words) != std::string::npos;
 }
 
-static tenure::TaskResult fail(const tenure::Task&) {
+static tenure::Result<void> fail(const tenure::Task&) {
 #if defined(__cpp_exceptions)
   throw std::runtime_error("disk full");
 #else
-  return "disk full";
+  return tenure::Error(tenure::Status::Io, "disk full");
 #endif
 }
 
-static std::optional<std::string> no_answer() {
+static tenure::Result<void> no_answer() {
 #if defined(__cpp_exceptions)
   throw std::runtime_error("no answer");
 #else
-  return "no answer";
+  return tenure::Error(tenure::Status::Io, "no answer");
 #endif
+}
+
+static tenure::Schedule singleton(const char* id, const char* kind) {
+  return {id, tenure::RunScope::Singleton, {tenure::TaskSpec(kind)}};
 }
 
 int main() {
   auto node = tenure::Node::open({{"node_id", "c++"}});
   CHECK(node);
-  auto opened = tenure::Orchestrator::open(*node, {R"({"ramp_up_ms": 0})"});
+  tenure::OrchestratorOptions options;
+  options.ramp_up_ms = 0;
+  auto opened = tenure::Orchestrator::open(*node, options);
   CHECK(opened);
   auto& orchestrator = *opened;
-  CHECK(!tenure::Orchestrator::open(*node, {R"({"colour": 1})"}));
+  options.ramp_up_ms = UINT64_MAX;
+  CHECK(!tenure::Orchestrator::open(*node, options));
 
   // The orchestrator keeps the handler's captures alive until it drops the handler.
   auto owned = std::make_shared<std::atomic<int>>(0);
   std::atomic<uint64_t> token{0};
   CHECK(orchestrator.on("compaction",
-                        [owned, &token](const tenure::Task& task) -> tenure::TaskResult {
+                        [owned, &token](const tenure::Task& task) -> tenure::Result<void> {
                           CHECK(task.schedule() == "nightly" && task.kind() == "compaction" &&
                                 task.name() == "compaction" && task.target().empty());
                           CHECK(task.attempt() == 1 && task.run() != 0 && !task.cancelled());
@@ -52,7 +59,7 @@ int main() {
                           CHECK(task.tick() > std::chrono::system_clock::time_point());
                           auto left = task.check();
                           CHECK(left && *left > 0ms);
-                          task.progress(0.5);
+                          CHECK(task.progress(0.5) && !task.progress(1.5));
                           auto before = task.checkpoint();
                           CHECK(before && before->empty() &&
                                 task.save_checkpoint(std::string_view("a\0b", 3)).has_value());
@@ -62,30 +69,29 @@ int main() {
                           ++*owned;
                           return {};
                         }));
-  CHECK(orchestrator.put(
-      R"({"id": "nightly", "cron": "0 3 * * *", "scope": "singleton", "tasks": [{"kind": "compaction"}]})",
-      0));
-  auto stale = orchestrator.put(
-      R"({"id": "nightly", "scope": "singleton", "tasks": [{"kind": "compaction"}]})", 0);
-  CHECK(!stale && stale.error().code() == TENURE_FENCED);
-  auto run = orchestrator.run_now("nightly", {R"({"params": "{\"level\":2}", "key": "by-hand"})"});
+  auto nightly = singleton("nightly", "compaction");
+  nightly.cron = "0 3 * * *";
+  CHECK(orchestrator.put(nightly, 0));
+  auto stale = orchestrator.put(nightly, 0);
+  CHECK(!stale && stale.error().status() == tenure::Status::Fenced);
+  auto run = orchestrator.run_now("nightly", {false, "", "by-hand", R"({"level":2})"});
   CHECK(run);
   WAIT_UNTIL(says(orchestrator.run(*run), "\"succeeded\""));
   CHECK(*owned == 1 && token != 0 && says(orchestrator.history("nightly"), "\"by-hand\""));
 
   // Two kinds of failure: a message, and an exception if exceptions are enabled.
   CHECK(orchestrator.on("bad", fail));
-  CHECK(orchestrator.put(R"({"id": "b", "scope": "singleton", "tasks": [{"kind": "bad"}]})"));
+  CHECK(orchestrator.put(singleton("b", "bad")));
   run = orchestrator.run_now("b");
   CHECK(run);
   WAIT_UNTIL(says(orchestrator.run(*run), "bad: disk full"));
 
   // One task is cancelled, another ends later on another thread.
-  CHECK(orchestrator.on("long", [](const tenure::Task& task) -> tenure::TaskResult {
-    CHECK(task.stop(60s) == TENURE_STOP_CANCELLED);
-    return "stopped";
+  CHECK(orchestrator.on("long", [](const tenure::Task& task) -> tenure::Result<void> {
+    CHECK(task.stop_reason(60s) == tenure::StopReason::Cancelled);
+    return tenure::Error(tenure::Status::Io, "stopped");
   }));
-  CHECK(orchestrator.put(R"({"id": "l", "scope": "singleton", "tasks": [{"kind": "long"}]})"));
+  CHECK(orchestrator.put(singleton("l", "long")));
   run = orchestrator.run_now("l");
   CHECK(run);
   WAIT_UNTIL(says(orchestrator.run(*run), "\"running\""));
@@ -94,12 +100,12 @@ int main() {
 
   std::mutex mutex;
   std::vector<tenure::Task> begun;
-  CHECK(orchestrator.on_deferred("later", [&](const tenure::Task& task) -> tenure::TaskResult {
+  CHECK(orchestrator.on_deferred("later", [&](const tenure::Task& task) -> tenure::Result<void> {
     const std::lock_guard<std::mutex> lock(mutex);
     begun.push_back(task);
     return {};
   }));
-  CHECK(orchestrator.put(R"({"id": "d", "scope": "singleton", "tasks": [{"kind": "later"}]})"));
+  CHECK(orchestrator.put(singleton("d", "later")));
   run = orchestrator.run_now("d");
   CHECK(run);
   WAIT_UNTIL([&] {
@@ -114,16 +120,16 @@ int main() {
   // enabled), and a topology of shards that fails.
   std::atomic<int> answer{0};
   auto asked = std::make_shared<int>(0);
-  CHECK(orchestrator.add_gate([&answer, asked](std::string_view schedule, std::string_view target)
-                                  -> std::optional<std::string> {
-    if (schedule != "g") return {};
-    CHECK(target.empty());
-    if (answer == 0) return "disk 12 % free";
-    return answer == 1 ? no_answer() : std::nullopt;
-  }));
-  CHECK(orchestrator.put(R"({"id": "g", "scope": "singleton", "tasks": [{"kind": "work"}]})"));
+  CHECK(orchestrator.add_precondition(
+      [&answer, asked](std::string_view schedule, std::string_view target) -> tenure::Result<void> {
+        if (schedule != "g") return {};
+        CHECK(target.empty());
+        if (answer == 0) return tenure::Error(tenure::Status::Io, "disk 12 % free");
+        return answer == 1 ? no_answer() : tenure::Result<void>();
+      }));
+  CHECK(orchestrator.put(singleton("g", "work")));
   std::atomic<int> worked{0}, shard_a{0}, other{0};
-  CHECK(orchestrator.on("work", [&](const tenure::Task& task) -> tenure::TaskResult {
+  CHECK(orchestrator.on("work", [&](const tenure::Task& task) -> tenure::Result<void> {
     ++(task.schedule() == "g" ? worked : task.target() == "a" ? shard_a : other);
     return {};
   }));
@@ -137,13 +143,15 @@ int main() {
   std::atomic<bool> gone{false};
   const std::string name = "c++";
   CHECK(orchestrator.set_topology([&gone, asked, name](std::string_view schedule)
-                                      -> std::variant<std::vector<tenure::Shard>, tenure::Failure> {
+                                      -> tenure::Result<std::vector<tenure::Target>> {
     CHECK(schedule == "e");
-    if (gone) return tenure::Failure{"the catalogue is gone"};
-    return std::vector<tenure::Shard>{{"a", {name, "elsewhere"}}, {"b", {"elsewhere"}}};
+    if (gone) return tenure::Error(tenure::Status::Io, "the catalogue is gone");
+    return std::vector<tenure::Target>{{"a", {name, "elsewhere"}}, {"b", {"elsewhere"}}};
   }));
-  CHECK(orchestrator.put(
-      R"({"id": "e", "scope": {"each_shard": {}}, "every_ms": 1000, "tasks": [{"kind": "work"}]})"));
+  auto each = singleton("e", "work");
+  each.scope = tenure::RunScope::EachTarget;
+  each.every_ms = 1000;
+  CHECK(orchestrator.put(each));
   WAIT_UNTIL(shard_a >= 2);
   gone = true;
   WAIT_UNTIL(says(orchestrator.status(), "the catalogue is gone"));
@@ -160,7 +168,7 @@ int main() {
   CHECK(orchestrator.set_budget("io", 2) && says(orchestrator.status(), "\"io\"") &&
         orchestrator.enable("nightly", false));
   auto fires = orchestrator.next_fires("nightly", 2);
-  CHECK(fires && fires->front() == '[');
+  CHECK(fires && fires->size() == 2);
   auto count = orchestrator.backfill("b", 0, 1);
   CHECK(count && *count == 0);
   CHECK(orchestrator.remove("nightly"));

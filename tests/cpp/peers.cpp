@@ -24,13 +24,13 @@ int main(int argc, char** argv) {
   if (!node) return failed(node.error());
   if (auto ready = node->wait_ready(60s); !ready) return failed(ready.error());
   const std::string_view watched = argv[3];
-  auto watch = node->watch_peers([&](const tenure::PeerChange& change) {
+  auto watch = tenure::Admin(*node).watch_peers([&](const tenure::PeerChange& change) {
     if (change.node != watched) return;
-    std::printf("%d %d\n", change.old, change.now);
+    std::printf("%d %d\n", static_cast<int>(change.old), static_cast<int>(change.now));
     std::fflush(stdout);
   });
   if (!watch) return failed(watch.error());
   while (std::getchar() != EOF) {
   }
-  return node->peers() ? 0 : 3;
+  return tenure::Admin(*node).peers() ? 0 : 3;
 }

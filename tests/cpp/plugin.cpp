@@ -12,7 +12,10 @@
 namespace {
 
 using Clock = std::chrono::steady_clock;
+using tenure::Error;
 using tenure::milliseconds;
+using tenure::Result;
+using tenure::Status;
 
 std::atomic<int> live{0};
 
@@ -51,27 +54,28 @@ class Service final : public tenure::LockService {
     return caps;
   }
 
-  Outcome try_acquire(std::string_view key, milliseconds ttl, milliseconds) override {
-    if (key.substr(0, 5) == "fails") return Outcome::failed(TENURE_LIMIT, "the table is full");
+  Result<uint64_t> try_acquire(std::string_view key, milliseconds ttl, milliseconds) override {
+    if (key.substr(0, 5) == "fails") return Error(Status::Limit, "the table is full");
     if (key.substr(0, 5) == "wrong") throw std::runtime_error("thrown by the service");
     const std::lock_guard<std::mutex> lock(table().mutex);
     return take(key, ttl);
   }
 
-  Outcome acquire(std::string_view key, milliseconds ttl, milliseconds wait) override {
+  Result<uint64_t> acquire(std::string_view key, milliseconds ttl, milliseconds wait) override {
     std::unique_lock<std::mutex> lock(table().mutex);
     const auto end = Clock::now() + wait;
     for (;;) {
-      Outcome outcome = take(key, ttl);
-      if (outcome.status != TENURE_BUSY || Clock::now() >= end) return outcome;
+      Result<uint64_t> outcome = take(key, ttl);
+      if (outcome || Clock::now() >= end) return outcome;
       table().changed.wait_for(lock, milliseconds(20));
     }
   }
 
-  Outcome release(std::string_view key, uint64_t token, milliseconds) override {
+  Result<void> release(std::string_view key, uint64_t token, milliseconds) override {
     return end_or_extend(key, token, milliseconds(0));
   }
-  Outcome renew(std::string_view key, uint64_t token, milliseconds ttl, milliseconds) override {
+  Result<void> renew(std::string_view key, uint64_t token, milliseconds ttl,
+                     milliseconds) override {
     return end_or_extend(key, token, ttl);
   }
 
@@ -84,20 +88,20 @@ class Service final : public tenure::LockService {
   }
 
  private:
-  Outcome take(std::string_view key, milliseconds ttl) {
-    if (const Row* row = table().held(key)) return Outcome::held(row->token);
+  Result<uint64_t> take(std::string_view key, milliseconds ttl) {
+    if (const Row* row = table().held(key)) return Error(Status::Busy, {}, row->token);
     const uint64_t token = ++table().last;
     table().rows[std::string(key)] = Row{name_, token, Clock::now() + ttl};
-    return Outcome::acquired(token);
+    return token;
   }
 
-  Outcome end_or_extend(std::string_view key, uint64_t token, milliseconds ttl) {
+  Result<void> end_or_extend(std::string_view key, uint64_t token, milliseconds ttl) {
     const std::lock_guard<std::mutex> lock(table().mutex);
     Row* row = table().held(key);
-    if (row == nullptr || row->token != token) return Outcome::done(false);
+    if (row == nullptr || row->token != token) return Error(Status::NotHolder);
     row->end = ttl.count() == 0 ? Clock::time_point() : Clock::now() + ttl;
     table().changed.notify_all();
-    return Outcome::done();
+    return {};
   }
 
   std::string name_;
@@ -107,7 +111,7 @@ int32_t opened(tenure::Result<tenure::Node> node, tenure_node* out, tenure_error
   if (!node) {
     const auto message = node.error().message();
     message.copy(err->message, message.size());
-    return node.error().code();
+    return static_cast<int32_t>(node.error().status());
   }
   // The test owns the handle: it closes and frees the node.
   auto* kept = new tenure::Node(std::move(*node));
@@ -128,7 +132,7 @@ EXPORT int32_t plugin_open_distributed(const char* node_id, tenure_node* out_nod
                                        tenure_error* err) {
   static auto* domain = new std::shared_ptr<tenure::Node>(*tenure::InProcessLock::domain());
   auto lock = tenure::InProcessLock::open(*domain, node_id);
-  if (!lock) return lock.error().code();
+  if (!lock) return static_cast<int32_t>(lock.error().status());
   auto service = std::make_shared<tenure::DistributedLockService>(
       std::shared_ptr<tenure::DistributedLock>(std::move(*lock)));
   return opened(tenure::open_with_service(std::move(service)), out_node, err);

@@ -27,7 +27,7 @@ struct Storage {
     if (!scope.precommit()) return Outcome::kRefused;
     if (meanwhile) meanwhile();
     log.push_back(scope.epoch());
-    return scope.finish() ? Outcome::kDone : Outcome::kUncertain;
+    return scope.finish() == tenure::Verdict::Held ? Outcome::kDone : Outcome::kUncertain;
   }
 };
 
@@ -39,7 +39,7 @@ static Outcome execute(Storage& storage, int writes) {
     const Outcome outcome = storage.write();
     if (outcome == Outcome::kRefused) return outcome;
   }
-  return scope.finish() ? Outcome::kDone : Outcome::kUncertain;
+  return scope.finish() == tenure::Verdict::Held ? Outcome::kDone : Outcome::kUncertain;
 }
 
 struct Server {
@@ -78,10 +78,11 @@ static void a_command_has_one_permit() {
     tenure::Scope transaction(server.gate);
     CHECK(!transaction.nested() && execute(server.storage, 2) == Outcome::kDone &&
           execute(server.storage, 2) == Outcome::kDone);
-    CHECK(server.state().in_flight == 1 && transaction.finish() && !transaction.finish());
+    CHECK(server.state().in_flight == 1 && transaction.finish() == tenure::Verdict::Held &&
+          transaction.finish() != tenure::Verdict::Held);
     // A scope that begins after the verdict takes a new permit.
     tenure::Scope after(server.gate);
-    CHECK(!after.nested() && after.finish());
+    CHECK(!after.nested() && after.finish() == tenure::Verdict::Held);
   }
   CHECK(server.state().permits == before + 3 && server.state().in_flight == 0);
 }
@@ -103,7 +104,7 @@ static void a_script_is_not_halved() {
   CHECK(!refused && refused.epoch() == 0);
   server.take_office(5);
   CHECK(server.storage.write() == Outcome::kRefused && server.storage.log.size() == 4 &&
-        !refused.finish());
+        refused.finish() != tenure::Verdict::Held);
   CHECK(server.storage.write() == Outcome::kDone && server.storage.log.back() == 5);
 }
 
@@ -118,7 +119,7 @@ static void a_woken_client_has_a_permit_of_its_own() {
     const uint64_t before = server.state().permits;
     CHECK(server.storage.write() == Outcome::kDone && server.state().permits == before + 1);
   }).join();
-  CHECK(waker.finish());
+  CHECK(waker.finish() == tenure::Verdict::Held);
   // A waiting client holds no permit, so the office can be handed over in the meantime.
   CHECK(server.gate.drain(20s));
   std::thread([&] { CHECK(server.storage.write() == Outcome::kRefused); }).join();
@@ -128,16 +129,18 @@ static void a_woken_client_has_a_permit_of_its_own() {
 // applies its master's writes without a lease of its own.
 static void work_that_no_client_asked_for() {
   Server server;
-  const auto work = [&](uint32_t write_class) {
+  const auto work = [&](tenure::WriteClass write_class) {
     tenure::Scope scope(server.gate, write_class);
     const Outcome outcome = server.storage.write();
-    return outcome == Outcome::kDone && !scope.finish() ? Outcome::kUncertain : outcome;
+    return outcome == Outcome::kDone && scope.finish() != tenure::Verdict::Held
+               ? Outcome::kUncertain
+               : outcome;
   };
-  CHECK(work(TENURE_GATE_DEFERRABLE) == Outcome::kRefused && server.state().refused == 0);
-  CHECK(work(TENURE_GATE_REPLICATION) == Outcome::kDone && server.storage.log.back() == 0);
+  CHECK(work(tenure::WriteClass::Deferrable) == Outcome::kRefused && server.state().rejected == 0);
+  CHECK(work(tenure::WriteClass::Replication) == Outcome::kDone && server.storage.log.back() == 0);
   server.take_office(3);
-  CHECK(work(TENURE_GATE_DEFERRABLE) == Outcome::kDone && server.storage.log.back() == 3);
-  CHECK(work(TENURE_GATE_REPLICATION) == Outcome::kRefused);
+  CHECK(work(tenure::WriteClass::Deferrable) == Outcome::kDone && server.storage.log.back() == 3);
+  CHECK(work(tenure::WriteClass::Replication) == Outcome::kRefused);
 }
 
 // The lease ends after the command was admitted and before its first write: the write is refused,
@@ -149,7 +152,8 @@ static void nothing_begins_that_could_not_be_acknowledged() {
   CHECK(scope && server.gate.observe(4, "other"));
   CHECK(server.storage.write() == Outcome::kRefused && server.storage.log.empty() &&
         server.state().in_flight == 0);
-  CHECK(scope.reason() == TENURE_GATE_SUPERSEDED && !scope.finish());
+  CHECK(scope.reason() == tenure::DenialReason::Superseded &&
+        scope.finish() != tenure::Verdict::Held);
 }
 
 static void gates_do_not_share() {
@@ -166,7 +170,7 @@ static void gates_do_not_share() {
   outer.reset();
   CHECK(one.state().in_flight == 0 && other.state().in_flight == 1);
   CHECK(other.storage.write() == Outcome::kDone && one.storage.write() == Outcome::kDone &&
-        second.finish());
+        second.finish() == tenure::Verdict::Held);
 }
 
 int main() {

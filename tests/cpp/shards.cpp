@@ -44,36 +44,38 @@ class MemoryHost final : public tenure::ShardHost {
     return unparked_;
   }
 
-  tenure::Status follow(std::string_view, std::string_view, std::string_view, uint64_t) override {
+  tenure::Result<void> follow(std::string_view, std::string_view, std::string_view,
+                              uint64_t) override {
     return {};
   }
-  tenure::Status lead(std::string_view, uint64_t epoch, tenure::milliseconds timeout) override {
+  tenure::Result<void> lead(std::string_view, uint64_t epoch,
+                            tenure::milliseconds timeout) override {
     CHECK(epoch > 0 && timeout > 0ms);
     const std::lock_guard<std::mutex> lock(mutex_);
     // The library asks again, whether the answer is "not yet" or a failure of the call.
-    if (asked_++ == 0) return {TENURE_TIMEOUT, "not yet"};
+    if (asked_++ == 0) return tenure::Error(tenure::Status::Timeout, "not yet");
     return {};
   }
-  tenure::Status position(std::string_view group, uint64_t& out) override {
+  tenure::Result<void> position(std::string_view group, uint64_t& out) override {
     const std::lock_guard<std::mutex> lock(mutex_);
     out = logs_[std::string(group)].position;
     return {};
   }
-  tenure::Status acked(std::string_view, std::string_view, uint64_t&) override {
+  tenure::Result<void> acked(std::string_view, std::string_view, uint64_t&) override {
     CHECK(!"a group of one has nobody to ask");
     return {};
   }
-  tenure::Status copy_begin(const tenure::ShardCopy& copy) override {
+  tenure::Result<void> copy_begin(const tenure::ShardCopy& copy) override {
     CHECK(copy.from == "g1" && copy.to == "g2" && copy.target == "c++" && copy.address == "here:1");
     if (fail_++ == 0) return failed();
     return send(copy);
   }
-  tenure::Status copy_poll(const tenure::ShardCopy&, tenure::CopyProgress& out) override {
+  tenure::Result<void> copy_poll(const tenure::ShardCopy&, tenure::CopyProgress& out) override {
     out.done = out.total = 1;
     out.reachable = true;
     return {};
   }
-  tenure::Status copy_finish(const tenure::ShardCopy& copy, uint64_t position,
+  tenure::Result<void> copy_finish(const tenure::ShardCopy& copy, uint64_t position,
                              tenure::milliseconds) override {
     {
       const std::lock_guard<std::mutex> lock(mutex_);
@@ -81,14 +83,15 @@ class MemoryHost final : public tenure::ShardHost {
     }
     return send(copy);
   }
-  tenure::Status copy_cancel(const tenure::ShardCopy&) override { return {}; }
-  tenure::Status unpark(const std::vector<tenure::ShardRun>& runs) override {
+  tenure::Result<void> copy_cancel(const tenure::ShardCopy&) override { return {}; }
+  tenure::Result<void> unpark(const std::vector<tenure::ShardRange>& runs) override {
     const std::lock_guard<std::mutex> lock(mutex_);
     unparked_ += runs.size();
     return {};
   }
-  tenure::Status drop_shards(std::string_view group, const std::vector<tenure::ShardRun>& runs,
-                             uint64_t upto) override {
+  tenure::Result<void> drop_shards(std::string_view group,
+                                   const std::vector<tenure::ShardRange>& runs,
+                                   uint64_t upto) override {
     const std::lock_guard<std::mutex> lock(mutex_);
     auto& values = logs_[std::string(group)].values;
     for (const auto run : runs) {
@@ -98,12 +101,12 @@ class MemoryHost final : public tenure::ShardHost {
     }
     return {};
   }
-  tenure::Status load(tenure::NodeLoad& load) override {
+  tenure::Result<void> load(tenure::NodeLoad& load) override {
     load.cpu = 0.5;
     load.shards.push_back({3, 1000, 10});
     return {};
   }
-  tenure::Status drop_group(std::string_view group) override {
+  tenure::Result<void> drop_group(std::string_view group) override {
     const std::lock_guard<std::mutex> lock(mutex_);
     logs_.erase(std::string(group));
     return {};
@@ -112,33 +115,34 @@ class MemoryHost final : public tenure::ShardHost {
   std::optional<tenure::Shards> shards;
 
  private:
-  static tenure::Status failed() {
+  static tenure::Result<void> failed() {
 #if defined(__cpp_exceptions)
     throw std::runtime_error("disk full");
 #else
-    return {TENURE_IO, "disk full"};
+    return tenure::Error(tenure::Status::Io, "disk full");
 #endif
   }
   // Copies the shards to the target, which is in this process too.
-  tenure::Status send(const tenure::ShardCopy& copy) {
+  tenure::Result<void> send(const tenure::ShardCopy& copy) {
     if (auto may = shards->may_copy(copy.id, copy.epoch); !may) {
-      return {may.error().code(), std::string(may.error().message())};
+      return may;
     }
     auto gate = shards->gate(copy.to);
-    if (!gate) return {TENURE_TIMEOUT, "the gate is not there yet"};
-    tenure::Permit permit = gate->enter(TENURE_GATE_DEFERRABLE);
-    if (!permit) return {TENURE_TIMEOUT, permit.reason_name()};
+    if (!gate) return tenure::Error(tenure::Status::Timeout, "the gate is not there yet");
+    tenure::Permit permit = gate->enter(tenure::WriteClass::Deferrable);
+    if (!permit) return tenure::Error(tenure::Status::Timeout, permit.reason_name());
     const std::lock_guard<std::mutex> lock(mutex_);
     Log& from = logs_[std::string(copy.from)];
     Log& to = logs_[std::string(copy.to)];
-    for (const auto run : copy.runs) {
+    for (const auto run : copy.ranges) {
       for (uint32_t shard = run.first; shard <= run.last; shard++) {
         const auto found = from.values.find(shard);
         if (found != from.values.end()) to.values[shard] = {found->second.number, copy.id};
       }
     }
     ++to.position;
-    if (!permit.finish()) return {TENURE_UNCERTAIN, "the office was lost"};
+    if (permit.finish() != tenure::Verdict::Held)
+      return tenure::Error(tenure::Status::Uncertain, "the office was lost");
     return {};
   }
 
@@ -150,29 +154,41 @@ class MemoryHost final : public tenure::ShardHost {
 };
 
 int main() {
-  auto node = tenure::Node::open({{"node_id", "c++"}, {"gate.leash_ms", "10000"}});
+  auto node = tenure::Node::open({{"node_id", "c++"}, {"gate.leash_ms", "10000"},
+                                  {"session_ttl_ms", "60000"}});
   CHECK(node);
   MemoryHost host;
-  CHECK(!tenure::Shards::open(*node, &host, R"({"colour": 1})"));
-  auto opened =
-      tenure::Shards::open(*node, &host, R"({"address": "here:1", "office_ttl_ms": 60000})");
+  tenure::ShardOptions options;
+  options.address = "here:1";
+  options.lease_ttl_ms = 60001;
+  CHECK(!tenure::Shards::open(*node, &host, options));
+  options.lease_ttl_ms = 60000;
+  auto opened = tenure::Shards::open(*node, &host, options);
   CHECK(opened);
   host.shards = std::move(*opened);
   tenure::Shards& shards = *host.shards;
   const auto second = tenure::Shards::open(*node, &host);
-  CHECK(!second && second.error().code() == TENURE_MISUSE);
+  CHECK(!second && second.error().status() == tenure::Status::Misuse);
 
   // Another user of the same node gives the orders. It has no host, and lets nobody write.
   auto operating = tenure::Shards::open(*node, nullptr);
   CHECK(operating && operating->routes() == nullptr);
-  CHECK(operating->enter(0).reason() == TENURE_ROUTE_UNKNOWN);
-  CHECK(shards.enter(3).reason() == TENURE_ROUTE_UNKNOWN);
-  auto defined = operating->order(R"({"define": 16})");
+  CHECK(operating->enter(0).reason() == tenure::DenialReason::UnknownShard);
+  CHECK(shards.enter(3).reason() == tenure::DenialReason::UnknownShard);
+  tenure::ShardCommand define(tenure::ShardAction::Define);
+  define.count = 16;
+  auto defined = operating->execute(define);
   CHECK(defined && *defined == 0);
-  WAIT_UNTIL(says(operating->ask("nodes"), "\"here:1\""));
-  CHECK(operating->order(
-      R"({"group": "g1", "members": ["c++"], "size": 1, "min_in_sync": 1, "shards": "0-15"})"));
-  CHECK(operating->order(R"({"group": "g2", "members": ["c++"], "size": 1, "min_in_sync": 1})"));
+  WAIT_UNTIL(says(operating->nodes(), "\"here:1\""));
+  tenure::ShardCommand group(tenure::ShardAction::CreateGroup);
+  group.nodes = {"c++"};
+  group.count = group.min_in_sync = 1;
+  group.group = "g1";
+  group.shards = "0-15";
+  CHECK(operating->execute(group));
+  group.group = "g2";
+  group.shards = "";
+  CHECK(operating->execute(group));
 
   // A write, once the group has a leader.
   WAIT_UNTIL(bool(shards.enter(3)));
@@ -180,61 +196,67 @@ int main() {
     tenure::RoutePermit permit = shards.enter(shard);
     if (!permit) return permit.reason();
     CHECK(permit.epoch() > 0);
-    host.add(says(shards.ask("route", {}, shard), "\"g1\"") ? "g1" : "g2", shard);
-    return permit.finish() ? TENURE_GATE_GRANTED : TENURE_GATE_EXPIRED;
+    host.add(says(shards.route(shard), "\"g1\"") ? "g1" : "g2", shard);
+    return permit.finish() == tenure::Verdict::Held ? tenure::DenialReason::None
+                                                    : tenure::DenialReason::Expired;
   };
-  CHECK(write(3) == TENURE_GATE_GRANTED && write(4) == TENURE_GATE_GRANTED);
-  CHECK(host.read("g1", 3) == 1 && shards.where(3).value() == "here:1");
+  CHECK(write(3) == tenure::DenialReason::None && write(4) == tenure::DenialReason::None);
+  CHECK(host.read("g1", 3) == 1 && shards.locate(3).value() == "here:1");
   CHECK(shards.acks("g1")->empty() && !shards.acks("g3") && !shards.gate("g3"));
-  CHECK(!shards.where(16) && shards.enter(16).reason() == TENURE_ROUTE_UNKNOWN);
+  CHECK(!shards.locate(16) && shards.enter(16).reason() == tenure::DenialReason::UnknownShard);
   {
     tenure::RoutePermit permit = shards.enter(3);
     const tenure::RoutePermit moved = std::move(permit);
-    CHECK(!permit && moved && moved.also(4) == TENURE_GATE_GRANTED);
-    CHECK(moved.also(16) == TENURE_ROUTE_UNKNOWN);
+    CHECK(!permit && moved && moved.extend(4) == tenure::DenialReason::None);
+    CHECK(moved.extend(16) == tenure::DenialReason::UnknownShard);
   }
 
   // A move, with writes meanwhile: each of them is in the group that has the shard in the end.
   WAIT_UNTIL([&] {
-    auto state = operating->ask("groups");
+    auto state = operating->groups();
     return state && state->find("null") == std::string::npos;
   }());
-  auto move = operating->order(R"({"move": "0-3", "to": "g2"})");
+  tenure::ShardCommand migrate(tenure::ShardAction::Migrate);
+  migrate.shards = "0-3";
+  migrate.group = "g2";
+  auto move = operating->execute(migrate);
   CHECK(move && *move != 0);
   uint64_t written = 1;
   WAIT_UNTIL([&] {
-    written += write(3) == TENURE_GATE_GRANTED ? 1 : 0;
+    written += write(3) == tenure::DenialReason::None ? 1 : 0;
     return shards.wait(*move, 0ms).has_value();
   }());
-  CHECK(says(shards.ask("route", {}, 3), "\"g2\"") && says(shards.ask("route", {}, 4), "\"g1\""));
+  CHECK(says(shards.route(3), "\"g2\"") && says(shards.route(4), "\"g1\""));
   CHECK(host.read("g2", 3) == written && host.read("g1", 3) == 0 && host.read("g1", 4) == 1);
   CHECK(host.unparked() > 0);
   {
     const tenure::RoutePermit permit = shards.enter(3);
-    CHECK(permit && permit.also(4) == TENURE_ROUTE_AWAY);
+    CHECK(permit && permit.extend(4) == tenure::DenialReason::Away);
   }
-  CHECK(std::string_view(tenure_gate_reason_name(TENURE_ROUTE_AWAY)) == "away");
+  CHECK(std::string_view(tenure_reason_name(TENURE_REASON_AWAY)) == "away");
   const auto late = shards.may_copy(*move, 1);
-  CHECK(!late && late.error().code() == TENURE_FENCED);
+  CHECK(!late && late.error().status() == tenure::Status::Fenced);
 
   // A read at a member. The leader answers itself, as it does for others.
   CHECK(!shards.begin_read("session"));
   auto read = shards.begin_read("bounded_staleness:60");
-  CHECK(read && shards.may_read(*read, 3, 0)->code == TENURE_READ_DECISION_ASK);
-  auto question = shards.ask_reads("c++");
-  CHECK(question && !question->empty() && shards.ask_reads("other")->empty());
-  auto answer = shards.answer_reads(*question);
-  CHECK(answer && shards.hear_reads(*answer) && !shards.hear_reads("nonsense"));
+  CHECK(read && shards.may_read(*read, 3, 0)->decision == tenure::ReadDecision::Request);
+  auto question = shards.read_index_request("c++");
+  CHECK(question && !question->empty() && shards.read_index_request("other")->empty());
+  auto answer = shards.read_index_respond(*question);
+  CHECK(answer && shards.read_index_receive(*answer) && !shards.read_index_receive("nonsense"));
   const auto wait = shards.may_read(*read, 3, 0);
-  CHECK(wait && wait->code == TENURE_READ_DECISION_WAIT && wait->position > 0);
-  CHECK(shards.may_read(*read, 3, wait->position)->code == TENURE_READ_DECISION_SERVE);
+  CHECK(wait && wait->decision == tenure::ReadDecision::Wait && wait->position > 0);
+  CHECK(shards.may_read(*read, 3, wait->position)->decision == tenure::ReadDecision::Serve);
   CHECK(shards.closed_time("g1").value() > 0);
 
-  CHECK(says(operating->plan(R"({"leave": ["c++"]})"), "g1"));
-  const auto refused = operating->order(R"({"leave": ["c++"]})");
-  CHECK(!refused && refused.error().code() == TENURE_UNSAFE);
+  tenure::ShardCommand decommission(tenure::ShardAction::Decommission);
+  decommission.nodes = {"c++"};
+  CHECK(says(operating->plan(decommission), "g1"));
+  const auto refused = operating->execute(decommission);
+  CHECK(!refused && refused.error().status() == tenure::Status::Unsafe);
   const auto leads = operating->wait_node("c++", 0ms);
-  CHECK(!leads && leads.error().code() == TENURE_TIMEOUT);
+  CHECK(!leads && leads.error().status() == tenure::Status::Timeout);
   CHECK(shards.close(60s) && !shards.enter(5));
   CHECK(node->close(60s));
 }

@@ -36,7 +36,7 @@ struct Local {
 
 static void on_line(void*, int32_t level, tenure_bytes, tenure_bytes message) {
   const std::string text(static_cast<const char*>(message.ptr), message.len);
-  if (level == TENURE_LOG_LEVEL_ERROR && text.find("threw an exception") != std::string::npos)
+  if (level == TENURE_LOG_LEVEL_ERROR && text.find("exception thrown") != std::string::npos)
     told++;
   fail();
 }
@@ -58,7 +58,7 @@ int main(int, char** argv) {
   uint64_t token, run;
   bool released;
   CHECK(!tenure_log_set(TENURE_LOG_LEVEL_INFO, on_line, nullptr, &err));
-  CHECK(!tenure_node_open(tenure_config{0}, &node, &err) &&
+  CHECK(!tenure_node_open(nullptr, &node, &err) &&
         !tenure_node_session(node, &session, &err));
 
   CHECK(!tenure_node_subscribe(node, on_event, nullptr, nullptr, &err) &&
@@ -71,24 +71,31 @@ int main(int, char** argv) {
   // Five callbacks throw: the watch's first report and its two changes, a loss, and a completion.
   WAIT_UNTIL(thrown >= 5 && told >= 5);
 
-  CHECK(!tenure_orchestrator_open(node, text("{\"ramp_up_ms\": 0}"), &orchestrator, &err));
+  tenure_orchestrator_opts opts = TENURE_ORCHESTRATOR_OPTS_INIT;
+  opts.ramp_up_ms = 0;
+  CHECK(!tenure_orchestrator_open(node, &opts, &orchestrator, &err));
   CHECK(
       !tenure_orchestrator_register(orchestrator, text("bad"), on_task, nullptr, on_free, 0, &err));
-  const char* const schedule =
-      "{\"id\": \"s\", \"scope\": \"singleton\", \"tasks\": [{\"kind\": \"bad\"}]}";
-  CHECK(!tenure_orchestrator_put(orchestrator, text(schedule), TENURE_ANY_REVISION, nullptr, &err));
-  CHECK(!tenure_orchestrator_run_now(orchestrator, text("s"), text(""), &run, &err));
+  tenure_task_spec task = TENURE_TASK_SPEC_INIT;
+  task.kind = text("bad");
+  tenure_schedule schedule = TENURE_SCHEDULE_INIT;
+  schedule.id = text("s");
+  schedule.scope = TENURE_RUN_SCOPE_SINGLETON;
+  schedule.tasks = &task;
+  schedule.task_count = 1;
+  CHECK(!tenure_orchestrator_put(orchestrator, &schedule, TENURE_ANY_REVISION, nullptr, &err));
+  CHECK(!tenure_orchestrator_run_now(orchestrator, text("s"), NULL, &run, &err));
   const auto says = [&](const char* words) {
-    char json[8192];
-    size_t needed;
-    return !tenure_orchestrator_ask(orchestrator, text("run"), text(""), run, json, sizeof json,
-                                    &needed, &err) &&
-           std::strstr(json, words);
+    char* json = nullptr;
+    const bool found = !tenure_orchestrator_run(orchestrator, run, &json, nullptr, &err) &&
+                       std::strstr(json, words);
+    tenure_free(json);
+    return found;
   };
   WAIT_UNTIL(says("the handler threw an exception"));
-  CHECK(!tenure_orchestrator_add_gate(orchestrator, on_gate, nullptr, nullptr, &err));
-  CHECK(!tenure_orchestrator_run_now(orchestrator, text("s"), text(""), &run, &err));
-  WAIT_UNTIL(says("the gate threw an exception"));
+  CHECK(!tenure_orchestrator_add_precondition(orchestrator, on_gate, nullptr, nullptr, &err));
+  CHECK(!tenure_orchestrator_run_now(orchestrator, text("s"), NULL, &run, &err));
+  WAIT_UNTIL(says("the precondition threw an exception"));
   CHECK(!tenure_orchestrator_close(orchestrator, 60000, &err));
   tenure_orchestrator_free(orchestrator);
 

@@ -25,10 +25,10 @@ static T must(tenure::Result<T> result) {
   return std::move(*result);
 }
 
-template <class T>
-static std::optional<T> must(tenure::Maybe<T> answer) {
-  if (answer.failed()) must(tenure::Result<std::optional<T>>(answer.error()));
-  return std::move(answer).value();
+// Returns the grant, or nothing if the lock is held.
+static std::optional<tenure::Grant> granted(tenure::Result<tenure::Grant> result) {
+  if (!result && result.error().status() == tenure::Status::Busy) return std::nullopt;
+  return must(std::move(result));
 }
 
 static void must(const tenure::Result<void>& result) {
@@ -56,23 +56,13 @@ static void durations() {
 }
 
 static void settings() {
-  auto config = must(tenure::Config::of({{"node_id", "a"}, {"gate.mode", "log-only"}}));
-  CHECK(must(config.get("gate.mode")) == "log-only");
-  CHECK(must(must(tenure::connect("127.0.0.1:1", config)).id()) == "a");
-  auto refused = tenure::Config::of({{"node_id", "a"}, {"gate.mod", "x"}});
-  CHECK(!refused && refused.error().code() == TENURE_UNKNOWN_OPTION &&
-        refused.error().message().find("gate.mod") != std::string_view::npos);
-  CHECK(!config.load("gate.mode = nonsense") && must(config.get("gate.mode")) == "log-only");
-  // This value is longer than the first buffer that get() tries.
-  must(config.set("data_dir", std::string(3000, 'x')));
-  CHECK(must(config.get("data_dir")).size() == 3000);
-  // Settings from a map, as for a host that reads its own configuration file.
-  std::map<std::string, std::string> read{{"node_id", "of-a-map"}};
-  CHECK(must(must(tenure::Node::open(read)).id()) == "of-a-map");
-  read["nonsense"] = "x";
+  CHECK(must(must(tenure::connect("127.0.0.1:1", {{"node_id", "a"}})).id()) == "a");
+  CHECK(must(must(tenure::Node::open({}, "node_id = a")).id()) == "a");
+  CHECK(must(must(tenure::Node::open({{"node_id", "b"}}, "node_id = a")).id()) == "b");
+  CHECK(!tenure::Node::open({}, "gate.mode = nonsense"));
   std::ostringstream said;
-  said << tenure::Node::open(read).error();
-  CHECK(said.str().rfind("TENURE_UNKNOWN_OPTION: ", 0) == 0 &&
+  said << tenure::Node::open({{"nonsense", "x"}}).error();
+  CHECK(said.str().rfind("TENURE_ERR_UNKNOWN_OPTION: ", 0) == 0 &&
         said.str().find("nonsense") != std::string::npos);
 }
 
@@ -83,20 +73,20 @@ static void locks() {
   CHECK(must(node.id()) == "cpp");
   uint64_t first = 0;
   {
-    auto grant = must(session.try_acquire("k"));
+    auto grant = granted(session.try_acquire("k"));
     CHECK(grant && grant->token() != 0 && grant->key() == "k" && !grant->lost() &&
           grant->remaining() <= 10s);
     first = grant->token();
-    CHECK(!must(other.try_acquire("k")));
+    CHECK(!granted(other.try_acquire("k")));
     auto holder = must(other.holder("k"));
     CHECK(holder && holder->node == "cpp" && holder->token == first && holder->remaining > 0ms);
     auto timeout = other.acquire("k", 10ms);
-    CHECK(!timeout && timeout.error().code() == TENURE_TIMEOUT && timeout.error().retriable() &&
-          !timeout.error().fatal());
+    CHECK(!timeout && timeout.error().status() == tenure::Status::Timeout &&
+          timeout.error().retriable() && !timeout.error().fatal());
     // Moving keeps one owner.
     tenure::Grant moved = std::move(*grant);
     CHECK(moved.token() == first && grant->token() == 0 && grant->lost());
-    CHECK(!must(other.try_acquire("k")));
+    CHECK(!granted(other.try_acquire("k")));
   }
   // The destructor of the first grant has released the lock.
   auto grant = must(other.acquire("k", 10s));
@@ -104,71 +94,58 @@ static void locks() {
   CHECK(must(grant.renew(20s)) > 0ms);
   must(grant.release());
   auto again = grant.release();
-  CHECK(!again && again.error().code() == TENURE_NOT_HOLDER);
+  CHECK(!again && again.error().status() == tenure::Status::NotHolder);
 
   auto all = must(session.acquire_all({"x", "y", "z"}, 0ms));
   CHECK(all.size() == 3 && all[0].key() == "x" && all[2].key() == "z");
-  CHECK(!must(other.try_acquire("y")));
+  CHECK(!granted(other.try_acquire("y")));
   all.clear();
-  CHECK(must(other.try_acquire("y")));
+  CHECK(granted(other.try_acquire("y")));
 
   const uint64_t kept = must(session.acquire("kept", tenure::forever)).detach();
   CHECK(must(session.holder("kept")));
   must(session.release("kept", kept));
   tenure::LockOptions shared;
-  shared.mode = TENURE_LOCK_MODE_SHARED;
-  auto s1 = must(session.try_acquire("s", shared)), s2 = must(other.try_acquire("s", shared));
+  shared.mode = tenure::LockMode::Shared;
+  auto s1 = granted(session.try_acquire("s", shared)), s2 = granted(other.try_acquire("s", shared));
   CHECK(s1 && s2);
   tenure::LockOptions bad;
   bad.ttl = 0ms;
   auto refused = session.try_acquire("b", bad);
-  CHECK(!refused && refused.error().code() == TENURE_INVALID_ARGUMENT);
+  CHECK(!refused && refused.error().status() == tenure::Status::InvalidArgument);
   CHECK(must(session.force_release("s", 0ms)));
-  CHECK(must(node.gates()).front() == '[');
-  CHECK(node.switchover("no gate", "", 1s).error().code() == TENURE_INVALID_ARGUMENT);
-  CHECK(must(node.locks("", 10)).find("\"key\"") != std::string::npos ||
+  CHECK(must(tenure::Admin(node).gate_leases()).front() == '[');
+  CHECK(tenure::Admin(node).switchover("no gate", "", 1s).error().status() ==
+        tenure::Status::InvalidArgument);
+  CHECK(!must(node.locks("", 10)).empty() ||
         must(session.release_all()) == 0);
   must(other.close());
-  const std::string ready = must(node.ops("GET", "/health/ready", "Accept: */*"));
+  const std::string ready = must(tenure::Admin(node).ops("GET", "/health/ready", "Accept: */*"));
   CHECK(ready.rfind("HTTP/1.1 200 OK\r\n", 0) == 0 &&
         ready.find("\r\n\r\nready\n") != std::string::npos);
-  CHECK(must(node.ops("POST", "/health/drain")).rfind("HTTP/1.1 403 ", 0) == 0);
+  CHECK(must(tenure::Admin(node).ops("POST", "/health/drain")).rfind("HTTP/1.1 403 ", 0) == 0);
   must(node.close(10s));
   CHECK(!node.session().has_value() || !session.try_acquire("k").has_value());
 }
 
-// Results in an `if` are true only when there is a value.
+// A result is true only if it has a value.
 static void answers() {
   auto node = must(tenure::Node::open({{"node_id", "cpp"}}));
   auto session = must(node.session()), other = must(node.open_session("other", 10s));
-  CHECK(!session.holder("k") && !session.holder("k").failed() &&
-        session.holder("k").error().code() == TENURE_NOT_HOLDER);
-  if (auto grant = session.try_acquire("k")) {
-    CHECK(grant->key() == "k" && (*grant).token() != 0);
-    if (auto second = other.try_acquire("k")) CHECK(false);
-    auto second = other.try_acquire("k");
-    CHECK(!second && !second.failed() && second.error().code() == TENURE_BUSY &&
-          second.error().token() == grant->token());
-    CHECK(!second.value() && !other.try_acquire("k").value());
-    if (auto holder = other.holder("k"))
-      CHECK(holder->node == "cpp" && holder->token == grant->token());
-    else CHECK(false);
-  } else {
-    CHECK(false);
-  }
-  // Results can also tell failures from answers.
-  tenure::Result<std::optional<tenure::Grant>> free = other.try_acquire("k");
-  CHECK(free && *free && (*free)->token() != 0);
-  tenure::Result<std::optional<tenure::Grant>> held = session.try_acquire("k");
-  CHECK(held && !*held);
+  CHECK(!must(session.holder("k")));
+  auto grant = session.try_acquire("k");
+  CHECK(grant && grant->key() == "k" && (*grant).token() != 0);
+  auto second = other.try_acquire("k");
+  CHECK(!second && second.error().status() == tenure::Status::Busy &&
+        second.error().token() == grant->token());
   auto failed = session.try_acquire("");
-  CHECK(!failed && failed.failed() && failed.error().code() == TENURE_INVALID_ARGUMENT);
+  CHECK(!failed && failed.error().status() == tenure::Status::InvalidArgument);
 #if defined(__cpp_exceptions)
   bool thrown = false;
   try {
     static_cast<void>(session.try_acquire("").value());
   } catch (const tenure::Exception& e) {
-    thrown = e.error().code() == TENURE_INVALID_ARGUMENT;
+    thrown = e.error().status() == tenure::Status::InvalidArgument;
   }
   CHECK(thrown);
 #endif
@@ -190,19 +167,19 @@ static void asynchronous() {
   must(held.release());
   WAIT_UNTIL(calls == 1);
   CHECK(token != 0);
-  auto future = session.acquire_future("k", 10s);
+  auto future = tenure::acquire_future(session, "k", 10s);
   auto grant = must(future.get());
   CHECK(grant.token() > token);
   auto waiting =
       must(other.acquire_async("k", tenure::forever, {}, [&](tenure::Result<tenure::Grant> ended) {
-        CHECK(!ended && ended.error().code() == TENURE_CANCELLED);
+        CHECK(!ended && ended.error().status() == tenure::Status::Cancelled);
         calls++;
       }));
   CHECK(other.cancel(waiting));
   WAIT_UNTIL(calls == 2);
   CHECK(!other.cancel(waiting));
-  auto refused = session.acquire_future("", 10s).get();
-  CHECK(!refused && refused.error().code() == TENURE_INVALID_ARGUMENT);
+  auto refused = tenure::acquire_future(session, "", 10s).get();
+  CHECK(!refused && refused.error().status() == tenure::Status::InvalidArgument);
 #if defined(__cpp_exceptions)
   must(session.acquire_async("thrown", 0ms, {}, [&](tenure::Result<tenure::Grant>) {
     calls++;
@@ -213,8 +190,8 @@ static void asynchronous() {
   try {
     static_cast<void>(session.acquire("", 0ms).value());
   } catch (const tenure::Exception& e) {
-    thrown = e.error().code() == TENURE_INVALID_ARGUMENT &&
-             std::string(e.what()).find("TENURE_INVALID_ARGUMENT") == 0;
+    thrown = e.error().status() == tenure::Status::InvalidArgument &&
+             std::string(e.what()).find("TENURE_ERR_INVALID_ARGUMENT") == 0;
   }
   CHECK(thrown);
 #endif
@@ -226,7 +203,7 @@ static void events() {
   std::atomic<int> lost{0}, once{0};
   std::string key;
   auto subscription = std::optional(must(node.subscribe([&](const tenure::Event& e) {
-    if (e.kind != TENURE_EVENT_KIND_LOST) return;
+    if (e.kind != tenure::EventKind::Lost) return;
     key = e.key;
     lost++;
   })));
@@ -262,7 +239,7 @@ static void watches() {
   std::vector<std::string> told;
   const auto note = [&](const tenure::Event& e) {
     const std::lock_guard<std::mutex> lock(mutex);
-    told.push_back(e.kind == TENURE_EVENT_KIND_FREED
+    told.push_back(e.kind == tenure::EventKind::Freed
                        ? std::string("free")
                        : std::string(e.name) + ":" + std::string(e.text));
   };
@@ -282,25 +259,27 @@ static void watches() {
   last(must(node.id()) + ":v2");
   const auto leader = must(theirs.leader());
   CHECK(leader && leader->value == "v2" && leader->token == leadership.token());
-  CHECK(must(other.holder_local("e")).token == leadership.token());
-  CHECK(must(leadership.grant().ensure(1ms)) > 0ms && !leadership.grant().ensure(60s).has_value());
-  CHECK(must(session.contenders("e")).find("\"waiters\":[]") != std::string::npos);
+  CHECK(must(other.holder_local("e")).holder->token == leadership.token());
+  CHECK(must(leadership.grant().require_ttl(1ms)) > 0ms &&
+        !leadership.grant().require_ttl(60s).has_value());
+  CHECK(must(session.contenders("e")).waiters.empty());
   must(leadership.resign());
   last("free");
 
   std::atomic<int> asked{0};
   auto events = must(node.subscribe(
-      [&](const tenure::Event& e) { asked += e.kind == TENURE_EVENT_KIND_REVOKE_REQUESTED; }));
+      [&](const tenure::Event& e) { asked += e.kind == tenure::EventKind::RevokeRequested; }));
   auto grant = must(session.acquire("r", 1s));
   CHECK(must(other.revoke("r", "please")) == 1);
   WAIT_UNTIL(asked == 1);
   CHECK(!grant.lost());
   CHECK(must(other.revoke("r", "now", 1ms)) == 1);
-  WAIT_UNTIL(must(grant.loss()) == "revoked");
+  WAIT_UNTIL(must(grant.loss_reason()) == tenure::LossReason::Revoked);
 
   auto kept = must(other.acquire("t", 1s));
   auto heir = must(node.take_over("heir", 10s, must(other.secret()), true));
-  CHECK(must(heir.inherited()).find("\"t\"") != std::string::npos &&
+  const auto inherited = must(heir.inherited());
+  CHECK(inherited.size() == 1 && inherited[0].key() == "t" &&
         must(heir.holder("t"))->node == "heir");
   CHECK(!kept.release().has_value());
   watch.reset();
@@ -311,18 +290,21 @@ static void gates() {
   auto node = must(tenure::Node::open());
   auto gate = must(node.gate("g", {{"gate.drain_budget_ms", "1"}}));
   if (auto permit = gate.enter()) CHECK(!"a gate that was never granted is open");
-  CHECK(std::string_view(gate.enter().reason_name()) == "never_granted" && !gate.enter().finish());
+  CHECK(std::string_view(gate.enter().reason_name()) == "never_granted" &&
+        gate.enter().finish() != tenure::Verdict::Held);
   auto reply = must(gate.heartbeat({4, 60s}));
-  CHECK(!reply.accepted && reply.reason == "no_nonce");
+  CHECK(!reply.accepted && reply.rejection == tenure::HeartbeatRejection::NoNonce);
   reply = must(gate.heartbeat({4, 60s, reply.next_nonce}));
-  CHECK(reply.accepted && reply.epoch == 4 && reply.remaining > 0ms && reply.reason.empty());
+  CHECK(reply.accepted && reply.epoch == 4 && reply.remaining > 0ms &&
+        reply.rejection == tenure::HeartbeatRejection::None);
   uint64_t epoch = 0;
   CHECK(gate.check(&epoch) && epoch == 4 && gate.check_epoch(3) == 4 && gate.check_epoch(4) == 0);
   {
     auto permit = gate.enter();
     CHECK(permit && permit.epoch() == 4 && permit.precommit());
     tenure::Permit moved = std::move(permit);
-    CHECK(!permit && !permit.finish() && moved && moved.finish() && !moved.finish());
+    CHECK(!permit && permit.finish() != tenure::Verdict::Held && moved &&
+          moved.finish() == tenure::Verdict::Held && moved.finish() != tenure::Verdict::Held);
   }
   {
     // This permit is given back without finish(). The drain does not wait for it.
@@ -336,73 +318,109 @@ static void gates() {
     CHECK(permit.precommit());
     CHECK(must(gate.state()).in_flight == 1);
     must(gate.observe(5, "other"));
-    CHECK(permit.precommit() && !permit.finish() && !permit.precommit());
+    CHECK(permit.precommit() && permit.finish() != tenure::Verdict::Held && !permit.precommit());
     auto late = gate.enter_batch(1);
-    CHECK(!late && late.reason() == TENURE_GATE_SUPERSEDED && late.epoch() == 0 &&
+    CHECK(!late && late.reason() == tenure::DenialReason::Superseded && late.epoch() == 0 &&
           !late.precommit());
     auto empty = gate.enter_batch(0);
-    CHECK(empty && empty.epoch() == 0 && empty.precommit() && empty.finish());
+    CHECK(empty && empty.epoch() == 0 && empty.precommit() &&
+          empty.finish() == tenure::Verdict::Held);
     reply = must(gate.heartbeat({6, 60s, reply.next_nonce}));
     CHECK(reply.accepted && gate.enter().epoch() == 6);
   }
   must(gate.grace(20s));
   auto in_flight = gate.enter();
-  CHECK(gate.grace(10ms).error().code() == TENURE_TIMEOUT && gate.enter().finish());
+  CHECK(gate.grace(10ms).error().status() == tenure::Status::Timeout &&
+        gate.enter().finish() == tenure::Verdict::Held);
   auto drained = gate.drain(10ms);
-  CHECK(!drained && drained.error().code() == TENURE_TIMEOUT &&
-        gate.enter().reason() == TENURE_GATE_DRAINING);
+  CHECK(!drained && drained.error().status() == tenure::Status::Timeout &&
+        gate.enter().reason() == tenure::DenialReason::Draining);
   must(gate.cancel_drain());
-  CHECK(gate.enter() && gate.cancel_drain().error().code() == TENURE_MISUSE);
+  CHECK(gate.enter() && gate.cancel_drain().error().status() == tenure::Status::Misuse);
   CHECK(!gate.drain(10ms));
-  CHECK(in_flight.finish());
+  CHECK(in_flight.finish() == tenure::Verdict::Held);
   must(gate.drain(10s));
   CHECK(!gate.enter());
-  must(gate.set_mode("disabled"));
-  CHECK(must(gate.mode()) == "disabled" && gate.enter(TENURE_GATE_REPLICATION) &&
-        gate.enter().finish());
+  must(gate.set_mode(tenure::GateMode::Disabled));
+  CHECK(must(gate.state()).mode == tenure::GateMode::Disabled &&
+        gate.enter(tenure::WriteClass::Replication) &&
+        gate.enter().finish() == tenure::Verdict::Held);
   CHECK(must(gate.status()).find("\"epoch\":6") != std::string::npos);
-  for (const char* weaker : {"disabled", "log-only"}) {
+  for (const auto weaker : {tenure::GateMode::Disabled, tenure::GateMode::LogOnly}) {
     // Writes that pass in a weaker mode have no epoch.
     must(gate.set_mode(weaker));
     CHECK(gate.enter() && gate.enter().epoch() == 0 && gate.check(&epoch) && epoch == 0);
-    CHECK(gate.grace(20s).error().code() == TENURE_UNSAFE);
+    CHECK(gate.grace(20s).error().status() == tenure::Status::Unsafe);
   }
   const tenure::GateState state = must(gate.state());
-  CHECK(state.phase == "closed" && state.reason == "draining" && state.mode == "log-only" &&
+  CHECK(state.phase == tenure::GatePhase::Closed &&
+        state.reason == tenure::DenialReason::Draining && state.mode == tenure::GateMode::LogOnly &&
         state.epoch == 6 && state.epoch_seen == 6);
   CHECK(state.grants == 2 && state.losses != 0 && state.permits != 0 && state.in_flight == 0 &&
-        state.passed != 0 && state.refused != 0 && state.uncertain != 0);
-  must(gate.set_mode("block-write"));
+        state.passed != 0 && state.rejected != 0 && state.uncertain != 0);
+  must(gate.set_mode(tenure::GateMode::BlockWrite));
   must(gate.observe(9, "other"));
-  CHECK(gate.enter().reason() == TENURE_GATE_SUPERSEDED);
+  CHECK(gate.enter().reason() == tenure::DenialReason::Superseded);
   auto stale = gate.heartbeat({4, 60s, reply.next_nonce});
-  CHECK(!stale && stale.error().code() == TENURE_FENCED && stale.error().token() == 9);
+  CHECK(!stale && stale.error().status() == tenure::Status::Fenced && stale.error().token() == 9);
   must(gate.reset());
   must(gate.close());
+}
+
+static void gate_events() {
+  auto node = must(tenure::Node::open());
+  auto gate = must(node.gate("g"));
+  std::atomic<int> step{0};
+  auto events = must(node.subscribe([&](const tenure::Event& e) {
+    if (e.kind == tenure::EventKind::GateGranted) {
+      CHECK(e.phase == tenure::GatePhase::Open && e.reason == tenure::DenialReason::None);
+      CHECK(e.name == "g" && e.epoch == 4 && step++ == 0);
+    } else if (e.kind == tenure::EventKind::GateLost) {
+      CHECK(e.phase == tenure::GatePhase::Closed && e.reason == tenure::DenialReason::Superseded);
+      CHECK(e.epoch == 4 && step++ == 1);
+    }
+  }));
+  CHECK(!gate.check() && must(gate.state()).rejected == 0);
+  must(gate.heartbeat({4, 60s, must(gate.next_nonce())}));
+  must(gate.observe(5, "other"));
+  WAIT_UNTIL(step == 2);
+}
+
+static void null_gate() {
+  using tenure::WriteClass;
+  for (const tenure::GateRef gate : {tenure::GateRef(), tenure::GateRef(nullptr)}) {
+    CHECK(gate.check() && gate.check_epoch(1) == 0 && gate.enter() && gate.enter_batch(0));
+    for (const auto origin : {WriteClass::Client, WriteClass::Replication, WriteClass::Bootstrap,
+                              WriteClass::Deferrable}) {
+      tenure::Scope scope(gate, origin);
+      CHECK(scope.precommit() && scope.epoch() == 0 && scope.finish() == tenure::Verdict::Held);
+    }
+  }
 }
 
 static void log() {
   std::mutex mutex;
   int lines = 0;
-  auto counted = [&](tenure_log_level, std::string_view target, std::string_view) {
+  auto counted = [&](tenure::LogLevel, std::string_view target, std::string_view) {
     const std::lock_guard<std::mutex> lock(mutex);
     CHECK(!target.empty());
     lines++;
   };
-  must(tenure::set_log(TENURE_LOG_LEVEL_TRACE, counted));
+  must(tenure::set_log(tenure::LogLevel::Trace, counted));
   auto node = must(tenure::Node::open());
   auto gate = must(node.gate("logged"));
-  if (auto leader = gate.leader()) CHECK(false);
+  CHECK(!must(gate.leader()));
   must(gate.hold("office", 10s, "10.0.0.1:6379"));
   WAIT_UNTIL([&] {
     const std::lock_guard<std::mutex> lock(mutex);
     return lines > 0;
   }());
-  must(tenure::set_log(TENURE_LOG_LEVEL_OFF, nullptr));
+  must(tenure::clear_log());
   const int before = lines;
-  WAIT_UNTIL(gate.check());
-  WAIT_UNTIL(must(gate.leader()) == "10.0.0.1:6379");
-  CHECK(gate.resign_to("nobody", 10s).error().code() == TENURE_UNAVAILABLE);
+  CHECK(must(gate.wait()) != 0);
+  WAIT_UNTIL(must(gate.leader()));
+  CHECK(must(gate.leader())->value == "10.0.0.1:6379");
+  CHECK(gate.resign_to("nobody", 10s).error().status() == tenure::Status::Unavailable);
   CHECK(gate.check());
   must(gate.resign(10s));
   must(node.close(10s));
@@ -411,15 +429,16 @@ static void log() {
 
 static void fences(const std::string& folder) {
   const std::string path = folder + "/epochs";
-  CHECK(tenure::EpochFence::open(path).error().code() == TENURE_DATA_LOST);
+  CHECK(tenure::EpochFence::open(path).error().status() == tenure::Status::DataLost);
   must(tenure::EpochFence::create(path));
   auto fence = must(tenure::EpochFence::open(path));
   {
     const auto pass = must(fence.enter("wal", 5, 1s));
-    CHECK(fence.enter("wal", 6, 1ms).error().code() == TENURE_TIMEOUT);
+    CHECK(fence.enter("wal", 6, 1ms).error().status() == tenure::Status::Timeout);
   }
   const auto refused = fence.enter("wal", 5, 1s);
-  CHECK(!refused && refused.error().code() == TENURE_FENCED && refused.error().token() == 6);
+  CHECK(!refused && refused.error().status() == tenure::Status::Fenced &&
+        refused.error().token() == 6);
   CHECK(must(fence.highest("wal")) == 6 && must(fence.highest("other")) == 0);
   const auto first = must(tenure::admit_epoch({}, 3));
   CHECK(first.raised && must(tenure::read_epoch(first.bytes())) == 3);
@@ -433,13 +452,14 @@ static void granters() {
   auto gate = must(server.gate("master"));
   {
     auto granter = must(tenure::Granter::open(controller, "controller", 10s, 0ms));
-    CHECK(granter.in_office() && granter.term() != 0);
+    CHECK(granter.is_leader() && granter.term() != 0);
     CHECK(must(granter.promote("shard", "a")) == 1);
     const auto promised = std::chrono::steady_clock::now();
     const auto order = must(granter.heartbeat("shard", 60s, must(gate.next_nonce())));
     CHECK(order.holder == "a" && must(gate.heartbeat(order.heartbeat)).accepted && gate.check());
     const auto early = granter.promote("shard", "b");
-    CHECK(!early && early.error().code() == TENURE_TOO_EARLY && early.error().retriable() &&
+    CHECK(!early && early.error().status() == tenure::Status::TooEarly &&
+          early.error().retriable() &&
           early.error().retry_after() + (std::chrono::steady_clock::now() - promised) > 55s);
     must(gate.drain(20s));
     must(granter.acknowledge("shard", 1));
@@ -447,14 +467,14 @@ static void granters() {
   }
   // The destructor has released the lock.
   auto next = must(tenure::Granter::open(controller, "controller", 10s, 20s));
-  CHECK(must(controller.promises("", 10)).find("\"holder\":\"b\"") != std::string::npos);
+  CHECK(must(tenure::issued_leases(controller, "", 10)).at(0).holder == "b");
   must(next.resign());
-  CHECK(!next.in_office());
+  CHECK(!next.is_leader());
 
   const std::chrono::system_clock::time_point tick(1700000000s);
   const uint64_t token = must(controller.once("report", tick));
   const auto again = controller.once("report", tick);
-  CHECK(!again && again.error().code() == TENURE_BUSY && again.error().token() == token);
+  CHECK(!again && again.error().status() == tenure::Status::Busy && again.error().token() == token);
   CHECK(must(controller.once("report", tick + 1h)) > token);
   CHECK(must(controller.job_ticks("", 10)).find("\"tick_ms\":1700003600000") != std::string::npos);
 }
@@ -471,5 +491,7 @@ int main(int argc, char** argv) {
   events();
   watches();
   gates();
+  gate_events();
+  null_gate();
   log();
 }

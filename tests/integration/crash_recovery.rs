@@ -9,7 +9,7 @@ use std::time::Duration;
 use tenure::base::{Config, Error, Result, Rng, SeededRng, Status};
 use tenure::node::{LockOptions, Node};
 
-use crate::waiting::{LIMIT, scaled, wait_until};
+use crate::waiting::{LIMIT, wait_until};
 
 const DIRECTORY: &str = "TENURE_TEST_DIRECTORY";
 const NAME: &str = "crash_recovery::a_killed_process_loses_no_grant_and_no_token_is_given_twice";
@@ -160,7 +160,7 @@ fn a_node_finds_its_name_its_locks_and_its_epochs_again() {
         )
         .unwrap();
     let gate = first.gate("g", &Config::new()).unwrap();
-    gate.hold(b"lease", scaled(Duration::from_secs(10))).unwrap();
+    gate.hold(b"lease", Duration::from_secs(10)).unwrap();
     let epoch = wait_until("the gate opens", || gate.check().ok());
     // The next segment and the ballast file are created in the background. Wait for them, so that
     // the copy below does not include a partial file.

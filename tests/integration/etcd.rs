@@ -56,6 +56,7 @@ impl Server {
         let mut config = Config::new();
         config.set("etcd", &self.address)?;
         config.set("node_id", id)?;
+        config.set("session_ttl_ms", &scaled(Duration::from_secs(10)).as_millis().to_string())?;
         Node::open(&config)
     }
 }

@@ -183,8 +183,9 @@ class EpochGuard {
 
   static rocksdb::Status refused(const tenure::Error& error) {
     const std::string why(error.message());
-    return error.code() == TENURE_FENCED ? rocksdb::Status::Aborted("epoch fenced", why)
-                                         : rocksdb::Status::Corruption(why);
+    const bool fenced = error.status() == tenure::Status::Fenced;
+    return fenced ? rocksdb::Status::Aborted("epoch fenced", why)
+                  : rocksdb::Status::Corruption(why);
   }
 
   // `restate` is true when the batch itself writes to the record. The right record is then added

@@ -12,14 +12,27 @@ namespace {
 // Time limit for giving up an unconfirmed office. No writes are in flight then, so one request
 // suffices.
 constexpr std::chrono::milliseconds kStepAside{2'000};
+constexpr std::chrono::milliseconds kDefaultSessionTtl{10'000};
 
-void log_from_library(tenure_log_level level, std::string_view target, std::string_view message) {
+const char* rejection_name(tenure::HeartbeatRejection rejection) {
+  switch (rejection) {
+    case tenure::HeartbeatRejection::None: return "";
+    case tenure::HeartbeatRejection::NoNonce: return "no_nonce";
+    case tenure::HeartbeatRejection::UnknownNonce: return "unknown_nonce";
+    case tenure::HeartbeatRejection::Expired: return "expired";
+    case tenure::HeartbeatRejection::Draining: return "draining";
+    case tenure::HeartbeatRejection::WatchdogExpired: return "watchdog_expired";
+  }
+  return "unknown";
+}
+
+void log_from_library(tenure::LogLevel level, std::string_view target, std::string_view message) {
   std::string text = "tenure ";
   text += target;
   text += ": ";
   text += message;
-  log_line(level <= TENURE_LOG_LEVEL_ERROR  ? LogLevel::kError
-           : level == TENURE_LOG_LEVEL_WARN ? LogLevel::kWarning
+  log_line(level <= tenure::LogLevel::Error  ? LogLevel::kError
+           : level == tenure::LogLevel::Warn ? LogLevel::kWarning
                                             : LogLevel::kInfo,
            text);
 }
@@ -27,7 +40,7 @@ void log_from_library(tenure_log_level level, std::string_view target, std::stri
 // Returns whether the outcome is a success. If not, copies its message to `error`.
 template <class Outcome>
 bool succeeded(const Outcome& outcome, std::string& error) {
-  if (outcome) return true;
+  if (outcome.has_value()) return true;
   error = outcome.error().message();
   return false;
 }
@@ -36,19 +49,17 @@ bool succeeded(const Outcome& outcome, std::string& error) {
 
 bool Gatekeeper::open(const GateSettings& settings, std::string& error) {
   settings_ = settings;
-  if (!succeeded(tenure::set_log(TENURE_LOG_LEVEL_INFO, log_from_library), error)) return false;
-  tenure::Result<tenure::Config> node_settings = tenure::Config::create();
-  if (!succeeded(node_settings, error)) return false;
+  if (!succeeded(tenure::set_log(tenure::LogLevel::Info, log_from_library), error)) return false;
   // A client of a Tenure cluster keeps nothing on disk.
   const auto connects = [](const auto& setting) { return setting.first == "connect"; };
   const bool is_client = std::any_of(settings.node.begin(), settings.node.end(), connects);
   std::vector<std::pair<std::string, std::string>> all;
   if (!is_client) all.emplace_back("data_dir", settings.data_dir);
+  // A lease cannot outlive its session. The operator's own settings take precedence.
+  if (!settings.own_lease_key.empty() && settings.own_lease_ttl > kDefaultSessionTtl)
+    all.emplace_back("session_ttl_ms", std::to_string(settings.own_lease_ttl.count()));
   all.insert(all.end(), settings.node.begin(), settings.node.end());
-  for (const auto& [name, value] : all) {
-    if (!succeeded(node_settings->set(name, value), error)) return false;
-  }
-  tenure::Result<tenure::Node> node = tenure::Node::open(*node_settings);
+  tenure::Result<tenure::Node> node = tenure::Node::open(all);
   if (!succeeded(node, error)) return false;
   node_.emplace(std::move(*node));
   tenure::Result<std::string> id = node_->id();
@@ -70,11 +81,11 @@ void Gatekeeper::close() {
   gate_.reset();
   session_.reset();
   node_.reset();
-  const tenure::Result<void> silent = tenure::set_log(TENURE_LOG_LEVEL_OFF, nullptr);
+  const tenure::Result<void> silent = tenure::clear_log();
   static_cast<void>(silent);
 }
 
-Admission Gatekeeper::enter_office(uint32_t write_class) {
+Admission Gatekeeper::enter_office(tenure::WriteClass write_class) {
   const bool blocks = blocks_.load(std::memory_order_relaxed);
   tenure::Permit permit = gate_->enter(write_class);
   if (permit && blocks && !confirmed(permit.epoch())) return Admission("not_taken_up");
@@ -82,11 +93,11 @@ Admission Gatekeeper::enter_office(uint32_t write_class) {
 }
 
 Admission Gatekeeper::enter(WriteClass write_class) {
-  if (write_class == WriteClass::kClient) return enter_office(TENURE_GATE_CLIENT);
-  if (write_class == WriteClass::kDeferrable) return enter_office(TENURE_GATE_DEFERRABLE);
+  if (write_class == WriteClass::kClient) return enter_office(tenure::WriteClass::Client);
+  if (write_class == WriteClass::kDeferrable) return enter_office(tenure::WriteClass::Deferrable);
   if (write_class == WriteClass::kBootstrap) {
     if (serving_.load()) return Admission("serving");
-    return Admission(gate_->enter(TENURE_GATE_BOOTSTRAP), false, nullptr);
+    return Admission(gate_->enter(tenure::WriteClass::Bootstrap), false, nullptr);
   }
   // The batch is counted before the role is read. So heartbeat() grants the office to a new master
   // only when no batch from the old master is still being applied.
@@ -95,7 +106,7 @@ Admission Gatekeeper::enter(WriteClass write_class) {
     replicating_.fetch_sub(1);
     return Admission("not_replica");
   }
-  return Admission(gate_->enter(TENURE_GATE_REPLICATION), false, &replicating_);
+  return Admission(gate_->enter(tenure::WriteClass::Replication), false, &replicating_);
 }
 
 bool Gatekeeper::may_read() const {
@@ -107,7 +118,7 @@ bool Gatekeeper::may_read() const {
 std::optional<uint64_t> Gatekeeper::open_epoch() const {
   if (!blocks_.load()) return std::nullopt;
   // Deferrable, so that a refusal is not counted among the refused writes.
-  const tenure::Permit look = gate_->enter(TENURE_GATE_DEFERRABLE);
+  const tenure::Permit look = gate_->enter(tenure::WriteClass::Deferrable);
   return look ? std::optional<uint64_t>(look.epoch()) : std::nullopt;
 }
 
@@ -126,7 +137,7 @@ HeartbeatReply Gatekeeper::heartbeat(const tenure::Heartbeat& beat) {
   const tenure::Result<tenure::HeartbeatReply> taken = gate_->heartbeat(beat);
   HeartbeatReply reply;
   if (!taken) {
-    reply.stale = taken.error().code() == TENURE_FENCED;
+    reply.stale = taken.error().status() == tenure::Status::Fenced;
     reply.epoch = taken.error().token();
     reply.error = taken.error().message();
     return reply;
@@ -135,7 +146,7 @@ HeartbeatReply Gatekeeper::heartbeat(const tenure::Heartbeat& beat) {
   reply.epoch = taken->epoch;
   reply.remaining_ms = static_cast<uint64_t>(taken->remaining.count());
   reply.next_nonce = taken->next_nonce;
-  reply.reason = taken->reason;
+  reply.reason = rejection_name(taken->rejection);
   return reply;
 }
 
@@ -147,7 +158,7 @@ HeartbeatReply Gatekeeper::heartbeat_for(const std::string& node_id, uint64_t ep
     holder_ = node_id;
   }
   HeartbeatReply reply = unrenewed("other_node");
-  if (!observed && observed.error().code() != TENURE_FENCED) {
+  if (!observed && observed.error().status() != tenure::Status::Fenced) {
     reply.error = observed.error().message();
   }
   return reply;
@@ -204,7 +215,11 @@ bool Gatekeeper::cancel_drain(std::string& error) {
 }
 
 bool Gatekeeper::set_mode(const std::string& mode, std::string& error) {
-  if (!succeeded(gate_->set_mode(mode), error)) return false;
+  // The configuration has validated the name.
+  const tenure::GateMode parsed = mode == "disabled"   ? tenure::GateMode::Disabled
+                                  : mode == "log-only" ? tenure::GateMode::LogOnly
+                                                       : tenure::GateMode::BlockWrite;
+  if (!succeeded(gate_->set_mode(parsed), error)) return false;
   blocks_.store(mode == "block-write");
   return true;
 }

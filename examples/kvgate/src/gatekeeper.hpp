@@ -10,7 +10,7 @@
 #include <optional>
 #include <string>
 #include <tenure.hpp>
-#include <tenure_shards.hpp>
+#include <tenure/shards.hpp>
 #include <utility>
 #include <variant>
 #include <vector>
@@ -101,8 +101,10 @@ class Admission {
   }
   // Gives the verdict on a completed write: true only if the lease was valid all the time.
   bool finish() {
-    if (auto* permit = std::get_if<tenure::Permit>(&permit_)) return permit->finish();
-    if (auto* permit = std::get_if<tenure::RoutePermit>(&permit_)) return permit->finish();
+    if (auto* permit = std::get_if<tenure::Permit>(&permit_))
+      return permit->finish() == tenure::Verdict::Held;
+    if (auto* permit = std::get_if<tenure::RoutePermit>(&permit_))
+      return permit->finish() == tenure::Verdict::Held;
     return admitted();
   }
 
@@ -175,7 +177,7 @@ class Gatekeeper {
   tenure::Node& node() { return *node_; }
 
  private:
-  Admission enter_office(uint32_t write_class);
+  Admission enter_office(tenure::WriteClass write_class);
   HeartbeatReply unrenewed(const char* reason);
   // Highest epoch seen, of any node. Epoch 0 is behind all others, so check_epoch() answers with
   // the highest one.

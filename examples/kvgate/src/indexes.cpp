@@ -69,14 +69,14 @@ int32_t IndexLease::read(std::string& error) {
   const tenure::Result<tenure::CatalogObject> parent = lease_.get(kParentKind, kParent);
   if (!parent) {
     error = parent.error().message();
-    return parent.error().code();
+    return static_cast<int32_t>(parent.error().status());
   }
   for (size_t i = 0;; ++i) {
     const tenure::Result<tenure::CatalogObject> index = lease_.child(kParentKind, kParent, i);
-    if (!index && index.error().code() == TENURE_NOT_FOUND) return TENURE_OK;
+    if (!index && index.error().status() == tenure::Status::NotFound) return TENURE_OK;
     if (!index) {
       error = index.error().message();
-      return index.error().code();
+      return static_cast<int32_t>(index.error().status());
     }
     indexes_.push_back(parse(*index));
   }
@@ -132,7 +132,7 @@ bool Indexes::open(std::string& error) {
   catalog_.emplace(std::move(*catalog));
   // Another server may have been first.
   const int32_t status = define(kParentKind, kParent, "", "", error);
-  return status == TENURE_OK || status == TENURE_EXISTS;
+  return status == TENURE_OK || status == TENURE_ERR_EXISTS;
 }
 
 int32_t Indexes::define(const std::string& kind, const std::string& name,
@@ -140,7 +140,7 @@ int32_t Indexes::define(const std::string& kind, const std::string& name,
                         std::string& error) {
   const auto failed = [&error](const tenure::Error& why) {
     error = why.message();
-    return why.code();
+    return static_cast<int32_t>(why.status());
   };
   tenure::Result<tenure::Catalog::Change> change = catalog_->change();
   if (!change) return failed(change.error());
@@ -161,7 +161,7 @@ std::optional<IndexLease> Indexes::lease(std::string& error) {
     const int32_t status = lease.read(error);
     if (status == TENURE_OK) return lease;
     // A change came in between.
-    if (status != TENURE_REPLACED) return std::nullopt;
+    if (status != TENURE_ERR_REPLACED) return std::nullopt;
   }
 }
 

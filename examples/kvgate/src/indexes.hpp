@@ -8,7 +8,7 @@
 #include <optional>
 #include <string>
 #include <string_view>
-#include <tenure_catalog.hpp>
+#include <tenure/catalog.hpp>
 #include <vector>
 
 #include "storage.hpp"
@@ -62,19 +62,20 @@ class Indexes final : public tenure::CatalogHost {
   bool open(std::string& error);
   void close() { catalog_.reset(); }
 
-  // Takes a lease of the definitions. Returns nothing, with the reason in `error`, while this server
-  // does not know them, such as after its session has ended.
+  // Takes a lease of the definitions. Returns nothing, with the reason in `error`, while this
+  // server does not know them, such as after its session has ended.
   std::optional<IndexLease> lease(std::string& error);
   // Defines an index in its first state. examples/online_index takes it through the others.
   bool create(const std::string& name, const std::string& field, std::string& error);
-  // Adds the entries of the hashes in the slots from `slot` on that this server leads, as far as one
-  // call goes. Returns the slot to go on with; nothing, with the reason in `error`, after a failure.
+  // Adds the entries of the hashes in the slots from `slot` on that this server leads, as far as
+  // one call goes. Returns the slot to go on with; nothing, with the reason in `error`, after a
+  // failure.
   std::optional<int> fill(const std::string& name, int slot, std::string& error);
   // Lines for INFO.
   std::string describe() const;
 
   // Keeps nothing: leases show the definitions.
-  tenure::Status apply(const tenure::CatalogBatch&) override { return {}; }
+  tenure::Result<void> apply(const tenure::CatalogBatch&) override { return {}; }
 
  private:
   // Commits the definition of an object. Returns TENURE_OK, or a status with its reason in `error`.

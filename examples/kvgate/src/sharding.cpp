@@ -17,18 +17,17 @@ constexpr std::chrono::seconds kIdle{5};
 // Time for which a replica relies on having been in sync.
 constexpr std::chrono::milliseconds kInSync{50};
 
-tenure::Status refusal(int32_t code, std::string why) { return {code, std::move(why)}; }
-
 // Returns the status of a write of the server's own.
-tenure::Status status_of(const WriteOutcome& outcome) {
+tenure::Result<void> status_of(const WriteOutcome& outcome) {
   if (outcome.good()) return {};
-  return refusal(outcome.kind == WriteOutcome::Kind::kFailed ? TENURE_IO : TENURE_UNAVAILABLE,
-                 outcome.detail);
+  return tenure::Error(outcome.kind == WriteOutcome::Kind::kFailed ? tenure::Status::Io
+                                                                   : tenure::Status::Unavailable,
+                       outcome.detail);
 }
 
-std::vector<SlotRange> slots_of(const std::vector<tenure::ShardRun>& runs) {
+std::vector<SlotRange> slots_of(const std::vector<tenure::ShardRange>& runs) {
   std::vector<SlotRange> slots;
-  for (const tenure::ShardRun& run : runs)
+  for (const tenure::ShardRange& run : runs)
     slots.emplace_back(static_cast<int>(run.first), static_cast<int>(run.last));
   return slots;
 }
@@ -48,8 +47,9 @@ SlotRange slots_of(const Json& range) {
   return {static_cast<int>(range["first"].number()), static_cast<int>(range["last"].number())};
 }
 
-// Returns the node to which clients go with the slots of a group. Without a leader that answers this
-// is a member that may become one: requests wait there. Clients want all slots to be somewhere.
+// Returns the node to which clients go with the slots of a group. Without a leader that answers
+// this is a member that may become one: requests wait there. Clients want all slots to be
+// somewhere.
 std::string master_of(const Json& group) {
   if (!group["leader"].is_null()) return group["leader"].text();
   std::string any;
@@ -61,13 +61,27 @@ std::string master_of(const Json& group) {
   return any;
 }
 
-std::string quoted(std::string_view text) {
-  std::string out = "\"";
-  for (char c : text) {
-    if (c == '"' || c == '\\') out += '\\';
-    out += c;
+// Applies the setting shards-options. Returns false for an option that it cannot apply.
+bool apply_options(const Json& given, tenure::ShardOptions& options, std::string& error) {
+  const std::map<std::string, uint64_t*> numbers = {
+      {"office_ttl_ms", &options.lease_ttl_ms},    {"lag_ms", &options.lag_ms},
+      {"lag_bytes", &options.lag_bytes},           {"lead_ms", &options.lead_ms},
+      {"pause_ms", &options.pause_ms},             {"pause_max_ms", &options.pause_max_ms},
+      {"abort_after_ms", &options.abort_after_ms}, {"unreachable_ms", &options.unreachable_ms},
+      {"balance_ms", &options.balance_ms},         {"replace_after_ms", &options.replace_after_ms}};
+  for (const auto& [name, value] : given.members()) {
+    const auto number = numbers.find(name);
+    if (name == "labels") {
+      for (const auto& [key, label] : value.members())
+        options.labels.emplace_back(key, label.text());
+    } else if (number != numbers.end() && value.text() == std::to_string(value.number())) {
+      *number->second = value.number();
+    } else {
+      error = "shards-options: unknown option or invalid value: " + name;
+      return false;
+    }
   }
-  return out + "\"";
+  return true;
 }
 
 }  // namespace
@@ -79,12 +93,12 @@ bool Sharding::open(std::string& error) {
   // A replica that does not answer is excluded before the writes that wait for it are given up.
   const long lag_ms = std::max(1L, config.number("replica-ack-timeout-ms") / 2);
   const std::string kept = server_.storage().group();
-  const std::string given = config.text("shards-options");
-  std::string own = "{\"room\":1,\"address\":" + quoted(address) + ",\"groups\":[" +
-                    (kept.empty() ? "" : quoted(kept)) + "]";
-  // Duplicate keys are rejected, so the default applies only if the operator set no value.
-  if (given.find("\"lag_ms\"") == std::string::npos) own += ",\"lag_ms\":" + std::to_string(lag_ms);
-  const std::string options = own + (given == "{}" ? "" : ",") + given.substr(1);
+  tenure::ShardOptions options;
+  options.address = address;
+  options.max_groups = 1;
+  options.lag_ms = static_cast<uint64_t>(lag_ms);
+  if (!kept.empty()) options.groups = {kept};
+  if (!apply_options(Json::parse(config.text("shards-options")), options, error)) return false;
   // The library may call this object before open() returns. Those calls wait for the lock.
   std::lock_guard<std::mutex> role(role_mutex_);
   tenure::Result<tenure::Shards> shards =
@@ -109,10 +123,10 @@ void Sharding::close() {
 
 bool Sharding::may_read(int slot, bool from_replica, uint64_t& word) const {
   const int reason = tenure_route_check(routes_, static_cast<uint32_t>(slot), &word);
-  if (reason == TENURE_GATE_GRANTED || !from_replica) return reason == TENURE_GATE_GRANTED;
+  if (reason == TENURE_REASON_NONE || !from_replica) return reason == TENURE_REASON_NONE;
   // A reason of the gate means that the slot is the group's, and that another server leads it. The
   // log may be ahead of the table: then the data of a slot that has moved are gone already.
-  return reason < TENURE_ROUTE_AWAY && server_.gate().role() == Role::kReplica &&
+  return reason < TENURE_REASON_AWAY && server_.gate().role() == Role::kReplica &&
          server_.replica().link_up() && in_sync() && !mover_.dropped(slot);
 }
 
@@ -123,7 +137,7 @@ bool Sharding::in_sync() const {
   ask_again_ = now + kInSync;
   in_sync_ = false;
   const std::string mine = group();
-  const tenure::Result<std::string> groups = shards_->ask("groups");
+  const tenure::Result<std::string> groups = shards_->groups();
   if (!groups) return false;
   for (const Json& group : Json::parse(*groups).items()) {
     if (group["name"].text() != mine) continue;
@@ -136,14 +150,14 @@ bool Sharding::in_sync() const {
 
 bool Sharding::knows_table() const {
   uint64_t word = 0;
-  return tenure_route_check(routes_, 0, &word) != TENURE_ROUTE_UNKNOWN;
+  return tenure_route_check(routes_, 0, &word) != TENURE_REASON_UNKNOWN_SHARD;
 }
 
 SlotLeader Sharding::leader_of(int slot) {
   SlotLeader leader;
   if (!knows_table()) return leader;
   const tenure::Result<std::string> answer =
-      shards_->ask("route", {}, static_cast<uint64_t>(slot));
+      shards_->route(static_cast<uint32_t>(slot));
   if (!answer) return leader;
   const Json route = Json::parse(*answer);
   if (route["leader"].text() == server_.gate().node_id()) return leader;
@@ -155,7 +169,7 @@ SlotLeader Sharding::leader_of(int slot) {
 std::vector<SlotRange> Sharding::slots() const {
   std::vector<SlotRange> slots;
   const std::string mine = group();
-  const tenure::Result<std::string> answer = shards_->ask("ranges");
+  const tenure::Result<std::string> answer = shards_->ranges();
   if (!answer || mine.empty()) return slots;
   for (const Json& range : Json::parse(*answer).items()) {
     if (range["group"].text() == mine) slots.push_back(slots_of(range));
@@ -166,9 +180,9 @@ std::vector<SlotRange> Sharding::slots() const {
 Topology Sharding::topology() const {
   Topology topology;
   topology.my_id = cluster_id(server_.gate().node_id());
-  const tenure::Result<std::string> nodes = shards_->ask("nodes");
-  const tenure::Result<std::string> groups = shards_->ask("groups");
-  const tenure::Result<std::string> ranges = shards_->ask("ranges");
+  const tenure::Result<std::string> nodes = shards_->nodes();
+  const tenure::Result<std::string> groups = shards_->groups();
+  const tenure::Result<std::string> ranges = shards_->ranges();
   if (!nodes || !groups || !ranges) return topology;
   std::map<std::string, size_t> places;
   for (const Json& node : Json::parse(*nodes).items()) {
@@ -206,7 +220,7 @@ std::string Sharding::describe() {
   std::string text = "group:" + mine + "\r\nleads:" + (gate && gate->check() ? "1" : "0") +
                      "\r\n" + mover_.describe();
   if (!knows_table()) return text;
-  const tenure::Result<std::string> answer = shards_->ask("moves");
+  const tenure::Result<std::string> answer = shards_->migrations();
   if (!answer) return text;
   const Json moves = Json::parse(*answer);
   uint64_t done = 0;
@@ -232,8 +246,9 @@ std::string Sharding::group() const {
 PermittedWrites Sharding::own_writes() const {
   const tenure::Result<tenure::GateRef> gate = shards_->gate(group());
   return PermittedWrites(server_.storage(), WriteClass::kDeferrable,
-                         gate ? Admission(gate->enter(TENURE_GATE_DEFERRABLE), true, nullptr)
-                              : Admission("no_group"));
+                         gate
+                             ? Admission(gate->enter(tenure::WriteClass::Deferrable), true, nullptr)
+                             : Admission("no_group"));
 }
 
 bool Sharding::confirmed(uint64_t position, std::chrono::milliseconds timeout) {
@@ -253,7 +268,7 @@ std::string Sharding::objection(uint64_t move, uint64_t epoch,
   for (const auto& [first, last] : slots) {
     for (int slot = first; slot <= last; ++slot) {
       uint64_t word = 0;
-      if (tenure_route_check(routes_, static_cast<uint32_t>(slot), &word) != TENURE_ROUTE_AWAY)
+      if (tenure_route_check(routes_, static_cast<uint32_t>(slot), &word) != TENURE_REASON_AWAY)
         return "slot " + std::to_string(slot) + " is this group's";
     }
   }
@@ -262,35 +277,38 @@ std::string Sharding::objection(uint64_t move, uint64_t epoch,
 
 // -- What the library asks for --------------------------------------------------------------------
 
-tenure::Status Sharding::observe(std::string_view group, uint64_t epoch) {
+tenure::Result<void> Sharding::observe(std::string_view group, uint64_t epoch) {
   const std::string owner = server_.storage().group();
   if (!owner.empty() && owner != group)
-    return refusal(TENURE_UNAVAILABLE, "the data of group " + owner + " have to be dropped first");
+    return tenure::Error(tenure::Status::Unavailable,
+                         "the data of group " + owner + " have to be dropped first");
   std::lock_guard<std::mutex> guard(mutex_);
   if (group_ == group && epoch < epoch_)
-    return refusal(TENURE_FENCED, "epoch " + std::to_string(epoch) + " is behind epoch " +
-                                      std::to_string(epoch_) + " of the group");
+    return tenure::Error(tenure::Status::Fenced, "epoch " + std::to_string(epoch) +
+                                                     " is behind epoch " + std::to_string(epoch_) +
+                                                     " of the group");
   group_ = group;
   epoch_ = epoch;
   return {};
 }
 
-tenure::Status Sharding::follow(std::string_view group, std::string_view leader,
+tenure::Result<void> Sharding::follow(std::string_view group, std::string_view leader,
                                 std::string_view address, uint64_t epoch) {
   std::lock_guard<std::mutex> role(role_mutex_);
   std::string host;
   uint16_t port = 0;
   if (!parse_address(address, host, port))
-    return refusal(TENURE_UNAVAILABLE, "the address of " + std::string(leader) + " is not known");
-  const tenure::Status status = observe(group, epoch);
-  if (status.code == TENURE_OK) server_.set_replica_of(host, port);
+    return tenure::Error(tenure::Status::Unavailable,
+                         "the address of " + std::string(leader) + " is not known");
+  const tenure::Result<void> status = observe(group, epoch);
+  if (status) server_.set_replica_of(host, port);
   return status;
 }
 
-tenure::Status Sharding::look_for_data(std::string_view group) const {
+tenure::Result<void> Sharding::look_for_data(std::string_view group) const {
   const LogPosition ours = server_.storage().position();
-  const tenure::Result<std::string> nodes = shards_->ask("nodes");
-  if (!nodes) return refusal(TENURE_TIMEOUT, std::string(nodes.error().message()));
+  const tenure::Result<std::string> nodes = shards_->nodes();
+  if (!nodes) return tenure::Error(tenure::Status::Timeout, std::string(nodes.error().message()));
   for (const Json& node : Json::parse(*nodes).items()) {
     const std::string& name = node["name"].text();
     const std::vector<Json>& groups = node["groups"].items();
@@ -301,26 +319,27 @@ tenure::Status Sharding::look_for_data(std::string_view group) const {
     uint16_t port = 0;
     LogPosition theirs;
     if (!parse_address(node["address"].text(), host, port) || !ask_position(host, port, theirs))
-      return refusal(TENURE_TIMEOUT, name + " does not say whether it has data");
+      return tenure::Error(tenure::Status::Timeout, name + " does not say whether it has data");
     if (!ours.behind(theirs)) continue;
     log_line(LogLevel::kWarning, "does not lead: " + name + " has data, and this server has none");
-    return refusal(TENURE_UNAVAILABLE, name + " has data, and this server has none");
+    return tenure::Error(tenure::Status::Unavailable, name + " has data, and this server has none");
   }
   return {};
 }
 
-tenure::Status Sharding::lead(std::string_view group, uint64_t epoch,
+tenure::Result<void> Sharding::lead(std::string_view group, uint64_t epoch,
                               std::chrono::milliseconds timeout) {
   std::lock_guard<std::mutex> role(role_mutex_);
-  if (tenure::Status status = observe(group, epoch); status.code != TENURE_OK) return status;
+  if (tenure::Result<void> status = observe(group, epoch); !status) return status;
   if (led_ != epoch) {
     if (server_.gate().role() == Role::kReplica) {
       server_.replica().follow("", 0);
       if (!server_.replica().wait_idle(timeout))
-        return refusal(TENURE_TIMEOUT, "a batch of the former leader is being applied");
+        return tenure::Error(tenure::Status::Timeout,
+                             "a batch of the former leader is being applied");
     }
     if (server_.storage().group().empty()) {
-      if (tenure::Status status = look_for_data(group); status.code != TENURE_OK) return status;
+      if (tenure::Result<void> status = look_for_data(group); !status) return status;
     }
     server_.set_replica_of("", 0);
     // This batch makes the log differ from that of a former leader which goes on alone.
@@ -329,65 +348,66 @@ tenure::Status Sharding::lead(std::string_view group, uint64_t epoch,
     led_ = epoch;
   }
   if (confirmed(server_.storage().sequence(), timeout)) return {};
-  return refusal(TENURE_TIMEOUT, "not all members have confirmed the log");
+  return tenure::Error(tenure::Status::Timeout, "not all members have confirmed the log");
 }
 
-tenure::Status Sharding::position(std::string_view, uint64_t& out) {
+tenure::Result<void> Sharding::position(std::string_view, uint64_t& out) {
   out = server_.storage().sequence();
   return {};
 }
 
-tenure::Status Sharding::acked(std::string_view, std::string_view node, uint64_t& out) {
+tenure::Result<void> Sharding::acked(std::string_view, std::string_view node, uint64_t& out) {
   out = server_.feeders().acked(node);
   return {};
 }
 
-tenure::Status Sharding::copy_begin(const tenure::ShardCopy& copy) {
+tenure::Result<void> Sharding::copy_begin(const tenure::ShardCopy& copy) {
   std::string host;
   uint16_t port = 0;
   if (!parse_address(copy.address, host, port))
-    return refusal(TENURE_UNAVAILABLE, "the target's address is not known");
+    return tenure::Error(tenure::Status::Unavailable, "the target's address is not known");
   if (mover_.begin(copy, host, port)) return {};
-  return refusal(TENURE_UNAVAILABLE, "this server does not lead the source");
+  return tenure::Error(tenure::Status::Unavailable, "this server does not lead the source");
 }
 
-tenure::Status Sharding::copy_poll(const tenure::ShardCopy& copy, tenure::CopyProgress& out) {
+tenure::Result<void> Sharding::copy_poll(const tenure::ShardCopy& copy, tenure::CopyProgress& out) {
   const std::shared_ptr<SlotSender> sender = mover_.find(copy);
-  if (!sender) return refusal(TENURE_UNAVAILABLE, "the copy has not begun");
+  if (!sender) return tenure::Error(tenure::Status::Unavailable, "the copy has not begun");
   sender->resume();
   out = sender->progress();
   return {};
 }
 
-tenure::Status Sharding::copy_finish(const tenure::ShardCopy& copy, uint64_t position,
+tenure::Result<void> Sharding::copy_finish(const tenure::ShardCopy& copy, uint64_t position,
                                      std::chrono::milliseconds timeout) {
   const std::shared_ptr<SlotSender> sender = mover_.find(copy);
-  if (!sender) return refusal(TENURE_UNAVAILABLE, "the copy has not begun");
+  if (!sender) return tenure::Error(tenure::Status::Unavailable, "the copy has not begun");
   if (sender->finish(position, timeout)) return {};
-  return refusal(TENURE_TIMEOUT, "the target has not confirmed the last writes");
+  return tenure::Error(tenure::Status::Timeout, "the target has not confirmed the last writes");
 }
 
-tenure::Status Sharding::copy_cancel(const tenure::ShardCopy& copy) {
+tenure::Result<void> Sharding::copy_cancel(const tenure::ShardCopy& copy) {
   mover_.cancel(copy);
   return {};
 }
 
-tenure::Status Sharding::unpark(const std::vector<tenure::ShardRun>&) {
+tenure::Result<void> Sharding::unpark(const std::vector<tenure::ShardRange>&) {
   server_.unpark();
   return {};
 }
 
-tenure::Status Sharding::drop_shards(std::string_view group,
-                                     const std::vector<tenure::ShardRun>& runs, uint64_t upto) {
-  if (group != this->group()) return refusal(TENURE_UNAVAILABLE, "the group has no data here");
+tenure::Result<void> Sharding::drop_shards(std::string_view group,
+                                     const std::vector<tenure::ShardRange>& runs, uint64_t upto) {
+  if (group != this->group())
+    return tenure::Error(tenure::Status::Unavailable, "the group has no data here");
   return status_of(mover_.drop(slots_of(runs), upto));
 }
 
-tenure::Status Sharding::drop_group(std::string_view group) {
+tenure::Result<void> Sharding::drop_group(std::string_view group) {
   std::lock_guard<std::mutex> role(role_mutex_);
   if (server_.storage().group() != group && this->group() != group) return {};
   if (!server_.stand_by(kIdle))
-    return refusal(TENURE_TIMEOUT, "a batch of the group's leader is being applied");
+    return tenure::Error(tenure::Status::Timeout, "a batch of the group's leader is being applied");
   {
     std::lock_guard<std::mutex> guard(mutex_);
     group_.clear();
@@ -396,7 +416,7 @@ tenure::Status Sharding::drop_group(std::string_view group) {
   // The member was removed before the group's data had arrived.
   if (server_.storage().group() != group) return {};
   std::string error;
-  if (!server_.storage().clear(error)) return refusal(TENURE_IO, error);
+  if (!server_.storage().clear(error)) return tenure::Error(tenure::Status::Io, error);
   return {};
 }
 

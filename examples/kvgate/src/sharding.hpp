@@ -9,7 +9,7 @@
 #include <optional>
 #include <string>
 #include <string_view>
-#include <tenure_shards.hpp>
+#include <tenure/shards.hpp>
 #include <vector>
 
 #include "cluster.hpp"
@@ -64,33 +64,34 @@ class Sharding final : public tenure::ShardHost {
   std::string objection(uint64_t move, uint64_t epoch, const std::vector<SlotRange>& slots) const;
   SlotMover& mover() { return mover_; }
 
-  tenure::Status follow(std::string_view group, std::string_view leader, std::string_view address,
-                        uint64_t epoch) override;
-  tenure::Status lead(std::string_view group, uint64_t epoch,
+  tenure::Result<void> follow(std::string_view group, std::string_view leader,
+                              std::string_view address, uint64_t epoch) override;
+  tenure::Result<void> lead(std::string_view group, uint64_t epoch,
                       std::chrono::milliseconds timeout) override;
-  tenure::Status position(std::string_view group, uint64_t& out) override;
-  tenure::Status acked(std::string_view group, std::string_view node, uint64_t& out) override;
-  tenure::Status copy_begin(const tenure::ShardCopy& copy) override;
-  tenure::Status copy_poll(const tenure::ShardCopy& copy, tenure::CopyProgress& out) override;
-  tenure::Status copy_finish(const tenure::ShardCopy& copy, uint64_t position,
+  tenure::Result<void> position(std::string_view group, uint64_t& out) override;
+  tenure::Result<void> acked(std::string_view group, std::string_view node, uint64_t& out) override;
+  tenure::Result<void> copy_begin(const tenure::ShardCopy& copy) override;
+  tenure::Result<void> copy_poll(const tenure::ShardCopy& copy, tenure::CopyProgress& out) override;
+  tenure::Result<void> copy_finish(const tenure::ShardCopy& copy, uint64_t position,
                              std::chrono::milliseconds timeout) override;
-  tenure::Status copy_cancel(const tenure::ShardCopy& copy) override;
-  tenure::Status unpark(const std::vector<tenure::ShardRun>& runs) override;
-  tenure::Status drop_shards(std::string_view group, const std::vector<tenure::ShardRun>& runs,
-                             uint64_t upto) override;
-  tenure::Status drop_group(std::string_view group) override;
+  tenure::Result<void> copy_cancel(const tenure::ShardCopy& copy) override;
+  tenure::Result<void> unpark(const std::vector<tenure::ShardRange>& runs) override;
+  tenure::Result<void> drop_shards(std::string_view group,
+                                   const std::vector<tenure::ShardRange>& runs,
+                                   uint64_t upto) override;
+  tenure::Result<void> drop_group(std::string_view group) override;
 
  private:
   // Returns whether this server has every acknowledged write of its group, as the library knew a
   // moment ago.
   bool in_sync() const;
   // Makes sure that no other member of a group has data which this server, that has none, would
-  // replace. The status is TENURE_UNAVAILABLE when one has, and TENURE_TIMEOUT until all have
-  // answered.
-  tenure::Status look_for_data(std::string_view group) const;
+  // replace. The status is TENURE_ERR_UNAVAILABLE when one has, and TENURE_ERR_TIMEOUT until all
+  // have answered.
+  tenure::Result<void> look_for_data(std::string_view group) const;
   // Takes note of an office of a group. Refuses an office that is behind, and a group other than
   // the one that the data belong to.
-  tenure::Status observe(std::string_view group, uint64_t epoch);
+  tenure::Result<void> observe(std::string_view group, uint64_t epoch);
   // Returns whether the table of shards is known here, so that questions are answered at once.
   bool knows_table() const;
 

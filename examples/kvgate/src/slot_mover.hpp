@@ -9,7 +9,7 @@
 #include <mutex>
 #include <set>
 #include <string>
-#include <tenure_shards.hpp>
+#include <tenure/shards.hpp>
 #include <vector>
 
 #include "slot_receiver.hpp"

@@ -29,8 +29,8 @@ constexpr uint64_t kUnconfirmedBytes = 4 << 20;
 // Writes to other slots after which the target is told how far the log was read.
 constexpr uint64_t kTellEvery = 100'000;
 constexpr uint64_t kNoPosition = std::numeric_limits<uint64_t>::max();
-// Lag when the first keys are sent: more than can be sent during a pause. It shrinks as they arrive,
-// because a copy that does not come closer is given up.
+// Lag when the first keys are sent: more than can be sent during a pause. It shrinks as they
+// arrive, because a copy that does not come closer is given up.
 constexpr uint64_t kKeysMissing = uint64_t{1} << 50;
 
 // Copies the writes to some slots from one batch to another. Deletions of ranges are left out: only
@@ -77,7 +77,7 @@ SlotSender::SlotSender(Server& server, const tenure::ShardCopy& copy, std::strin
   rocksdb::SizeApproximationOptions sizes;
   sizes.include_memtables = true;
   rocksdb::DB* const db = server_.storage().db();
-  for (const tenure::ShardRun& run : copy.runs) {
+  for (const tenure::ShardRange& run : copy.ranges) {
     slots_.emplace_back(static_cast<int>(run.first), static_cast<int>(run.last));
     const std::string begin = slot_prefix(slots_.back().first);
     const std::string end = slot_prefix(slots_.back().second + 1);

@@ -13,7 +13,7 @@
 #include <cstdint>
 #include <mutex>
 #include <string>
-#include <tenure_shards.hpp>
+#include <tenure/shards.hpp>
 #include <thread>
 #include <vector>
 

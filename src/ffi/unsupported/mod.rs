@@ -3,8 +3,8 @@
 
 use std::ffi::c_void;
 
+use super::base::{tenure_bytes, tenure_error};
 use super::guard::guard;
-use super::types::{tenure_bytes, tenure_error};
 use crate::base::Error;
 
 // Only the position of `err` matters, so each parameter needs just the ABI of the real one.

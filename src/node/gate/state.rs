@@ -19,7 +19,8 @@ use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
 use crate::gate::{
-    ClockReading, DenialReason, GateEvent, GateOptions, GatePhase, GateRef, GateStatus, OnExpiry, Publisher,
+    ClockReading, DenialReason, GateEvent, GateOptions, GatePhase, GateRef, GateStatus, OnExpiry,
+    Publisher,
 };
 use crate::ledger::{ComponentOp, GateOp, Op, Outcome, Request};
 use crate::node::context::NodeContext;

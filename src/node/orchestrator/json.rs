@@ -33,13 +33,19 @@ impl OrchestratorOptions {
     /// [`crate::base::Status::InvalidArgument`] for malformed JSON or an invalid field.
     pub fn from_json(text: &str) -> Result<OrchestratorOptions> {
         let options: OrchestratorOptions = parse_options("options", text)?;
-        if options.ramp_up > Duration::from_millis(RAMP_UP_MAX_MS) {
+        options.check()?;
+        Ok(options)
+    }
+
+    /// Checks that the durations are in range.
+    pub(crate) fn check(&self) -> Result<()> {
+        if self.ramp_up > Duration::from_millis(RAMP_UP_MAX_MS) {
             return Err(Error::invalid("ramp_up_ms", format_args!("exceeds {RAMP_UP_MAX_MS}")));
         }
-        if options.wall_offset_ms.unsigned_abs() > OFFSET_MAX_MS {
+        if self.wall_offset_ms.unsigned_abs() > OFFSET_MAX_MS {
             return Err(Error::invalid("wall_offset_ms", format_args!("exceeds {OFFSET_MAX_MS}")));
         }
-        Ok(options)
+        Ok(())
     }
 }
 

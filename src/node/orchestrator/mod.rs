@@ -31,7 +31,11 @@ pub use context::{Stop, TaskContext, TaskResult};
 pub use host::ShardList;
 pub use verbs::RunNow;
 
-pub use crate::ledger::schedules::{RunScope, RunState};
+pub use crate::ledger::schedules::{
+    FoldPolicy, GapPolicy, MisfirePolicy, OverlapPolicy, PlacementPolicy, RetryPolicy, RunScope,
+    RunState, Schedule, Task, TaskDependency, Throttle, ThrottleWindow, TimeWindow,
+    WindowClosePolicy,
+};
 
 use self::clock_report::WallClockReport;
 use self::drive::ScheduleDriver;
@@ -52,7 +56,7 @@ use crate::base::interrupt::{is_interrupted, receive_within};
 use crate::base::sync::lock;
 use crate::base::{Config, Error, Result, SessionId, Status, Token, process};
 use crate::engine::Engine;
-use crate::ledger::schedules::{OrchAnswer, OrchOp, Schedule, check_labels};
+use crate::ledger::schedules::{OrchAnswer, OrchOp, check_labels};
 
 /// Maximum sleep of the orchestrator's threads. Bounds the delay in noticing a wall clock step.
 const LONGEST: Duration = Duration::from_secs(1);

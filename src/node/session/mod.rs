@@ -246,11 +246,12 @@ impl Session {
     /// session. A lock service has no sessions, so no such bound applies to it.
     pub(in crate::node) fn check_lease_ttl(&self, argument: &str, ttl: Duration) -> Result<()> {
         let max = self.state.ttl();
-        if ttl <= max || self.context.engine.lock_service().is_some() {
+        if ttl <= max || self.context.engine.counts_each_grant() {
             return Ok(());
         }
         let (ttl, max) = (ttl.as_millis(), max.as_millis());
-        let cause = format_args!("{ttl} ms exceeds the session TTL ({max} ms); raise session_ttl_ms");
+        let cause =
+            format_args!("{ttl} ms exceeds the session TTL ({max} ms); raise session_ttl_ms");
         Err(Error::invalid(argument, cause))
     }
 

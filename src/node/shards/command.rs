@@ -139,7 +139,7 @@ fn field<T: DeserializeOwned>(object: &JsonObject, name: &str) -> Result<T> {
 }
 
 impl ShardPlan {
-    pub(super) fn to_json(&self) -> Value {
+    pub(crate) fn to_json(&self) -> Value {
         let changes: Vec<Value> = self.changes.iter().map(change_to_json).collect();
         json!({"rejections": self.rejections, "commands": changes, "notes": self.notes})
     }

@@ -22,7 +22,7 @@ pub use self::command::{ShardCommand, ShardPlan};
 pub(crate) use self::command::{format_runs, parse_runs};
 pub use self::host::ShardHost;
 pub use self::reads::ReadTicket;
-pub use crate::ledger::routes::ShardRun;
+pub use crate::ledger::routes::{GroupOrder, RouteOrder, ShardRun};
 pub use crate::shards::{
     CopyProgress, LoadWeights, NodeLoad, ReadDecision, ReadLevel, ShardCopy, ShardLoad,
     ShardOptions,
@@ -39,7 +39,7 @@ use crate::base::sync::lock;
 use crate::base::{Error, Result, SessionId, Status, Token, process};
 use crate::gate::{GateRef, RouteRef};
 use crate::ledger::routes::{
-    MoveEnd, RouteObjection, RouteOp, RouteOrder, RouteOutcome, RouteQuery, RouteQueryResult,
+    MoveEnd, RouteObjection, RouteOp, RouteOutcome, RouteQuery, RouteQueryResult,
 };
 use crate::shards::BalancePlan;
 

@@ -1,4 +1,4 @@
-//! Checks `include/tenure_gate.h` and `include/tenure_route.h`: struct layout, constants, compiler
+//! Checks `include/tenure/permit.h` and `include/tenure/route.h`: struct layout, constants, compiler
 //! warnings and linker dependencies.
 
 use std::collections::BTreeMap;
@@ -6,8 +6,8 @@ use std::mem::offset_of;
 use std::process::Command;
 
 use tenure::gate::{
-    CounterSlot, DeadlineWindow, DenialReason, GateCell, PHASE, PermitCounters, ROUTE_GATE_BITS,
-    RawPermit, RouteCells, RouteDenial, RouteState, SLOTS, WriteClass, mode,
+    CounterSlot, DeadlineWindow, GateCell, PHASE, PermitCounters, ROUTE_GATE_BITS, RawPermit,
+    RouteCells, RouteState, SLOTS, mode,
 };
 
 use super::native::{compile, have, root};
@@ -17,7 +17,7 @@ const STRICT: [&str; 6] = ["-Wall", "-Wextra", "-Wpedantic", "-Werror", "-Wconve
 #[test]
 fn the_header_is_clean_in_every_language_version() {
     // This header includes `tenure_gate.h`.
-    let header = root().join("include/tenure_route.h");
+    let header = root().join("include/tenure/route.h");
     let header = header.to_str().unwrap();
     let c = [("gcc", "c"), ("clang", "c"), ("g++", "c++"), ("clang++", "c++")];
     let mut compiled = 0;
@@ -83,19 +83,10 @@ fn the_layout_is_the_librarys() {
         ("MODE_BOOTTIME", mode::BOOTTIME as usize),
         ("MODE_TSC", mode::TSC as usize),
         ("MODE_EMPTY", mode::EMPTY as usize),
-        ("CLIENT", WriteClass::Client as usize),
-        ("REPLICATION", WriteClass::Replication as usize),
-        ("BOOTSTRAP", WriteClass::Bootstrap as usize),
-        ("DEFERRABLE", WriteClass::Deferrable as usize),
         ("ROUTE_GATE_BITS", ROUTE_GATE_BITS as usize),
         ("ROUTE_OPEN", RouteState::Open as usize),
-        ("ROUTE_AWAY", RouteDenial::Away.code() as usize),
-        ("ROUTE_FROZEN", RouteDenial::Frozen.code() as usize),
-        ("ROUTE_UNKNOWN", RouteDenial::Unknown.code() as usize),
     ];
     expected.extend(values.map(|(name, value)| (name.to_owned(), value)));
-    expected
-        .extend(DenialReason::ALL.map(|reason| (reason.name().to_uppercase(), reason as usize)));
     assert_eq!(declared, expected);
 }
 
@@ -105,7 +96,7 @@ fn the_fast_path_needs_nothing_but_the_library() {
     let (source, object) = (dir.path().join("user.c"), dir.path().join("user.o"));
     std::fs::write(
         &source,
-        "#include <tenure_route.h>\n\
+        "#include <tenure/route.h>\n\
          int write_once(const tenure_gate_cell *cell) {\n\
            tenure_gate_permit permit;\n\
            int reason = tenure_gate_enter(cell, &permit);\n\
@@ -116,7 +107,7 @@ fn the_fast_path_needs_nothing_but_the_library() {
            tenure_route_permit permit;\n\
            int reason = tenure_route_enter(routes, first, &permit);\n\
            if (reason) return reason;\n\
-           reason = tenure_route_also(&permit, second);\n\
+           reason = tenure_route_extend(&permit, second);\n\
            if (!reason) return tenure_route_finish(&permit);\n\
            tenure_route_leave(&permit);\n\
            return reason;\n\

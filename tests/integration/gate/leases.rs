@@ -334,7 +334,7 @@ fn while_stepping<R: Send>(v: &Virtual, call: impl FnOnce() -> R + Send) -> R {
 fn operator_switchover_transfers_the_lease() {
     let v = Virtual::new();
     let gate = open(&v, &[]);
-    gate.hold(b"orders/master", Duration::from_secs(60)).unwrap();
+    gate.hold(b"orders/master", Duration::from_secs(10)).unwrap();
     v.pass(20);
     let first = gate.check().unwrap();
     let switch =
@@ -381,7 +381,7 @@ fn a_reset_gives_the_office_back_and_no_renewal_reopens_the_gate() {
     let epoch = gate.enter().unwrap().epoch();
     gate.reset().unwrap();
     assert!(gate.enter().is_err());
-    let peer = v.node.open_session("peer", Duration::from_secs(60)).unwrap();
+    let peer = v.node.open_session("peer", Duration::from_secs(10)).unwrap();
     v.pass(20);
     let theirs = peer.try_acquire_token(b"lease", &LockOptions::default()).unwrap();
     assert!(theirs.0 > epoch);

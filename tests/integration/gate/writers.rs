@@ -1,4 +1,4 @@
-//! Tests the inline functions of `include/tenure_gate.h`: under concurrent drains, against the Rust
+//! Tests the inline functions of `include/tenure/permit.h`: under concurrent drains, against the Rust
 //! implementation in every state, and with more threads than counter slots.
 
 use std::sync::atomic::{

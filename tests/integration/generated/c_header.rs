@@ -1,36 +1,203 @@
-//! `include/tenure.h` is what cbindgen makes of `src/ffi` now. `make fix` regenerates it.
+//! Generates the C headers, the C++ enums and the minimal build's stubs from `src/ffi`, and checks
+//! that the checked-in copies are current. `make fix` rewrites them.
 
+use std::fmt::Write;
 use std::path::Path;
 
-fn generated(root: &Path) -> String {
-    let mut config = cbindgen::Config::from_file(root.join("cbindgen.toml")).unwrap();
+/// Each generated header, the headers it includes, and its modules in `src/ffi`. The first module's
+/// comment becomes the header's introduction.
+const HEADERS: [(&str, &str, &str); 14] = [
+    ("base", "", "base status error owned log inject"),
+    ("reason", "", "reason"),
+    ("node", "base reason", "node event"),
+    ("session", "node", "session"),
+    ("lock", "session", "lock holders election"),
+    ("gate", "node permit", "gate"),
+    ("fence", "base", "fence"),
+    ("granter", "gate", "granter"),
+    ("lock_service", "node", "lock_service"),
+    ("cluster", "node", "cluster peers ops statements"),
+    ("orchestrator", "lock_service", "orchestrator schedule orchestrator_host task"),
+    ("themis", "orchestrator", "themis"),
+    ("shards", "node route", "shards shard_commands shard_host shard_reads"),
+    ("catalog", "node", "catalog catalog_host"),
+];
+
+/// Structs that the caller initializes, besides those named `*_opts`.
+const INITIALIZED: &str = "heartbeat heartbeat_reply gate_state lock_service schedule task_spec \
+    task_info shard_host shard_command catalog_step catalog_committed catalog_object";
+
+const GENERATED: &str = "Generated from src/ffi by `make fix`. Do not edit.";
+
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+fn module_path(module: &str) -> std::path::PathBuf {
+    root().join(format!("src/{}/{module}.rs", if module == "status" { "base" } else { "ffi" }))
+}
+
+fn source(module: &str) -> String {
+    std::fs::read_to_string(module_path(module)).unwrap()
+}
+
+/// Returns the name and the body of each public `struct` or `enum` that is part of the C API.
+fn items<'a>(source: &'a str, keyword: &str) -> Vec<(&'a str, &'a str)> {
+    let start = format!("\npub {keyword} ");
+    let bodies = source.split(&start).skip(1).filter_map(|item| item.split_once("\n}"));
+    let named = bodies.filter_map(|(item, _)| item.split_once(" {"));
+    named.filter(|(name, _)| name.starts_with("tenure_") || *name == "Status").collect()
+}
+
+/// Returns a struct's initializer macro. A field is zero unless its comment states a default.
+fn initializer(name: &str, body: &str) -> String {
+    let (mut comment, mut values) = (String::new(), Vec::new());
+    for line in body.lines() {
+        comment += line.strip_prefix("    ///").unwrap_or_default();
+        let Some((field, kind)) = line.strip_prefix("    pub ").and_then(|f| f.split_once(": "))
+        else {
+            continue;
+        };
+        let value = match comment.split_once("Default: ") {
+            Some((_, default)) => default.trim_end_matches('.'),
+            None if field == "struct_size" => &format!("sizeof({name})"),
+            None if kind.starts_with(['*', 'O']) || kind.ends_with("_fn,") => "NULL",
+            None if kind.starts_with('[') => "{0}",
+            None if kind == "tenure_bytes," => "{NULL, 0}",
+            None if kind == "bool," => "false",
+            None => "0",
+        };
+        values.push(value.to_owned());
+        comment.clear();
+    }
+    let rows: Vec<_> = values.chunks(7).map(|row| row.join(", ")).collect();
+    let (upper, rows) = (name.to_uppercase(), rows.join(", \\\n   "));
+    format!("\n/** The defaults of #{name}. */\n#define {upper}_INIT \\\n  {{{rows}}}\n")
+}
+
+/// Returns the macros that call the `*_abi` functions with this header's ABI version or layout.
+fn abi_macros(source: &str) -> String {
+    let mut text = String::new();
+    for function in source.split("extern \"C\" fn ").skip(1) {
+        let (name, parameters) = function.split_once('(').unwrap();
+        let Some(public) = name.strip_suffix("_abi") else { continue };
+        let first = parameters.split_once(':').unwrap().0.trim();
+        let argument = first.replace("layout", "layout_id").to_uppercase();
+        let call = format!("{name}(TENURE_{argument}, __VA_ARGS__)");
+        write!(text, "\n/** See {name}(). */\n#define {public}(...) \\\n  {call}\n").unwrap();
+    }
+    text
+}
+
+fn version_macros() -> String {
     let version = env!("CARGO_PKG_VERSION");
-    let mut parts = version.split('.');
-    let after = config.after_includes.take().unwrap();
-    let mut part = || parts.next().unwrap();
-    let after =
-        after.replace("@MAJOR@", part()).replace("@MINOR@", part()).replace("@PATCH@", part());
-    config.after_includes = Some(after.replace("@VERSION@", version));
-    let mut text = Vec::new();
-    cbindgen::Builder::new()
-        .with_config(config)
-        .with_src(root.join("src/base/status.rs"))
-        .with_src(root.join("src/ffi/mod.rs"))
-        .generate()
+    let parts: Vec<u32> = version.split('.').map(|part| part.parse().unwrap()).collect();
+    let mut text = "\n/** Version of these headers. See tenure_version_number(). */\n".to_owned();
+    let number = parts.iter().fold(0, |number, part| number * 1000 + part);
+    for (name, value) in
+        ["MAJOR", "MINOR", "PATCH"].into_iter().zip(parts).chain([("NUMBER", number)])
+    {
+        writeln!(text, "#define TENURE_VERSION_{name} {value}").unwrap();
+    }
+    text + &format!("#define TENURE_VERSION_STRING \"{version}\"\n")
+}
+
+fn declarations(modules: &str) -> String {
+    let mut config = cbindgen::Config::from_file(root().join("cbindgen.toml")).unwrap();
+    let sources: String = modules.split(' ').map(source).collect();
+    // cbindgen omits the types that no function of the same header uses.
+    let types = ["struct", "enum"].into_iter().flat_map(|keyword| items(&sources, keyword));
+    config.export.include = types.map(|(name, _)| name.to_owned()).collect();
+    let aliases = sources.split("\npub type ").skip(1).filter_map(|rest| rest.split_once(' '));
+    config.export.include.extend(aliases.map(|(name, _)| name.to_owned()));
+    let builder = cbindgen::Builder::new().with_config(config);
+    let builder = modules.split(' ').map(module_path).fold(builder, cbindgen::Builder::with_src);
+    let mut bytes = Vec::new();
+    builder.generate().unwrap().write(&mut bytes);
+    let mut text = String::from_utf8(bytes)
         .unwrap()
-        .write(&mut text);
-    // The statuses are of one enum but carry the library's prefix alone; the cell and the routes are
-    // declared in two headers, where a typedef could stand only once.
-    String::from_utf8(text)
-        .unwrap()
-        .replace("TENURE_STATUS_", "TENURE_")
-        .replace("const tenure_gate_cell *", "const struct tenure_gate_cell *")
-        .replace("const tenure_routes *", "const struct tenure_routes *")
+        .replace("TENURE_STATUS_OK", "TENURE_OK")
+        .replace("TENURE_STATUS_", "TENURE_ERR_")
+        .replace("GateCell *", "tenure_gate_cell *")
+        .replace("RouteCells *", "tenure_routes *");
+    for (name, body) in items(&sources, "struct") {
+        if name.ends_with("_opts") || INITIALIZED.split(' ').any(|s| name == format!("tenure_{s}"))
+        {
+            text += &initializer(name, body);
+        }
+    }
+    text + &abi_macros(&sources)
+}
+
+fn all_declarations() -> String {
+    HEADERS.iter().map(|(_, _, modules)| declarations(modules)).collect()
+}
+
+fn header(name: &str, includes: &str, modules: &str) -> String {
+    let first = source(modules.split(' ').next().unwrap());
+    let mut text = format!("/* {GENERATED} */\n/**\n * @file\n");
+    for line in first.lines().map_while(|line| line.strip_prefix("//!")) {
+        writeln!(text, " *{line}").unwrap();
+    }
+    let guard = format!("TENURE_{}_H", name.to_uppercase());
+    write!(text, " */\n#ifndef {guard}\n#define {guard}\n\n").unwrap();
+    if includes.is_empty() {
+        text += "#include <stdbool.h>\n#include <stddef.h>\n#include <stdint.h>\n";
+    }
+    for include in includes.split_whitespace() {
+        writeln!(text, "#include \"{include}.h\"").unwrap();
+    }
+    if name == "base" {
+        text += &version_macros();
+    }
+    format!("{text}\n{}\n\n#endif /* {guard} */\n", declarations(modules).trim())
+}
+
+fn umbrella() -> String {
+    let includes = HEADERS.map(|(name, ..)| format!("#include \"tenure/{name}.h\"\n")).concat();
+    format!(
+        "/* {GENERATED} */\n/**\n * @file\n * The complete C API. \
+         tenure/base.h describes its conventions.\n *\n \
+         * The orchestrator, ThemisDB, shards and catalog headers are experimental. \
+         All others are stable.\n \
+         */\n#ifndef TENURE_H\n#define TENURE_H\n\n{includes}\n#endif /* TENURE_H */\n"
+    )
+}
+
+fn cpp_enums() -> String {
+    let mut text = format!(
+        "// {GENERATED}\n/// @file\n/// The enums of the C API as scoped enums. \
+         Each is as stable as its C header.\n\
+         #ifndef TENURE_ENUMS_HPP\n#define TENURE_ENUMS_HPP\n\n\
+         #include <stdint.h>\n\nnamespace tenure {{\n"
+    );
+    for (header, _, modules) in HEADERS {
+        let sources: String = modules.split(' ').map(source).collect();
+        for (name, body) in items(&sources, "enum") {
+            let words = name.trim_start_matches("tenure_");
+            let c_name = format!("tenure_{}", words.to_lowercase());
+            let words = if words == "reason" { "denial_reason" } else { words };
+            let name: String =
+                words.split('_').map(|word| word[..1].to_uppercase() + &word[1..]).collect();
+            write!(
+                text,
+                "\n/// See #{c_name} in tenure/{header}.h.\nenum class {name} : int32_t {{\n"
+            )
+            .unwrap();
+            for variant in
+                body.lines().map(str::trim).filter(|line| line.starts_with(char::is_uppercase))
+            {
+                writeln!(text, "  {variant}").unwrap();
+            }
+            text += "};\n";
+        }
+    }
+    text + "\n}  // namespace tenure\n\n#endif  // TENURE_ENUMS_HPP\n"
 }
 
 /// Fails unless the checked-in file has this text. `make fix` writes it instead.
 fn check_file(name: &str, text: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(name);
+    let path = root().join(name);
     if std::env::var_os("UPDATE_GENERATED").is_some() {
         std::fs::write(&path, text).unwrap();
     }
@@ -40,17 +207,21 @@ fn check_file(name: &str, text: &str) {
 }
 
 #[test]
-fn the_header_is_that_of_the_source() {
-    check_file("include/tenure.h", &generated(Path::new(env!("CARGO_MANIFEST_DIR"))));
+fn headers_are_current() {
+    for (name, includes, modules) in HEADERS {
+        check_file(&format!("include/tenure/{name}.h"), &header(name, includes, modules));
+    }
+    check_file("include/tenure.h", &umbrella());
+    check_file("include/tenure/enums.hpp", &cpp_enums());
 }
 
 /// Returns the type in `src/ffi/unsupported` that has the ABI of a C parameter.
 fn stub_type(parameter: &str) -> &'static str {
-    match parameter.trim().rsplit_once(' ').unwrap().0 {
+    match parameter.trim().trim_start_matches("struct ").rsplit_once(' ').unwrap().0 {
         name if parameter.contains('*') || name.ends_with("_fn") => "Address",
-        "struct tenure_bytes" => "Bytes",
-        "struct tenure_read" => "Read",
-        name if name.starts_with("struct tenure_") => "Handle",
+        "tenure_bytes" => "Bytes",
+        "tenure_read" => "Read",
+        name if name.starts_with("tenure_") => "Handle",
         "uint64_t" => "u64",
         "int64_t" => "i64",
         "uint32_t" => "u32",
@@ -63,17 +234,15 @@ fn stub_type(parameter: &str) -> &'static str {
 
 #[test]
 fn minimal_build_has_a_stub_for_every_omitted_function() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let read = |module: &str| std::fs::read_to_string(root.join(format!("src/ffi/{module}.rs")));
-    let (header, modules) = (generated(root), read("mod").unwrap());
+    let (header, modules) = (all_declarations(), source("mod"));
     let mut stubs = "// Generated from the header by `make fix`.\n".to_owned();
     for omitted in modules.split("#[cfg(feature = \"cluster\")]\nmod ").skip(1) {
-        let source = read(omitted.split_once(';').unwrap().0).unwrap();
+        let source = source(omitted.split_once(';').unwrap().0);
         let functions = source.split("extern \"C\" fn ").skip(1);
         let names = functions.map(|function| function.split_once('(').unwrap().0);
         for name in names.filter(|name| name.starts_with("tenure_")) {
             let Some((_, declared)) = header.split_once(&format!("\nint32_t {name}(")) else {
-                assert!(name.ends_with("_free"), "{name} cannot return TENURE_UNSUPPORTED");
+                assert!(name.ends_with("_free"), "{name} cannot return TENURE_ERR_UNSUPPORTED");
                 stubs += &format!("free_nothing!({name});\n");
                 continue;
             };
@@ -94,30 +263,88 @@ fn minimal_build_has_a_stub_for_every_omitted_function() {
 }
 
 #[test]
-fn every_function_says_what_it_takes_and_gives() {
-    let text = generated(Path::new(env!("CARGO_MANIFEST_DIR")));
-    let returns = ["int32_t ", "uint32_t ", "uint64_t ", "void ", "bool ", "const char *"];
-    let (mut seen, mut missing) = (0, Vec::new());
-    for block in text.split("/**").skip(1) {
-        let Some((doc, code)) = block.split_once("*/") else { continue };
-        let code = code.trim_start();
-        let Some(declared) =
-            returns.iter().find_map(|r| code.strip_prefix(r)).filter(|c| c.starts_with("tenure_"))
-        else {
-            continue;
-        };
-        seen += 1;
-        let name = declared.split('(').next().unwrap();
-        missing.extend(
-            ["Returns:", "Threads:", "Since:"]
-                .into_iter()
-                .filter(|w| !doc.contains(w))
-                .map(|w| format!("{name}: {w}")),
+fn every_function_documents_its_parameters_result_and_thread_rules() {
+    let inline = ["permit", "route"].map(|name| {
+        std::fs::read_to_string(root().join(format!("include/tenure/{name}.h"))).unwrap()
+    });
+    let text = all_declarations() + &inline.concat();
+    let types = ["int32_t ", "uint32_t ", "uint64_t ", "int ", "void ", "bool ", "const char *"];
+    let (mut documented, mut missing) = (0, Vec::new());
+    for (doc, code) in text.split("/**").skip(1).filter_map(|block| block.split_once("*/\n")) {
+        // Indented declarations are struct fields.
+        let (is_inline, code) = (
+            code.starts_with("TENURE_GATE_INLINE "),
+            code.trim_start_matches("TENURE_GATE_INLINE "),
         );
-        if !declared.contains("(void)") && !doc.contains("Parameters:") {
-            missing.push(format!("{name}: Parameters:"));
-        }
+        let Some(rest) = types.iter().find_map(|kind| code.strip_prefix(kind)) else { continue };
+        let (name, rest) = rest.split([';', '{']).next().unwrap().split_once('(').unwrap();
+        documented += usize::from(!is_inline);
+        let list = rest.replace("(*free)(void *user)", "free");
+        let parameters = list.trim_end_matches([')', ' ']).split(',').filter(|p| *p != "void");
+        let names = parameters.map(|p| p.rsplit([' ', '*']).next().unwrap());
+        let mut tags: Vec<_> = names.map(|name| format!("\n * @param {name} ")).collect();
+        assert_eq!(doc.matches("@param").count(), tags.len(), "{name}");
+        tags.extend((!code.starts_with("void ")).then(|| "@return ".to_owned()));
+        // The inline headers state the thread rules once, for all their functions.
+        tags.extend((!is_inline).then(|| "@note ".to_owned()));
+        missing.extend(
+            tags.iter().filter(|tag| !doc.contains(*tag)).map(|tag| format!("{name}: {tag}")),
+        );
     }
     assert!(missing.is_empty(), "{missing:#?}");
-    assert!(seen > 40, "only {seen} functions were found");
+    let exported = std::fs::read_to_string(root().join("tests/abi/symbols.txt")).unwrap();
+    let is_internal = |name: &&str| name.ends_with("_slow") || name.ends_with("_thread_index");
+    // `tenure_test_inject` is documented but not released.
+    assert_eq!(documented, exported.lines().filter(|name| !is_internal(name)).count() + 1);
+}
+
+#[test]
+fn initializers_have_the_defaults_of_the_core() {
+    let text = all_declarations();
+    let expect = |name: &str, expected: String| {
+        let values = text.split_once(&format!("#define TENURE_{name}_INIT")).unwrap().1;
+        let values = values.split_once("}\n").unwrap().0.split([',', ' ', '{', '}']);
+        let numbers = values.filter_map(|value| value.trim_end_matches('f').parse::<f64>().ok());
+        let positive: Vec<_> =
+            numbers.filter(|number| *number > 0.0).map(|number| number.to_string()).collect();
+        assert_eq!(format!("({})", positive.join(", ")), expected, "{name}");
+    };
+    let o = tenure::node::shards::ShardOptions::default();
+    let w = o.balance_weights;
+    let times = (
+        o.weight,
+        o.office_ttl_ms,
+        o.lag_bytes,
+        o.pause_ms,
+        o.pause_max_ms,
+        o.abort_after_ms,
+        o.unreachable_ms,
+        o.lag_ms,
+        o.lead_ms,
+        o.replace_after_ms,
+    );
+    let balance = (
+        o.balance_ms,
+        o.balance_begin,
+        o.balance_end,
+        o.copies,
+        o.balance_moves,
+        o.balance_rest,
+        o.balance_cpu,
+        w.bytes,
+        w.requests,
+        w.cpu,
+        w.count,
+    );
+    expect("SHARDS_OPTS", format!("{times:?}{balance:?}").replace(")(", ", "));
+    let s = tenure::ledger::schedules::Schedule::default();
+    expect("SCHEDULE", format!("{:?}", (s.throttle.intensity, s.width, s.lease_ms, s.grace_ms)));
+    let retry = tenure::ledger::schedules::RetryPolicy::default();
+    expect("TASK_SPEC", format!("{:?}", (retry.base_ms, retry.cap_ms, retry.jitter_percent)));
+    let ramp_up = tenure::node::orchestrator::OrchestratorOptions::default().ramp_up;
+    expect("ORCHESTRATOR_OPTS", format!("({})", ramp_up.as_millis()));
+    expect(
+        "LOCK_OPTS",
+        format!("(1, 1, {})", tenure::node::LockOptions::default().ttl.as_millis()),
+    );
 }

@@ -148,7 +148,7 @@ fn docs_errors_lists_the_table() {
          - **retriable**: retrying the call with the same arguments may succeed.\n\
          - **maybe applied**: the operation may have taken effect although it did not report success.\n\
          - **fatal**: the object can no longer be used.\n\n\
-         In C the constant is `TENURE_<NAME>` and `tenure_status_is(status, flag)` tests a flag.\n\
+         In C the constant is `TENURE_ERR_<NAME>` and `tenure_status_is(status, flag)` tests a flag.\n\
          In C++ a `tenure::Result` has `error()`, with `code()`, `name()`, `message()`, `retriable()`,\n\
          `maybe_applied()` and `fatal()`; `std::cerr << result.error()` prints it. `value()` throws it as a\n\
          `tenure::Exception`, or aborts where exceptions are off. In Python every class derives from\n\
@@ -192,7 +192,7 @@ fn docs_configuration_lists_the_table() {
     let mut out = String::from(
         "# Settings\n\n\
          Generated from `src/base/config.rs`; `make fix` rewrites it.\n\n\
-         Settings have names and text values, the same in C (`tenure_config_set`), C++, Rust\n\
+         Settings have names and text values, the same in C (`tenure_node_opts`), C++, Rust\n\
          (`Config::set`) and a file of `name = value` lines (`#` starts a comment line). A value out of\n\
          range or of the wrong form is refused by name and leaves the old value in place.\n\n\
          In Python they are keyword arguments: `gate.mode` is `gate_mode`, and one that ends in `_ms` may\n\

@@ -216,7 +216,7 @@ fn nothing_is_believed_in_for_longer_than_its_session_lives() {
     let session = v.node.session();
     let token = session.try_acquire_token(b"k", &lasting(60_000)).unwrap();
     let gate = v.node.gate("master", &Config::new()).unwrap();
-    gate.hold(b"lease", Duration::from_secs(60)).unwrap();
+    gate.hold(b"lease", Duration::from_secs(10)).unwrap();
     v.pass(100);
     assert!(gate.check().is_ok() && session.is_held(b"k", token));
     // The session expires after 10 s without a renewal.

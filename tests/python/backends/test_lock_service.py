@@ -221,7 +221,7 @@ def test_without_fencing_a_gate_holds_office_only_when_it_is_allowed(
             gate.hold("office")
     with open_node(Plain(table, "n1"), service_unfenced_gates=True) as node:
         gate = node.gate()
-        gate.hold("office", ttl=600)
+        gate.hold("office")
         wait_until(gate.check)
         assert "service_unfenced_gates=true" in node.status()["weaker_modes"]
 

@@ -122,7 +122,7 @@ def test_callbacks_that_throw(prefix, tmp_path):
 
 @pytest.mark.parametrize("compiler", ["cc", "musl-gcc"])
 def test_the_gate_in_a_module_that_is_loaded(tmp_path, compiler):
-    """A program loads a plug-in that includes tenure_gate.h, with glibc and with musl."""
+    """A program loads a plug-in that includes tenure/permit.h, with glibc and with musl."""
     if shutil.which(compiler) is None:
         pytest.skip(f"{compiler} is not installed")
     build = [compiler, "-std=c11", *WARNINGS, "-I", ROOT / "include", ROOT / "tests/c/module.c"]
@@ -225,21 +225,19 @@ def test_a_permit_gets_to_the_storage(prefix, tmp_path):
 
 
 def test_the_write_path_in_cpp_needs_no_other_header(prefix, tmp_path):
-    """tenure_gate.hpp needs neither tenure.hpp nor headers of the standard library."""
+    """tenure/permit.hpp needs neither tenure.hpp nor headers of the standard library."""
     source = tmp_path / "writes.cpp"
     source.write_text(
-        "#include <tenure_gate.hpp>\nbool f(tenure::GateRef gate) { return "
-        "tenure::Scope(gate).finish(); }\n"
+        "#include <tenure/permit.hpp>\nbool f(tenure::GateRef gate) { return "
+        "tenure::Scope(gate).finish() == tenure::Verdict::Held; }\n"
     )
     needed = (
         run(["c++", "-std=c++17", *WARNINGS, "-I", prefix / "include", "-M", source])
         .stdout.replace("\\\n", " ")
         .split()[1:]
     )
-    assert sorted(Path(name).name for name in needed if "tenure" in Path(name).name) == [
-        "tenure_gate.h",
-        "tenure_gate.hpp",
-    ]
+    ours = sorted(Path(name).name for name in needed if Path(name).parent.name == "tenure")
+    assert ours == ["enums.hpp", "permit.h", "permit.hpp", "reason.h"]
     assert [name for name in needed if "/c++/" in name] == []
     # A shared object finds the thread's scopes without a call to __tls_get_addr.
     flags = ["-std=c++17", *WARNINGS, "-O2", "-fPIC", "-I", prefix / "include"]
@@ -353,14 +351,23 @@ def test_the_catalog_in_cpp(prefix, tmp_path, flags):
     )
 
 
-def test_each_cpp_header_can_be_the_first(prefix):
-    """tenure.hpp comes first in any case, and includes its parts in their order."""
-    parts = set((prefix / "include").glob("tenure_*.hpp")) - {prefix / "include/tenure_gate.hpp"}
-    for part in parts:
-        code = re.sub(r"^//.*\n", "", part.read_text(), flags=re.MULTILINE)
-        assert code.startswith('#ifndef TENURE_HPP\n#include "tenure.hpp"\n#endif\n'), part
-    first = prefix / "include/tenure_node.hpp"
-    run(["c++", "-std=c++17", "-fsyntax-only", "-x", "c++", "-I", first.parent, first])
+HEADERS = sorted(path.name for path in (ROOT / "include/tenure").iterdir())
+
+
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=[SLOW] if name.endswith(".hpp") else []) for name in HEADERS]
+)
+def test_header_is_self_contained(prefix, name):
+    language = ["c++", "-std=c++17"] if name.endswith(".hpp") else ["c", "-std=c99"]
+    run(["cc", *WARNINGS, "-fsyntax-only", "-x", *language, prefix / "include/tenure" / name])
+
+
+@pytest.mark.parametrize("name", ["lock.hpp", "gate.hpp"])
+def test_lock_and_gate_headers_avoid_slow_includes(prefix, name):
+    """These includes would take the compile time of either header above one second."""
+    dependencies = run(["c++", "-std=c++17", "-M", prefix / "include/tenure" / name]).stdout
+    included = {Path(word).name for word in dependencies.split()}
+    assert not included & {"functional", "future", "map", "memory", "mutex", "variant", "node.hpp"}
 
 
 def test_the_cpp_header_in_two_units(prefix, tmp_path):
@@ -370,12 +377,10 @@ def test_the_cpp_header_in_two_units(prefix, tmp_path):
 
 def test_the_headers_declare_what_is_exported():
     declared = set()
-    for header in ("tenure.h", "tenure_gate.h"):
-        text = re.sub(r"/\*.*?\*/", "", (ROOT / "include" / header).read_text(), flags=re.DOTALL)
+    for header in (ROOT / "include/tenure").glob("*.h"):
+        text = re.sub(r"/\*.*?\*/", "", header.read_text(), flags=re.DOTALL)
         declared |= set(
-            re.findall(
-                r"^(?!TENURE_GATE_INLINE)(?!#)[\w ]+?[ *](tenure_\w+)\(", text, flags=re.MULTILINE
-            )
+            re.findall(r"^(?!TENURE_GATE_)\w[\w ]*?[ *](tenure_\w+)\(", text, flags=re.MULTILINE)
         )
     assert declared - {"tenure_test_inject"} == set(
         (ROOT / "tests/abi/symbols.txt").read_text().split()
@@ -387,16 +392,12 @@ def test_the_headers_declare_what_is_exported():
 def test_no_function_is_left_out(program):
     """Every function is called with bad arguments, and every function panics once."""
     text = "".join(path.read_text() for path in (ROOT / "tests/c").glob(f"{program}*.c"))
-    # The functions that tenure_gate.h calls have a guard of their own, so tests cannot make them
+    # The functions that tenure/permit.h calls have a guard of their own, so tests cannot make them
     # panic.
-    names = (
-        (ROOT / "tests/abi/symbols.txt")
-        .read_text()
-        .replace("tenure_config_new_abi", "tenure_config_new")
-        .split()
-    )
+    symbols = (ROOT / "tests/abi/symbols.txt").read_text().split()
+    names = [symbol.removesuffix("_abi") for symbol in symbols]
     if program == "panics":
         names = [
-            n for n in names if not re.match(r"tenure_gate_(\w+_slow|thread_index|reason_name)$", n)
+            n for n in names if not re.match(r"tenure_(\w+_slow|gate_thread_index|reason_name)$", n)
         ]
     assert [n for n in names if not re.search(rf"\b{n}\b", text)] == []

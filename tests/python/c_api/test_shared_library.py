@@ -16,12 +16,10 @@ DIST = pytest.mark.suite("dist")
 OPEN_ETCD_NODE = """
 #include "common.h"
 int main(void) {
-  tenure_config config;
   tenure_node node;
-  OK(tenure_config_new(&config, err));
-  OK(tenure_config_set(config, text("etcd"), text("http://127.0.0.1:2379"), err));
+  const tenure_node_opts *config = configured("etcd = http://127.0.0.1:2379");
   tenure_error error;
-  CHECK(tenure_node_open(config, &node, &error) == TENURE_UNSUPPORTED);
+  CHECK(tenure_node_open(config, &node, &error) == TENURE_ERR_UNSUPPORTED);
   puts(error.message);
   return 0;
 }

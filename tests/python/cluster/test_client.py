@@ -188,7 +188,7 @@ def test_a_client_holds_an_office(tmp_path):
         # The longest leash keeps the gate open while a busy machine runs no thread of the process.
         client.gate("writes", leash=10.0) as gate,
     ):
-        gate.hold("office", ttl=scaled(20.0))
+        gate.hold("office")
         wait_until(gate.check, "the gate opens")
         with gate.write() as permit:
             assert permit.epoch == client.holder("office").token

@@ -54,7 +54,7 @@ def test_promises_outlive_the_member_whose_granter_made_them(tmp_path):
 
         old = one.govern("controller", 600.0)
         assert one.promote("shard", "a") == 1
-        epoch, ttl, nonce, holder, _ = one.send("shard", 600.0, gate.next_nonce())
+        epoch, ttl, nonce, holder, _ = one.send("shard", 300.0, gate.next_nonce())
         assert (epoch, holder) == (1, "a")
         assert gate.heartbeat(epoch, ttl=ttl, nonce=nonce).accepted
         with pytest.raises(tenure.BusyError):
@@ -67,7 +67,7 @@ def test_promises_outlive_the_member_whose_granter_made_them(tmp_path):
             asked("promote", "shard", "b")
         cluster.cont(0)
         with pytest.raises(tenure.FencedError):
-            wait_until(lambda: one.send("shard", 600.0, gate.next_nonce()))
+            wait_until(lambda: one.send("shard", 300.0, gate.next_nonce()))
         cluster.kill(0)
         with pytest.raises(tenure.errors.TooEarlyError):
             asked("promote", "shard", "b")

@@ -188,7 +188,7 @@ def test_an_office_opens_the_gate_and_resigning_hands_it_over(
     events = []
     node.on_event(events.append)
     gate = node.gate("office")
-    gate.hold("master", ttl=60)
+    gate.hold("master")
     wait_until(gate.check)
     assert gate.require() == node.holder("master").token
     other = node.session("n2")
@@ -214,7 +214,7 @@ def test_a_lost_office_closes_the_gate(
     node,
 ):
     with node.gate("office") as gate:
-        gate.hold("master", ttl=60)
+        gate.hold("master")
         wait_until(gate.check)
         first = gate.require()
         assert node.force_release("master", delay=0.3)
@@ -365,7 +365,7 @@ async def test_an_office_is_handed_over_from_asyncio():
         tenure.aio.Node(node_id="n1", gate_leash=10.0) as node,
         await node.gate("w") as gate,
     ):
-        await gate.hold("office", ttl=60.0)
+        await gate.hold("office")
         await wait_until_async(gate.check)
         with pytest.raises(tenure.UnavailableError):
             await gate.resign_to("n3")

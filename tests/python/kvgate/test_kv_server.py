@@ -20,8 +20,8 @@ pytestmark = pytest.mark.suite("integration")
 
 StartServer = Callable[..., Server]
 
-LONG_TTL_MS = scaled_ms(600_000)
-"""TTL of a lease that outlasts the test."""
+LONG_TTL_MS = 300_000
+"""TTL of a lease that outlasts the test: the default of gate.ttl_max_ms."""
 SHORT_TTL_MS = scaled_ms(400)
 """TTL of a lease that is meant to expire."""
 DRAIN_TIMEOUT_MS = scaled_ms(30_000)

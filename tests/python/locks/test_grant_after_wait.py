@@ -221,7 +221,7 @@ def test_losses_are_in_the_log_and_a_good_start_is_not(service, tmp_path: Path, 
         client.gate("g", leash=10) as gate,
     ):
         # The gate campaigns before the client has a connection.
-        gate.hold("office", ttl=60.0)
+        gate.hold("office")
         member.wait_ready(timeout=LIMIT)
         wait_until(gate.check, "the gate opens")
         warnings = [r.getMessage() for r in caplog.records if r.levelno >= logging.WARNING]
@@ -244,9 +244,9 @@ def test_a_standby_knows_where_the_master_is(service) -> None:
         two.gate("g", leash=10) as second,
     ):
         assert second.leader() is None
-        first.hold("master", ttl=60.0, metadata=b"10.0.0.1:6379")
+        first.hold("master", metadata=b"10.0.0.1:6379")
         wait_until(first.check, "one is master")
-        second.hold("master", ttl=60.0, metadata=b"10.0.0.2:6379")
+        second.hold("master", metadata=b"10.0.0.2:6379")
         told = tenure.Leader("one", first.require(), b"10.0.0.1:6379")
         wait_until(lambda: second.leader() == told, "the standby knows")
         assert first.leader() == told

@@ -20,7 +20,7 @@ from shell import run_in_process
 pytestmark = pytest.mark.suite("integration")
 
 EX_USAGE = 64
-ABI_VERSION = int(re.findall(r"ABI_VERSION (\d+)", (ROOT / "include/tenure.h").read_text())[0])
+ABI_VERSION = int(re.findall(r"ABI_VERSION (\d+)", (ROOT / "include/tenure/base.h").read_text())[0])
 SCHEDULE = '"id": "s", "scope": "singleton", "tasks": [{"kind": "t"}]'
 THEMIS = '"id": "s", "tasks": ["t"]'
 
@@ -86,12 +86,9 @@ class CApi:
 
     def __init__(self) -> None:
         self.library = ctypes.CDLL(str(built(DEV_BUILD / "libtenure.so", "python")))
-        config = self.call("config_new_abi", ABI_VERSION)
-        self.node = self.call("node_open", config)
-        self.library.tenure_config_free(config)
-        self.shards = self.call("shards_open", self.node, None, "")
-        self.orchestrator = self.call("orchestrator_open", self.node, "")
-        self.write("put_themis", f"{{{THEMIS}}}")
+        self.node = self.call("node_open_abi", ABI_VERSION, None)
+        self.orchestrator = self.call("orchestrator_open", self.node, None)
+        self.write("put", f"{{{THEMIS}}}")
 
     def call(self, name: str, *arguments: object) -> c_uint64:
         """Calls a function that ends in an output and an error parameter; returns the output."""
@@ -104,15 +101,14 @@ class CApi:
         return output
 
     def write(self, name: str, text: str) -> None:
-        self.call(f"orchestrator_{name}", self.orchestrator, text, c_uint64(-1))
+        self.call(f"themis_{name}", self.orchestrator, text, c_uint64(-1))
 
     def update(self, name: str, text: str) -> None:
-        self.call(f"orchestrator_{name}", self.orchestrator, "s", text)
+        self.call(f"themis_{name}", self.orchestrator, "s", text)
 
     def close(self) -> None:
         self.library.tenure_node_close(self.node, c_uint64(-1), None)
         self.library.tenure_orchestrator_free(self.orchestrator)
-        self.library.tenure_shards_free(self.shards)
         self.library.tenure_node_free(self.node)
 
 
@@ -147,22 +143,9 @@ Send = Callable[..., object]
 
 # Entry points that take text: the kinds of request that each accepts, and how to send one.
 TEXT_ENTRY_POINTS: dict[str, tuple[str, Send]] = {
-    "c_order": ("shard_command", lambda a, t: a.c.call("shards_order", a.c.shards, t)),
-    "c_plan": (
-        "shard_command",
-        lambda a, t: a.c.call("shards_plan", a.c.shards, t, None, c_size_t(0)),
-    ),
-    "c_ask": (
-        "shard_command",
-        lambda a, t: a.c.call("shards_ask", a.c.shards, "plan", t, c_uint64(), None, c_size_t(0)),
-    ),
-    "c_shards": ("shard_options", lambda a, t: a.c.call("shards_open", a.c.node, None, t)),
-    "c_open": ("orchestrator_options", lambda a, t: a.c.call("orchestrator_open", a.c.node, t)),
-    "c_run_now": ("run_options", lambda a, t: a.c.update("run_now", t)),
-    "c_put": ("schedule", lambda a, t: a.c.write("put", t)),
-    "c_put_themis": ("themis", lambda a, t: a.c.write("put_themis", t)),
-    "c_replace_themis": ("themis", lambda a, t: a.c.update("replace_themis", t)),
-    "c_patch_themis": ("themis", lambda a, t: a.c.update("patch_themis", t)),
+    "c_put_themis": ("themis", lambda a, t: a.c.write("put", t)),
+    "c_replace_themis": ("themis", lambda a, t: a.c.update("replace", t)),
+    "c_patch_themis": ("themis", lambda a, t: a.c.update("patch", t)),
     "cli_order": ("shard_command shard_keywords", lambda a, t: cli(a, "order", t)),
     "cli_plan": ("shard_command shard_keywords", lambda a, t: cli(a, "plan", t)),
     "sql": (

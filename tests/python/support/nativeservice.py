@@ -55,13 +55,25 @@ class Options(ctypes.Structure):
         ("struct_size", c_uint32),
         ("flags", c_uint32),
         ("mode", c_int32),
-        ("permits", c_uint32),
-        ("permits_limit", c_uint32),
+        ("units", c_uint32),
+        ("limit", c_uint32),
         ("reserved0", c_uint32),
         ("ttl_ms", c_uint64),
         ("lock_delay_ms", c_uint64),
         ("metadata", Bytes),
-        ("reserved", c_uint64 * 4),
+        ("owner", c_uint64),
+    )
+
+
+class Holder(ctypes.Structure):
+    """The leading fields of the C structure ``tenure_holder``."""
+
+    _fields_ = (
+        ("node", Bytes),
+        ("metadata", Bytes),
+        ("session", c_uint64),
+        ("token", c_uint64),
+        ("remaining_ms", c_uint64),
     )
 
 
@@ -103,13 +115,11 @@ class NativeService:
         )
 
     def status(self):
-        text, needed, err = ctypes.create_string_buffer(1 << 16), ctypes.c_size_t(), Failure()
-        err.check(
-            self.plugin.tenure_node_status(
-                self.node, text, ctypes.c_size_t(len(text)), byref(needed), byref(err)
-            )
-        )
-        return json.loads(text.value)
+        text, err = ctypes.c_char_p(), Failure()
+        err.check(self.plugin.tenure_node_status(self.node, byref(text), None, byref(err)))
+        status = json.loads(text.value)
+        self.plugin.tenure_free(text)
+        return status
 
     def _options(self, ttl: float) -> Options:
         return Options(ctypes.sizeof(Options), 2, 0, 1, 1, 0, round(ttl * 1000))
@@ -165,27 +175,16 @@ class NativeService:
         return True
 
     def holder(self, key, timeout):
-        name, needed, err = ctypes.create_string_buffer(80), ctypes.c_size_t(), Failure()
-        token, left = c_uint64(), c_uint64()
+        found, err = ctypes.POINTER(Holder)(), Failure()
         call = self.plugin.tenure_session_holder
-        size = ctypes.c_size_t(len(name))
-        err.check(
-            call(
-                self.session,
-                Bytes(key, len(key)),
-                name,
-                size,
-                byref(needed),
-                byref(token),
-                byref(left),
-                byref(err),
-            )
-        )
-        return (
-            tenure.plug.LockHolder(name.value.decode(), token.value, left.value / 1000)
-            if name.value
-            else None
-        )
+        err.check(call(self.session, Bytes(key, len(key)), byref(found), byref(err)))
+        if not found:
+            return None
+        raw = found.contents
+        node = ctypes.c_char_p.from_buffer(raw.node).value.decode()
+        holder = tenure.plug.LockHolder(node, raw.token, raw.remaining_ms / 1000)
+        self.plugin.tenure_free(found)
+        return holder
 
     def close(self) -> None:
         err = Failure()

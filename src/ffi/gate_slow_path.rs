@@ -1,48 +1,22 @@
-//! The slow paths of `include/tenure_gate.h`: its inline functions call these when their fast
-//! path does not apply. That header declares these functions itself.
+//! Slow paths of the inline functions in `tenure/permit.h`, which declares them.
 //!
-//! No handle is involved. No panic leaves these functions: after one they answer as if the gate
-//! were closed.
-
-#![allow(unsafe_code, clippy::missing_safety_doc)]
+//! They take no handle. After a panic they behave as if the gate were closed.
 
 use std::ffi::c_char;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use crate::gate::{
-    self, DenialReason, GateCell, GateRef, RawPermit, RouteDenial, Verdict, WriteClass,
-};
+use super::reason::{tenure_reason, tenure_verdict};
+use crate::gate;
+use crate::gate::{DenialReason, GateCell, GateRef, RawPermit, RouteDenial, Verdict, WriteClass};
 
-const GRANTED: i32 = 0;
-const HELD: i32 = 0;
-const UNCERTAIN: i32 = 1;
-
-fn guarded<R>(fallback: R, body: impl FnOnce() -> R) -> R {
-    catch_unwind(AssertUnwindSafe(body)).unwrap_or_else(|payload| {
-        // The destructor of a payload is foreign code and may panic again.
-        std::mem::forget(payload);
-        fallback
-    })
-}
-
-fn code(verdict: Verdict) -> i32 {
-    match verdict {
-        Verdict::Held => HELD,
-        Verdict::Uncertain => UNCERTAIN,
-    }
-}
-
-/// Converts the pointer to a gate's cell that C passes.
-fn cell_of(cell: *const GateCell) -> Option<GateRef> {
-    // SAFETY: the header says that a cell pointer comes from this library; it stays good for the
-    // life of the process.
-    unsafe { GateRef::from_raw(cell) }
-}
+const ADMITTED: i32 = tenure_reason::None as i32;
+const HELD: i32 = tenure_verdict::Held as i32;
+const UNCERTAIN: i32 = tenure_verdict::Uncertain as i32;
 
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_gate_thread_index() -> u32 {
-    // The header takes 0 for "not asked yet", so a thread that panicked here asks again.
-    guarded(0, gate::thread_index)
+    // The header treats 0 as "not looked up yet", so it retries after a panic.
+    catch_panic(0, gate::thread_index)
 }
 
 #[unsafe(no_mangle)]
@@ -51,21 +25,21 @@ pub unsafe extern "C" fn tenure_gate_enter_slow(
     write_class: u32,
     out_permit: *mut RawPermit,
 ) -> i32 {
-    guarded(DenialReason::Poisoned as i32, || {
+    catch_panic(DenialReason::Poisoned as i32, || {
         let (Some(cell), Some(class)) = (cell_of(cell), WriteClass::from_code(write_class)) else {
             return DenialReason::Closed as i32;
         };
         if out_permit.is_null() {
             return DenialReason::Closed as i32;
         }
-        // The header has filled in a permit that is not given.
-        // SAFETY: not NULL, and the caller's to write to; what was in it needs no drop.
+        // Clear the permit, which a failed fast path has partly filled in.
+        // SAFETY: the pointer is not NULL, is writable, and its target needs no drop.
         unsafe { out_permit.write(RawPermit::default()) };
         match gate::enter_slow(cell, class) {
             Ok(permit) => {
-                // SAFETY: as above.
+                // SAFETY: guaranteed by the caller.
                 unsafe { out_permit.write(permit) };
-                GRANTED
+                ADMITTED
             }
             Err(reason) => reason as i32,
         }
@@ -74,24 +48,24 @@ pub unsafe extern "C" fn tenure_gate_enter_slow(
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_gate_finish_slow(permit: *mut RawPermit) -> i32 {
-    guarded(UNCERTAIN, || {
-        // SAFETY: NULL, or a permit of the caller's that no other thread uses meanwhile.
+    catch_panic(UNCERTAIN, || {
+        // SAFETY: the permit is NULL or used only by the calling thread.
         unsafe { permit.as_mut() }.map_or(UNCERTAIN, |permit| code(gate::finish_slow(permit)))
     })
 }
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_gate_precommit_slow(permit: *const RawPermit) -> i32 {
-    guarded(UNCERTAIN, || {
-        // SAFETY: as above.
+    catch_panic(UNCERTAIN, || {
+        // SAFETY: guaranteed by the caller.
         unsafe { permit.as_ref() }.map_or(UNCERTAIN, |permit| code(gate::precommit_slow(permit)))
     })
 }
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_gate_leave_slow(permit: *mut RawPermit) {
-    guarded((), || {
-        // SAFETY: as above.
+    catch_panic((), || {
+        // SAFETY: guaranteed by the caller.
         if let Some(permit) = unsafe { permit.as_mut() } {
             gate::leave_slow(permit);
         }
@@ -100,14 +74,14 @@ pub unsafe extern "C" fn tenure_gate_leave_slow(permit: *mut RawPermit) {
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_gate_check_slow(cell: *const GateCell, out_epoch: *mut u64) -> i32 {
-    guarded(DenialReason::Poisoned as i32, || {
+    catch_panic(DenialReason::Poisoned as i32, || {
         match cell_of(cell).map_or(Err(DenialReason::Closed), gate::check_slow) {
             Ok(epoch) => {
                 if !out_epoch.is_null() {
-                    // SAFETY: not NULL, and the caller's to write to.
+                    // SAFETY: guaranteed by the caller.
                     unsafe { out_epoch.write(epoch) };
                 }
-                GRANTED
+                ADMITTED
             }
             Err(reason) => reason as i32,
         }
@@ -115,9 +89,9 @@ pub unsafe extern "C" fn tenure_gate_check_slow(cell: *const GateCell, out_epoch
 }
 
 #[unsafe(no_mangle)]
-pub extern "C" fn tenure_gate_reason_name(reason: i32) -> *const c_char {
+pub extern "C" fn tenure_reason_name(reason: i32) -> *const c_char {
     let name = match u32::try_from(reason).ok().and_then(DenialReason::from_code) {
-        None if reason == GRANTED => c"granted",
+        None if reason == ADMITTED => c"none",
         None if reason == RouteDenial::Away.code() => c"away",
         None if reason == RouteDenial::Frozen.code() => c"frozen",
         None if reason == RouteDenial::Unknown.code() => c"unknown_shard",
@@ -132,7 +106,27 @@ pub extern "C" fn tenure_gate_reason_name(reason: i32) -> *const c_char {
         Some(DenialReason::Closed) => c"closed",
         Some(DenialReason::Suspended) => c"suspended",
         Some(DenialReason::Restored) => c"restored",
-        Some(DenialReason::HostSilent) => c"host_silent",
+        Some(DenialReason::HostSilent) => c"watchdog_expired",
     };
     name.as_ptr()
+}
+
+fn catch_panic<R>(fallback: R, body: impl FnOnce() -> R) -> R {
+    catch_unwind(AssertUnwindSafe(body)).unwrap_or_else(|payload| {
+        // The payload's destructor may panic again.
+        std::mem::forget(payload);
+        fallback
+    })
+}
+
+fn code(verdict: Verdict) -> i32 {
+    match verdict {
+        Verdict::Held => HELD,
+        Verdict::Uncertain => UNCERTAIN,
+    }
+}
+
+fn cell_of(cell: *const GateCell) -> Option<GateRef> {
+    // SAFETY: cells come from this library and are never unmapped.
+    unsafe { GateRef::from_raw(cell) }
 }

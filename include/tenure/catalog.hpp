@@ -1,44 +1,38 @@
-// The catalog for C++17: a host that stores definitions, changes of them, and leases for
-// transactions. Included by tenure.hpp.
-// tenure.hpp includes its parts in the order in which they need each other.
-#ifndef TENURE_HPP
-#include "tenure.hpp"
-#endif
-
+/// @file
+/// The schema catalog: hosts, changes and transaction leases. See docs/catalog.md.
+///
+/// @warning Experimental: this API may change in any release.
 #ifndef TENURE_CATALOG_HPP
 #define TENURE_CATALOG_HPP
 
+#include "catalog.h"
+#include "node.hpp"
+
 namespace tenure {
 
-// Effect of a batch on one object. The texts are valid until the method returns.
+/// See #tenure_catalog_effect. The views are valid only during the callback.
 struct CatalogEffect {
-  // TENURE_CATALOG_ACTION_CREATE, TENURE_CATALOG_ACTION_ALTER or TENURE_CATALOG_ACTION_DROP.
-  int32_t action;
-  // Number of the object, that of the parent of a created one, and the object's version.
+  CatalogAction action;
   uint64_t id;
   uint64_t parent;
   uint64_t version;
   std::string_view kind;
   std::string_view name;
-  // Name before the effect; empty if it has not changed.
   std::string_view former_name;
-  // Definition; nothing if it has not changed.
+  /// Empty if the definition is unchanged.
   std::optional<std::string_view> payload;
 };
 
-// Effects that a host applies together.
+/// See #tenure_catalog_batch.
 struct CatalogBatch {
-  // Position of the host after the batch. Store it with the effects, in one transaction.
   std::string_view position;
-  // True if the batch creates all objects that there are. The host drops what it has before.
   bool is_reset;
   std::vector<CatalogEffect> effects;
 };
 
-// Step of a change. Fields that an action does not use are empty.
+/// See #tenure_catalog_step. Fields that the action does not use are empty.
 struct CatalogStep {
-  // A tenure_catalog_action.
-  int32_t action;
+  CatalogAction action;
   std::string_view kind;
   std::string_view name;
   std::string_view payload;
@@ -46,29 +40,24 @@ struct CatalogStep {
   std::string_view new_name;
 };
 
-// Host that stores the definitions of the catalog with its data. An exception is caught, and counts
-// as a failure. See tenure_catalog_apply_fn and tenure_catalog_check_fn in tenure.h.
+/// A host that stores the catalog's definitions with its data. An exception counts as a failure.
 class CatalogHost {
  public:
   virtual ~CatalogHost() = default;
-  // Makes a batch durable, with its position. After a failure it comes again.
-  virtual Status apply(const CatalogBatch& batch) = 0;
-  // Checks a change before it is sent, also one of a client or a statement. A failure refuses it. Any
-  // thread may call it, several at once. Without this method the host accepts every change.
-  virtual Status check(const std::vector<CatalogStep>&) { return {}; }
+  /// Durably stores a batch with its position. See #tenure_catalog_apply_fn.
+  virtual Result<void> apply(const CatalogBatch& batch) = 0;
+  /// Validates a change; an error rejects it. See #tenure_catalog_check_fn for the thread rules.
+  virtual Result<void> check(const std::vector<CatalogStep>&) { return {}; }
 };
 
-// A change that has happened.
+/// See #tenure_catalog_committed.
 struct CommittedChange {
-  // Position of a host that has applied it.
   std::string position;
-  // True if all hosts have applied it, and no transaction uses a version before it.
-  bool is_settled;
-  // Names of the hosts for which it has not settled, separated by newlines.
-  std::string waits_for;
+  bool converged;
+  std::string pending_hosts;
 };
 
-// Object as a lease sees it. The texts are valid until the lease ends.
+/// An object as a lease sees it. The views are valid until the lease ends.
 struct CatalogObject {
   uint64_t id;
   uint64_t version;
@@ -83,12 +72,12 @@ struct CatalogHostCalls {
   static CatalogHost& of(void* user) { return *static_cast<CatalogHost*>(user); }
 
   static int32_t apply(void* user, const tenure_catalog_batch* b, tenure_error* err) noexcept {
-    return run_host(err, [&] {
+    return run_callback(err, [&] {
       CatalogBatch batch{view(b->position), b->is_reset != 0, {}};
       batch.effects.reserve(b->effect_count);
       for (size_t i = 0; i < b->effect_count; i++) {
         const tenure_catalog_effect& e = b->effects[i];
-        CatalogEffect effect{e.action,      e.id,         e.parent,            e.version,
+        CatalogEffect effect{static_cast<CatalogAction>(e.action), e.id, e.parent, e.version,
                              view(e.kind), view(e.name), view(e.former_name), std::nullopt};
         if (e.payload.ptr != nullptr) effect.payload = view(e.payload);
         batch.effects.push_back(effect);
@@ -98,13 +87,13 @@ struct CatalogHostCalls {
   }
   static int32_t check(void* user, const tenure_catalog_step* first, size_t count,
                        tenure_error* err) noexcept {
-    return run_host(err, [&] {
+    return run_callback(err, [&] {
       std::vector<CatalogStep> steps;
       steps.reserve(count);
       for (size_t i = 0; i < count; i++) {
         const tenure_catalog_step& s = first[i];
-        steps.push_back({s.action, view(s.kind), view(s.name), view(s.payload), view(s.parent),
-                         view(s.new_name)});
+        steps.push_back({static_cast<CatalogAction>(s.action), view(s.kind), view(s.name),
+                         view(s.payload), view(s.parent), view(s.new_name)});
       }
       return of(user).check(steps);
     });
@@ -113,13 +102,13 @@ struct CatalogHostCalls {
 
 }  // namespace detail
 
-// The catalog of a node. Its destructor closes it, without waiting for the host.
+/// A host's connection to the catalog. The destructor closes it without waiting for the host.
 class Catalog {
  public:
-  // Steps that happen together or not at all. The destructor rolls back what was not committed.
+  /// Steps that commit atomically. The destructor rolls back an uncommitted change.
   class Change {
    public:
-    // `on` names the object under which this one is created.
+    /// Creates an object, as a child of `on` if that is given.
     Result<void> create(std::string_view kind, std::string_view name, std::string_view payload,
                         std::string_view on = {}) {
       tenure_catalog_step step = make(TENURE_CATALOG_ACTION_CREATE, kind, name);
@@ -127,7 +116,7 @@ class Catalog {
       step.parent = detail::bytes(on);
       return add(step);
     }
-    // With `expected` the object has to have this version.
+    /// Replaces a definition. Unless `expected` is 0, the object must have that version.
     Result<void> alter(std::string_view kind, std::string_view name, std::string_view payload,
                        uint64_t expected = 0) {
       tenure_catalog_step step = make(TENURE_CATALOG_ACTION_ALTER, kind, name);
@@ -140,28 +129,27 @@ class Catalog {
       step.new_name = detail::bytes(new_name);
       return add(step);
     }
-    // With `cascade` the children are dropped too.
+    /// Drops an object and, with `cascade`, its children.
     Result<void> drop(std::string_view kind, std::string_view name, bool cascade = false) {
       tenure_catalog_step step = make(TENURE_CATALOG_ACTION_DROP, kind, name);
       if (cascade) step.flags = TENURE_CATALOG_CASCADE;
       return add(step);
     }
-    // Any step, such as one with TENURE_CATALOG_LENIENT.
+    /// Adds any step, such as one with TENURE_CATALOG_CONDITIONAL.
     Result<void> add(const tenure_catalog_step& step) {
-      return detail::checked(
-          [&](tenure_error* e) { return tenure_catalog_change_add(handle_.get(), &step, e); });
+      return detail::call(tenure_catalog_change_add, handle_.get(), &step);
     }
-    // Commits the steps, and waits until they have settled. After TENURE_UNAVAILABLE they may have
-    // happened: commit again. After TENURE_CLOSED and TENURE_POISONED they may have happened too.
-    // After any other error nothing has happened.
+    /// Commits the change and waits for it to converge. After Status::Unavailable the outcome is
+    /// unknown: commit again. It may also be unknown after Status::Closed and Status::Poisoned.
+    /// After any other error, nothing was committed.
     Result<CommittedChange> commit(milliseconds wait) {
       tenure_catalog_committed done = TENURE_CATALOG_COMMITTED_INIT;
       tenure_error err;
       if (tenure_catalog_change_commit(handle_.get(), detail::ms(wait), &done, &err) != TENURE_OK)
         return Error(err);
       const auto* position = reinterpret_cast<const char*>(done.position);
-      return CommittedChange{std::string(position, sizeof done.position), done.is_settled != 0,
-                             std::string(detail::view(done.waits_for))};
+      return CommittedChange{std::string(position, sizeof done.position), done.converged != 0,
+                             std::string(detail::view(done.pending_hosts))};
     }
 
    private:
@@ -177,35 +165,34 @@ class Catalog {
     detail::Handle<tenure_catalog_change, tenure_catalog_change_free> handle_;
   };
 
-  // Lease of one transaction. Its destructor ends it without a result.
+  /// A transaction's lease. The destructor ends it without a result.
   class Lease {
    public:
-    // The object as it was when the lease was opened. The error is TENURE_REPLACED if it has
-    // changed since: begin the transaction anew.
+    /// Returns an object as of the time the lease was opened. After Status::Replaced, restart the
+    /// transaction.
     Result<CatalogObject> get(std::string_view kind, std::string_view name) const {
       return object([&](tenure_catalog_object* out, tenure_error* e) {
         return tenure_catalog_lease_get(handle_.get(), detail::bytes(kind), detail::bytes(name),
                                         out, e);
       });
     }
-    // The child with this index, from 0. The error is TENURE_NOT_FOUND after the last one.
+    /// Returns a child by index, from 0. Fails with Status::NotFound after the last one.
     Result<CatalogObject> child(std::string_view kind, std::string_view name, size_t index) const {
       return object([&](tenure_catalog_object* out, tenure_error* e) {
         return tenure_catalog_lease_child(handle_.get(), detail::bytes(kind), detail::bytes(name),
                                           index, out, e);
       });
     }
-    // True once an object that the lease has got was changed. Others wait for the lease to end.
+    /// Returns whether an object read through the lease has changed. Its next change waits for the
+    /// lease.
     bool replaced() const noexcept {
       bool replaced = false;
       tenure_catalog_lease_replaced(handle_.get(), &replaced, nullptr);
       return replaced;
     }
-    // Ends the lease: after the effect of the transaction, and before its acknowledgement. After an
-    // error do not acknowledge.
+    /// Ends the lease. Call it after the transaction takes effect, and acknowledge only on success.
     Result<void> finish() {
-      return detail::checked(
-          [&](tenure_error* e) { return tenure_catalog_lease_finish(handle_.get(), e); });
+      return detail::call(tenure_catalog_lease_finish, handle_.get());
     }
 
    private:
@@ -222,9 +209,9 @@ class Catalog {
     detail::Handle<tenure_catalog_lease, tenure_catalog_lease_free> handle_;
   };
 
-  // `kinds` are those that the host knows, such as "collection,index"; `position` is what it has
-  // stored, empty for a host without data. The host stays the caller's. It must live until close()
-  // or Node::close() has returned, and longer if one of its methods has not returned by then.
+  /// Registers a host, which must outlive close() and its own callbacks. `kinds` lists the
+  /// supported object kinds, such as "collection,index". `position` is the host's stored position;
+  /// empty if it has no data.
   static Result<Catalog> open(const Node& node, CatalogHost& host, std::string_view kinds,
                               std::string_view position = {}) {
     tenure_catalog_opts opts = TENURE_CATALOG_OPTS_INIT;
@@ -245,7 +232,7 @@ class Catalog {
     if (tenure_catalog_change_begin(get(), &c, &err) != TENURE_OK) return Error(err);
     return Change(c);
   }
-  // Waits only while this host is behind, such as after its start.
+  /// Opens a transaction's lease. Blocks only while this host is lagging.
   Result<Lease> lease() const {
     tenure_catalog_lease l;
     tenure_error err;
@@ -253,8 +240,7 @@ class Catalog {
     return Lease(l);
   }
   Result<void> close(milliseconds timeout) {
-    return detail::checked(
-        [&](tenure_error* e) { return tenure_catalog_close(get(), detail::ms(timeout), e); });
+    return detail::call(tenure_catalog_close, get(), detail::ms(timeout));
   }
   tenure_catalog get() const noexcept { return handle_.get(); }
 

@@ -1,0 +1,492 @@
+/* Generated from src/ffi by `make fix`. Do not edit. */
+/**
+ * @file
+ * Conventions, statuses and basic types of the C API.
+ *
+ * Handles. Objects are identified by typed integer handles, passed by value. A handle that was
+ * never issued, is freed or has another type yields #TENURE_ERR_BAD_HANDLE and is never
+ * dereferenced. A handle may be freed while other threads use it. The zero handle identifies
+ * nothing.
+ *
+ * Statuses. Functions return a #tenure_status as int32_t: 0 is success, 1-99 are expected
+ * outcomes, 100-199 usage errors, 200-299 environment failures, and 900-999 library bugs. Classify
+ * unknown statuses with tenure_status_is().
+ *
+ * Common errors. Any function may return #TENURE_ERR_INVALID_ARGUMENT, #TENURE_ERR_BAD_HANDLE,
+ * #TENURE_ERR_FORKED, #TENURE_ERR_CLOSED, #TENURE_ERR_LIMIT, #TENURE_ERR_POISONED, or
+ * #TENURE_ERR_PANIC, which means that a bug was caught and the node is now poisoned. A function
+ * that uses the ledger may also return #TENURE_ERR_UNAVAILABLE (no quorum in time, so the outcome
+ * is unknown), #TENURE_ERR_IO, #TENURE_ERR_FORBIDDEN (denied by the ACL) or
+ * #TENURE_ERR_UNSUPPORTED (not provided by the lock service or the minimal build).
+ *
+ * Parameters. Inputs come first, then callbacks, outputs (`out_*`) and `err`. Outputs are written
+ * only on success. Inputs are borrowed for the duration of the call, and copied if needed later.
+ * Durations are in milliseconds.
+ *
+ * Options. Options are passed in a struct. Initialize it with its `TENURE_*_INIT` macro, which
+ * sets `struct_size` and the defaults. Unknown flags and nonzero reserved fields are rejected.
+ *
+ * Results. A result of variable size is allocated by the library. One call of tenure_free() frees
+ * it, with everything that it points to. JSON is returned only for status reports.
+ *
+ * Threads. Every function documents its thread rules. No function is async-signal-safe. A call
+ * needs at most 64 KiB of stack. See #tenure_done_fn for the rules that apply to callbacks.
+ *
+ * fork(). In a forked child, calls on the parent's handles return #TENURE_ERR_FORKED, gates are
+ * closed, and freeing a handle does nothing. The child may open its own node. A daemon must open
+ * its node after it forks.
+ *
+ * File descriptors. While a node is open, do not close descriptors that you did not open, as
+ * closefrom(3) does. A durable node detects the loss of its files: it is poisoned, and does not
+ * write to files that reuse their numbers. Network connections cannot detect it.
+ *
+ * Process state. The library's threads are named `tenure-*` and block all signals. The library
+ * installs no signal handlers, never writes to descriptors 0 to 2, keeps its own descriptors at 3
+ * and above with FD_CLOEXEC, and aborts the process only if `gate.on_expiry` requests it.
+ */
+#ifndef TENURE_BASE_H
+#define TENURE_BASE_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+/** Version of these headers. See tenure_version_number(). */
+#define TENURE_VERSION_MAJOR 0
+#define TENURE_VERSION_MINOR 1
+#define TENURE_VERSION_PATCH 0
+#define TENURE_VERSION_NUMBER 1000
+#define TENURE_VERSION_STRING "0.1.0"
+
+/**
+ * ABI version. It changes only when compiled programs would break. Opening a node or a fence fails
+ * with #TENURE_ERR_ABI_MISMATCH unless the header and the library agree on it.
+ */
+#define TENURE_ABI_VERSION 3
+
+/**
+ * A timeout that never expires.
+ */
+#define TENURE_FOREVER UINT64_MAX
+
+/**
+ * Status property: the same call may succeed later.
+ */
+#define TENURE_IS_RETRIABLE 1
+
+/**
+ * Status property: the operation may have taken effect despite the error.
+ */
+#define TENURE_IS_MAYBE_APPLIED 2
+
+/**
+ * Status property: the object is no longer usable.
+ */
+#define TENURE_IS_FATAL 4
+
+/**
+ * Result of a call. Bands: 0 success, 1-99 expected outcomes, 100-199 the caller's mistake,
+ * 200-299 the environment, 900-999 a defect in the library. A caller that meets an unknown code
+ * (from a newer library) acts on its band and on `tenure_status_is()`.
+ */
+enum tenure_status
+#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+  : int32_t
+#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+ {
+  /**
+   * The call did what it was asked to do.
+   */
+  TENURE_OK = 0,
+  /**
+   * Somebody else holds the lock.
+   */
+  TENURE_ERR_BUSY = 1,
+  /**
+   * The time given for waiting ran out. If the call asked for a lock, the lock is not held.
+   */
+  TENURE_ERR_TIMEOUT = 2,
+  /**
+   * The token is not that of the current grant: never granted, released already, or given to
+   * another since.
+   */
+  TENURE_ERR_NOT_HOLDER = 3,
+  /**
+   * The session or the grant ran out of time.
+   */
+  TENURE_ERR_EXPIRED = 4,
+  /**
+   * A larger fencing token or a higher epoch has been seen; this one is refused.
+   */
+  TENURE_ERR_FENCED = 5,
+  /**
+   * The operation was cancelled before it had an effect.
+   */
+  TENURE_ERR_CANCELLED = 6,
+  /**
+   * The gate is closed for this write. The reason is in the message and in the gate's status.
+   */
+  TENURE_ERR_DENIED = 7,
+  /**
+   * The write ran past its lease or its epoch: it may have taken effect and must not be
+   * acknowledged.
+   */
+  TENURE_ERR_UNCERTAIN = 8,
+  /**
+   * The lock cannot be taken yet: its last holder lost it, and the lock-delay is not over.
+   */
+  TENURE_ERR_LOCK_DELAY = 9,
+  /**
+   * A former holder of the office may still act. The error says for how long at most.
+   */
+  TENURE_ERR_TOO_EARLY = 10,
+  /**
+   * The state has changed since the caller read it. Read again, and decide anew.
+   */
+  TENURE_ERR_CONFLICT = 11,
+  /**
+   * The change would leave too few copies of some data, nobody to serve it, or writes that
+   * overlook it. The message names what depends on it.
+   */
+  TENURE_ERR_UNSAFE = 12,
+  /**
+   * An object of this name exists.
+   */
+  TENURE_ERR_EXISTS = 13,
+  /**
+   * There is no object of this name.
+   */
+  TENURE_ERR_NOT_FOUND = 14,
+  /**
+   * The last change of the object has not reached every host, or some still use the version
+   * before it. The message names them.
+   */
+  TENURE_ERR_NOT_CONVERGED = 15,
+  /**
+   * The object has changed since the transaction began. Begin it anew.
+   */
+  TENURE_ERR_REPLACED = 16,
+  /**
+   * An argument is out of range, of the wrong form, or NULL where it may not be. The message
+   * names it.
+   */
+  TENURE_ERR_INVALID_ARGUMENT = 100,
+  /**
+   * The call is not allowed in this state. The message says which state.
+   */
+  TENURE_ERR_MISUSE = 101,
+  /**
+   * The call would wait for itself, for example a blocking call inside a callback.
+   */
+  TENURE_ERR_WOULD_DEADLOCK = 102,
+  /**
+   * The process forked after the object was opened; the child owns nothing.
+   */
+  TENURE_ERR_FORKED = 103,
+  /**
+   * The object has been closed.
+   */
+  TENURE_ERR_CLOSED = 104,
+  /**
+   * The header and the library are of different ABI versions.
+   */
+  TENURE_ERR_ABI_MISMATCH = 106,
+  /**
+   * The handle is not valid: it was never issued, was freed, or is of another type.
+   */
+  TENURE_ERR_BAD_HANDLE = 107,
+  /**
+   * No setting has this name. The message names it.
+   */
+  TENURE_ERR_UNKNOWN_OPTION = 108,
+  /**
+   * The node cannot offer the call or the option, for example because the host's lock service
+   * does not have it. The message names it.
+   */
+  TENURE_ERR_UNSUPPORTED = 109,
+  /**
+   * This client has no right to do it in the cluster. The message names the right.
+   */
+  TENURE_ERR_FORBIDDEN = 110,
+  /**
+   * The operating system refused an input/output operation. `os_errno` says why.
+   */
+  TENURE_ERR_IO = 200,
+  /**
+   * A data directory lacks what it must hold. Nothing is created in its place. The message names
+   * the file.
+   */
+  TENURE_ERR_DATA_LOST = 201,
+  /**
+   * Stored data fails its checksum or its form. The message names the file.
+   */
+  TENURE_ERR_DATA_CORRUPT = 202,
+  /**
+   * The data directory belongs to another node or another cluster. The message names the file.
+   */
+  TENURE_ERR_DATA_FOREIGN = 203,
+  /**
+   * Another process, or another node of this process, has the data directory open.
+   */
+  TENURE_ERR_DATA_LOCKED = 204,
+  /**
+   * The data was written by a version that this library cannot read.
+   */
+  TENURE_ERR_DATA_VERSION = 205,
+  /**
+   * A limit is reached. The message names the limit and its value.
+   */
+  TENURE_ERR_LIMIT = 206,
+  /**
+   * No answer is available now; the same call may succeed later.
+   */
+  TENURE_ERR_UNAVAILABLE = 207,
+  /**
+   * Two processes refuse to talk to each other. Reasons are another cluster, an unknown or
+   * removed node, a changed disk, a second copy of a node, a certificate for another name, or
+   * an incompatible version. The message names what was wrong.
+   */
+  TENURE_ERR_REFUSED = 208,
+  /**
+   * The host's lock service failed: it threw or panicked, gave an invalid answer, or broke a
+   * promise. The message says which.
+   */
+  TENURE_ERR_SERVICE_FAILED = 209,
+  /**
+   * A panic was caught inside the library. The object is poisoned from then on.
+   */
+  TENURE_ERR_PANIC = 900,
+  /**
+   * The library found a contradiction in its own state. Please report it.
+   */
+  TENURE_ERR_INTERNAL = 901,
+  /**
+   * An earlier failure has ended this object: it denies and refuses everything but status and
+   * close.
+   */
+  TENURE_ERR_POISONED = 902,
+};
+#ifndef __cplusplus
+#if __STDC_VERSION__ >= 202311L
+typedef enum tenure_status tenure_status;
+#else
+typedef int32_t tenure_status;
+#endif // __STDC_VERSION__ >= 202311L
+#endif // __cplusplus
+
+/**
+ * Log level. Each level includes the ones before it.
+ */
+enum tenure_log_level
+#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+  : int32_t
+#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+ {
+  /**
+   * Nothing.
+   */
+  TENURE_LOG_LEVEL_OFF = 0,
+  /**
+   * Failures that need an operator.
+   */
+  TENURE_LOG_LEVEL_ERROR = 1,
+  /**
+   * Conditions that may become failures.
+   */
+  TENURE_LOG_LEVEL_WARN = 2,
+  /**
+   * State changes.
+   */
+  TENURE_LOG_LEVEL_INFO = 3,
+  /**
+   * Details for troubleshooting.
+   */
+  TENURE_LOG_LEVEL_DEBUG = 4,
+  /**
+   * Everything.
+   */
+  TENURE_LOG_LEVEL_TRACE = 5,
+};
+#ifndef __cplusplus
+#if __STDC_VERSION__ >= 202311L
+typedef enum tenure_log_level tenure_log_level;
+#else
+typedef int32_t tenure_log_level;
+#endif // __STDC_VERSION__ >= 202311L
+#endif // __cplusplus
+
+/**
+ * A borrowed byte string. Text is UTF-8 and need not be NUL-terminated. `{NULL, 0}` is empty.
+ */
+typedef struct tenure_bytes {
+  /**
+   * First byte. May be NULL only if `len` is 0.
+   */
+  const void *ptr;
+  /**
+   * Length in bytes.
+   */
+  size_t len;
+} tenure_bytes;
+
+/**
+ * Receives log lines one at a time, on a library thread that holds no lock. `target` names the
+ * module, and `message` has no newline. Both are valid until the callback returns. If more than
+ * 1024 lines are queued, further lines are dropped and their number is logged. The rules of
+ * #tenure_done_fn apply otherwise.
+ */
+typedef void (*tenure_log_fn)(void *user,
+                              int32_t level,
+                              struct tenure_bytes target,
+                              struct tenure_bytes message);
+
+/**
+ * Error details, in memory that the caller provides. It needs no initialization and no cleanup.
+ * After a successful call, `status` is #TENURE_OK and `message` is empty.
+ */
+typedef struct tenure_error {
+  /**
+   * Always 256, set by the library.
+   */
+  uint32_t struct_size;
+  /**
+   * The status that the call returned.
+   */
+  int32_t status;
+  /**
+   * TENURE_IS_RETRIABLE, TENURE_IS_MAYBE_APPLIED and TENURE_IS_FATAL, as they apply.
+   */
+  uint32_t flags;
+  /**
+   * errno of the failed system call, or 0.
+   */
+  int32_t os_errno;
+  /**
+   * The fencing token or epoch concerned, such as the holder's after #TENURE_ERR_BUSY; or 0.
+   */
+  uint64_t token;
+  /**
+   * Time until a retry can succeed, in ms, after #TENURE_ERR_TOO_EARLY; otherwise 0.
+   */
+  uint64_t retry_after_ms;
+  /**
+   * Must be 0.
+   */
+  uint64_t reserved;
+  /**
+   * Description that names the argument, file, key or limit concerned. Always NUL-terminated,
+   * and truncated at a character boundary.
+   */
+  char message[216];
+} tenure_error;
+
+/**
+ * A name and a value, such as a setting or a label.
+ */
+typedef struct tenure_pair {
+  /**
+   * Name, as UTF-8.
+   */
+  struct tenure_bytes name;
+  /**
+   * Value, as UTF-8.
+   */
+  struct tenure_bytes value;
+} tenure_pair;
+
+#ifdef __cplusplus
+extern "C" {
+#endif // __cplusplus
+
+/**
+ * Returns the library's version.
+ *
+ * @return major * 1000000 + minor * 1000 + patch. Compare it with TENURE_VERSION_NUMBER.
+ * @note Thread-safe and non-blocking. May be called from a callback and after fork().
+ */
+uint32_t tenure_version_number(void);
+
+/**
+ * Returns the library's version as text, such as "0.1.0".
+ *
+ * @return A static string.
+ * @note Thread-safe and non-blocking. May be called from a callback and after fork().
+ */
+const char *tenure_version_string(void);
+
+/**
+ * Returns the library's ABI version.
+ *
+ * @return The TENURE_ABI_VERSION that the library was built with.
+ * @note Thread-safe and non-blocking. May be called from a callback and after fork().
+ */
+uint32_t tenure_abi_version(void);
+
+/**
+ * Returns the name of a status, such as "TENURE_ERR_BUSY".
+ *
+ * @param status Any number.
+ * @return A static string; "TENURE_?" for an unknown status.
+ * @note Thread-safe and non-blocking. May be called from a callback and after fork().
+ */
+const char *tenure_status_name(int32_t status);
+
+/**
+ * Returns a short description of a status.
+ *
+ * @param status Any number.
+ * @return A static string; "unknown status" for an unknown status.
+ * @note Thread-safe and non-blocking. May be called from a callback and after fork().
+ */
+const char *tenure_status_text(int32_t status);
+
+/**
+ * Tests the properties of a status, including one that is newer than this header.
+ *
+ * @param status Any number.
+ * @param predicate One or more of TENURE_IS_RETRIABLE, TENURE_IS_MAYBE_APPLIED and
+ *   TENURE_IS_FATAL.
+ * @return True if the status has all the properties; false if the library does not know it.
+ * @note Thread-safe and non-blocking. May be called from a callback and after fork().
+ */
+bool tenure_status_is(int32_t status, uint32_t predicate);
+
+/**
+ * Frees a result that the library allocated, with everything that it points to.
+ *
+ * @param result A result that has not been freed yet, or NULL.
+ * @note Thread-safe. May be called from a callback.
+ */
+void tenure_free(void *result);
+
+/**
+ * Sets the process-wide log callback. Nothing is logged without one, and a forked child must set
+ * its own.
+ *
+ * @param level The most verbose #tenure_log_level to deliver.
+ * @param on_line The callback, or NULL to disable logging.
+ * @param user Passed to the callback. Must remain valid until another call replaces it.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_IO if the log thread cannot be started. Otherwise #TENURE_OK or a common
+ *   error.
+ * @note Thread-safe. May be called from a callback. Waits for the previous callback if another
+ *   thread is running it, and never calls it afterwards.
+ */
+int32_t tenure_log_set(int32_t level, tenure_log_fn on_line, void *user, struct tenure_error *err);
+
+#if defined(TENURE_ENABLE_INJECT)
+/**
+ * Makes the library panic, to test how the host handles it. Only in test builds.
+ *
+ * @param calls The n-th call on this thread from now on panics; 0 for none.
+ * @param callbacks The n-th callback on any thread from now on panics; 0 for none.
+ * @note Thread-safe.
+ */
+void tenure_test_inject(uint32_t calls, uint32_t callbacks);
+#endif
+
+#ifdef __cplusplus
+}  // extern "C"
+#endif  // __cplusplus
+
+#endif /* TENURE_BASE_H */

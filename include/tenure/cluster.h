@@ -1,0 +1,462 @@
+/* Generated from src/ffi by `make fix`. Do not edit. */
+/**
+ * @file
+ * Cluster administration: members, ACL, switchover, gossip peers, probes and SQL statements.
+ *
+ * Unless noted otherwise, functions that administer a cluster return #TENURE_ERR_MISUSE on a node
+ * that is neither a member nor a client.
+ */
+#ifndef TENURE_CLUSTER_H
+#define TENURE_CLUSTER_H
+
+#include "node.h"
+
+/**
+ * State of a gossip peer.
+ */
+enum tenure_peer_state
+#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+  : int32_t
+#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+ {
+  /**
+   * No state: the previous state in a peer's first change.
+   */
+  TENURE_PEER_STATE_NONE = 0,
+  /**
+   * The peer is healthy.
+   */
+  TENURE_PEER_STATE_ALIVE = 1,
+  /**
+   * The peer missed a probe, and can still refute the suspicion.
+   */
+  TENURE_PEER_STATE_SUSPECT = 2,
+  /**
+   * The peer stayed unreachable, or its session expired.
+   */
+  TENURE_PEER_STATE_DEAD = 3,
+  /**
+   * The peer left, or its session was closed.
+   */
+  TENURE_PEER_STATE_LEFT = 4,
+};
+#ifndef __cplusplus
+#if __STDC_VERSION__ >= 202311L
+typedef enum tenure_peer_state tenure_peer_state;
+#else
+typedef int32_t tenure_peer_state;
+#endif // __STDC_VERSION__ >= 202311L
+#endif // __cplusplus
+
+/**
+ * Action on the keys that encrypt gossip datagrams.
+ */
+enum tenure_gossip_key
+#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+  : int32_t
+#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+ {
+  /**
+   * Adds a new key for decryption.
+   */
+  TENURE_GOSSIP_KEY_INSTALL = 1,
+  /**
+   * Encrypts with the given key from now on.
+   */
+  TENURE_GOSSIP_KEY_USE = 2,
+  /**
+   * Removes the given key.
+   */
+  TENURE_GOSSIP_KEY_REMOVE = 3,
+  /**
+   * Adds a new key, uses it after a minute, and removes the old keys after a day.
+   */
+  TENURE_GOSSIP_KEY_ROTATE = 4,
+};
+#ifndef __cplusplus
+#if __STDC_VERSION__ >= 202311L
+typedef enum tenure_gossip_key tenure_gossip_key;
+#else
+typedef int32_t tenure_gossip_key;
+#endif // __STDC_VERSION__ >= 202311L
+#endif // __cplusplus
+
+/**
+ * A cluster member.
+ */
+typedef struct tenure_member {
+  /**
+   * Node ID.
+   */
+  tenure_bytes name;
+  /**
+   * Address, as `host:port`.
+   */
+  tenure_bytes address;
+  /**
+   * Index after the member's last durable log entry; UINT64_MAX if unknown. Only the leader
+   * knows it.
+   */
+  uint64_t log_end;
+  /**
+   * Whether the member votes.
+   */
+  bool voter;
+  /**
+   * Whether the member is the Raft leader.
+   */
+  bool leader;
+} tenure_member;
+
+/**
+ * A state change of a peer. Valid until the callback returns.
+ */
+typedef struct tenure_peer_change {
+  /**
+   * Size of this struct in bytes.
+   */
+  uint32_t struct_size;
+  /**
+   * The #tenure_peer_state last reported to this callback.
+   */
+  int32_t old;
+  /**
+   * The new #tenure_peer_state.
+   */
+  int32_t now;
+  /**
+   * Increases when the peer restarts or refutes a suspicion.
+   */
+  uint64_t incarnation;
+  /**
+   * Node ID.
+   */
+  tenure_bytes node;
+} tenure_peer_change;
+
+/**
+ * Receives peer changes. The rules of #tenure_done_fn apply, except that it runs any number of
+ * times.
+ */
+typedef void (*tenure_peer_fn)(void *user, const struct tenure_peer_change *change);
+
+/**
+ * A gossip peer.
+ */
+typedef struct tenure_peer {
+  /**
+   * Node ID.
+   */
+  tenure_bytes node;
+  /**
+   * Gossip address.
+   */
+  tenure_bytes address;
+  /**
+   * Increases when the peer restarts or refutes a suspicion.
+   */
+  uint64_t incarnation;
+  /**
+   * Time since this node learned the current state.
+   */
+  uint64_t since_ms;
+  /**
+   * A #tenure_peer_state.
+   */
+  int32_t state;
+  /**
+   * Whether requests to the peer fail immediately because it is unreachable.
+   */
+  bool breaker_open;
+} tenure_peer;
+
+/**
+ * An operator's SQL session, which holds the effects of `SET`.
+ */
+typedef struct tenure_statements {
+  /**
+   * Opaque.
+   */
+  uint64_t id;
+} tenure_statements;
+
+#ifdef __cplusplus
+extern "C" {
+#endif // __cplusplus
+
+/**
+ * Lists the members known to this node. The list is empty until it has contacted the cluster.
+ *
+ * @param node Node handle.
+ * @param out_members Receives the array, or NULL if it is empty. Free it with tenure_free().
+ * @param out_count Receives the number of elements.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_node_members(tenure_node node,
+                            struct tenure_member **out_members,
+                            size_t *out_count,
+                            tenure_error *err);
+
+/**
+ * Transfers Raft leadership and waits for the transfer.
+ *
+ * @param node Node handle.
+ * @param to Node ID of a voter, or empty for the voter with the longest log.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_INVALID_ARGUMENT if there is no such voter; #TENURE_ERR_MISUSE if there is
+ *   no other voter. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_node_transfer_leader(tenure_node node, tenure_bytes to, tenure_error *err);
+
+/**
+ * Removes a member permanently. Its data directory is rejected from then on, but a node with an
+ * empty directory may reuse its name. Safe to retry.
+ *
+ * @param node Node handle.
+ * @param name Node ID of the member.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_INVALID_ARGUMENT if there is no such member; #TENURE_ERR_MISUSE for the last
+ *   voter. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_node_remove_member(tenure_node node, tenure_bytes name, tenure_error *err);
+
+/**
+ * Creates a single-use token for a new node's `join_token` setting. The cluster stores only its
+ * digest.
+ *
+ * @param node Node handle.
+ * @param node_id ID of the node that may join.
+ * @param ttl_ms Validity in cluster time, 1000 to 604800000 ms.
+ * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_LIMIT if too many tokens are valid. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_node_join_token_create(tenure_node node,
+                                      tenure_bytes node_id,
+                                      uint64_t ttl_ms,
+                                      char **out_text,
+                                      size_t *out_len,
+                                      tenure_error *err);
+
+/**
+ * Returns the cluster's ACL, at most 65536 bytes. If it is empty, each member's `acl_file`
+ * applies.
+ *
+ * @param node Node handle.
+ * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_FORBIDDEN for a client that may neither read all keys nor administer the
+ *   cluster. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_node_acl(tenure_node node, char **out_text, size_t *out_len, tenure_error *err);
+
+/**
+ * Replaces the ACL on all members. docs/security.md describes permissions and quotas. Safe to
+ * retry.
+ *
+ * @param node Node handle.
+ * @param acl The whole document, at most 65536 bytes. Empty removes all permissions and quotas.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_INVALID_ARGUMENT for an invalid line, or if a client would remove its own
+ *   `admin` permission; #TENURE_ERR_FORBIDDEN without that permission. Otherwise #TENURE_OK or a
+ *   common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_node_set_acl(tenure_node node, tenure_bytes acl, tenure_error *err);
+
+/**
+ * Reports each client's sessions and locks (grants and waits) as a JSON array, sorted by name.
+ * Members' sessions are listed under the members' names.
+ *
+ * @param node Node handle.
+ * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return See tenure_node_acl().
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_node_client_usage(tenure_node node,
+                                 char **out_text,
+                                 size_t *out_len,
+                                 tenure_error *err);
+
+/**
+ * Reports the gate leases, with their holders and queued candidates, as a JSON array sorted by
+ * name. Also works on a standalone node.
+ *
+ * @param node Node handle.
+ * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_MISUSE on a lock service. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_node_gate_leases(tenure_node node,
+                                char **out_text,
+                                size_t *out_len,
+                                tenure_error *err);
+
+/**
+ * Makes the holder of a gate's lease drain and transfer it, and waits for the transfer. Succeeds
+ * if `to` already holds the lease.
+ *
+ * @param node Node handle.
+ * @param gate Lease key or gate name.
+ * @param to Name of a queued candidate, or empty for the next one.
+ * @param timeout_ms Time that the holder has for the whole switchover, in ms. The request then
+ *   expires.
+ * @param out_epoch Receives the new holder's epoch. May be NULL.
+ * @param out_downtime_us Receives the time for which writes were rejected, in microseconds. May be
+ *   NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_UNSAFE if there is no candidate; #TENURE_ERR_INVALID_ARGUMENT if no gate
+ *   holds the lease or `to` is not a candidate; #TENURE_ERR_BUSY if a switchover is in progress;
+ *   #TENURE_ERR_CANCELLED if the holder failed to transfer it; #TENURE_ERR_TIMEOUT if the holder
+ *   did not respond; #TENURE_ERR_MISUSE for a shard group's lease and on a lock service. Otherwise
+ *   #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_node_switchover(tenure_node node,
+                               tenure_bytes gate,
+                               tenure_bytes to,
+                               uint64_t timeout_ms,
+                               uint64_t *out_epoch,
+                               uint64_t *out_downtime_us,
+                               tenure_error *err);
+
+/**
+ * Watches the gossip peers. The first changes report their current states, and later ones follow
+ * in order for each peer. A slow host may miss intermediate changes, but never the last one. Peer
+ * states are hints: a dead peer may still hold locks.
+ *
+ * @param node Node handle.
+ * @param on_change The callback.
+ * @param user Passed to the callback. Must remain valid until tenure_node_unwatch() or
+ *   tenure_node_close() returns.
+ * @param out_watch Receives the ID for tenure_node_unwatch(). May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_MISUSE without `gossip_listen`. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe. May be called from a callback.
+ */
+int32_t tenure_node_watch_peers(tenure_node node,
+                                tenure_peer_fn on_change,
+                                void *user,
+                                uint64_t *out_watch,
+                                tenure_error *err);
+
+/**
+ * Lists the gossip peers from local state, sorted by name.
+ *
+ * @param node Node handle.
+ * @param out_peers Receives the array, or NULL if it is empty. Free it with tenure_free().
+ * @param out_count Receives the number of elements.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_MISUSE without `gossip_listen`. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe. May be called from a callback.
+ */
+int32_t tenure_node_peers(tenure_node node,
+                          struct tenure_peer **out_peers,
+                          size_t *out_count,
+                          tenure_error *err);
+
+/**
+ * Changes the gossip keys. The cluster rotates them automatically, so use this only if a key may
+ * have leaked.
+ *
+ * @param node Node handle.
+ * @param action A #tenure_gossip_key.
+ * @param key ID of the key to use or remove; otherwise 0.
+ * @param out_key Receives the ID of the affected key. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown key; #TENURE_ERR_UNSAFE if the key to remove
+ *   is in use; #TENURE_ERR_LIMIT if there are already 4 keys. Otherwise #TENURE_OK or a common
+ *   error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_node_gossip_key(tenure_node node,
+                               int32_t action,
+                               uint32_t key,
+                               uint32_t *out_key,
+                               tenure_error *err);
+
+/**
+ * Handles a probe or operator request as the `ops_listen` endpoint does, on any node.
+ * docs/probes.md lists the paths. The host is responsible for access control, but a drain always
+ * requires the token in `ops_token_file`.
+ *
+ * @param node Node handle.
+ * @param method `GET`, `HEAD`, `POST` or `DELETE`.
+ * @param target Path and query, such as `/health/ready`.
+ * @param headers Request headers as `Name: value` lines. May be empty.
+ * @param out_text Receives the complete HTTP/1.1 response. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK for any HTTP status, or a common error.
+ * @note Thread-safe. Only `POST /health/drain` blocks. Returns #TENURE_ERR_WOULD_DEADLOCK in a
+ *   callback.
+ */
+int32_t tenure_node_ops(tenure_node node,
+                        tenure_bytes method,
+                        tenure_bytes target,
+                        tenure_bytes headers,
+                        char **out_text,
+                        size_t *out_len,
+                        tenure_error *err);
+
+/**
+ * Opens a SQL session on any node. docs/statements.md lists the statements.
+ *
+ * @param node Node handle.
+ * @param out_statements Receives the handle, which does not keep the node open. Free it with
+ *   tenure_statements_free().
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe. May be called from a callback.
+ */
+int32_t tenure_statements_open(tenure_node node,
+                               struct tenure_statements *out_statements,
+                               tenure_error *err);
+
+/**
+ * Executes one statement, such as `SHOW LOCKS`, and returns a JSON object for display, with `tag`,
+ * `columns`, `rows` and `notice`. Timestamps are in Unix ms. Error messages end with the SQL error
+ * code, as in `(SQLSTATE 42601)`.
+ *
+ * @param statements Statements handle.
+ * @param statement The statement, at most 1 MiB of UTF-8.
+ * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_UNSAFE, #TENURE_ERR_BUSY, #TENURE_ERR_CONFLICT or #TENURE_ERR_MISUSE if a
+ *   command cannot be executed. DDL can also fail as tenure_catalog_change_commit() does.
+ *   Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_statements_execute(struct tenure_statements statements,
+                                  tenure_bytes statement,
+                                  char **out_text,
+                                  size_t *out_len,
+                                  tenure_error *err);
+
+/**
+ * Frees the handle.
+ *
+ * @param statements Handle to free. May be zero or already freed.
+ * @note Thread-safe, even during other calls on the handle. May be called from a callback. Does
+ *   nothing in a forked child.
+ */
+void tenure_statements_free(struct tenure_statements statements);
+
+#ifdef __cplusplus
+}  // extern "C"
+#endif  // __cplusplus
+
+#endif /* TENURE_CLUSTER_H */

@@ -1,0 +1,81 @@
+/// @file
+/// Epoch fences: a resource rejects writes whose epoch is below the highest one it has admitted.
+#ifndef TENURE_FENCE_HPP
+#define TENURE_FENCE_HPP
+
+#include "base.hpp"
+#include "fence.h"
+
+namespace tenure {
+
+/// The result of admit_epoch().
+struct EpochAdmission {
+  tenure_epoch_record record;  ///< Store it in the same transaction as the write.
+  bool raised;                 ///< Whether the record has changed and must be stored.
+  std::string_view bytes() const noexcept {
+    return {reinterpret_cast<const char*>(record.bytes), sizeof record.bytes};
+  }
+};
+
+/// Decides whether a transactional resource may accept a write.
+/// @param stored The last stored record; empty if there is none.
+/// @param epoch Epoch of the write.
+/// @return Status::Fenced, with the higher epoch as its token, if the write must be rejected.
+inline Result<EpochAdmission> admit_epoch(std::string_view stored, uint64_t epoch) {
+  EpochAdmission out{};
+  const auto done = detail::call(tenure_epoch_admit, stored, epoch, &out.record, &out.raised);
+  if (!done) return done.error();
+  return out;
+}
+
+/// Returns the epoch in a stored record; 0 for an empty one.
+inline Result<uint64_t> read_epoch(std::string_view stored) {
+  return detail::get<uint64_t>(tenure_epoch_read, stored);
+}
+
+/// A write in progress. The first write of a higher epoch waits for its destructor.
+class EpochPass {
+ public:
+  explicit EpochPass(tenure_epoch_pass handle) noexcept : handle_(handle) {}
+
+ private:
+  detail::Handle<tenure_epoch_pass, tenure_epoch_pass_free> handle_;
+};
+
+/// A fence file, for a resource without transactions.
+///
+///     auto pass = fence.enter("table", epoch, 10s);
+///     if (!pass) return reject(pass.error());
+///     write();  // no write of a higher epoch starts before `pass` is destroyed
+class EpochFence {
+ public:
+  /// Creates the file. Do this only when the resource itself is created.
+  static Result<void> create(std::string_view path) {
+    return detail::call(tenure_epoch_fence_create, path);
+  }
+  /// Opens an existing file.
+  static Result<EpochFence> open(std::string_view path) {
+    return detail::get<EpochFence, tenure_epoch_fence>(
+        tenure_epoch_fence_open_abi, TENURE_ABI_VERSION, path);
+  }
+  /// Takes ownership of a handle.
+  explicit EpochFence(tenure_epoch_fence handle) noexcept : handle_(handle) {}
+
+  /// Admits a write, after waiting for writes of lower epochs.
+  Result<EpochPass> enter(std::string_view resource, uint64_t epoch, milliseconds timeout) {
+    return detail::get<EpochPass, tenure_epoch_pass>(
+        tenure_epoch_fence_enter, get(), resource, epoch, timeout);
+  }
+  /// Returns the highest epoch admitted to a resource, or 0.
+  Result<uint64_t> highest(std::string_view resource) const {
+    return detail::get<uint64_t>(tenure_epoch_fence_highest, get(), resource);
+  }
+  tenure_epoch_fence get() const noexcept { return handle_.get(); }
+
+ private:
+  detail::Handle<tenure_epoch_fence, tenure_epoch_fence_free> handle_;
+};
+
+}  // namespace tenure
+
+#endif  // TENURE_FENCE_HPP

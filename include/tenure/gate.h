@@ -1,0 +1,593 @@
+/* Generated from src/ffi by `make fix`. Do not edit. */
+/**
+ * @file
+ * Write gates: opening, leases, draining and status. The write path is in tenure/permit.h.
+ */
+#ifndef TENURE_GATE_H
+#define TENURE_GATE_H
+
+#include "node.h"
+#include "permit.h"
+
+/**
+ * Heartbeat flag: `nonce` is set.
+ */
+#define TENURE_HEARTBEAT_NONCE 1
+
+/**
+ * How a gate treats writes while it has no valid lease.
+ */
+enum tenure_gate_mode
+#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+  : int32_t
+#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+ {
+  /**
+   * Writes are rejected.
+   */
+  TENURE_GATE_MODE_BLOCK_WRITE = 0,
+  /**
+   * Unsafe option: writes are admitted, and counted as `passed`.
+   */
+  TENURE_GATE_MODE_LOG_ONLY = 1,
+  /**
+   * Unsafe option: writes are admitted without a check.
+   */
+  TENURE_GATE_MODE_DISABLED = 2,
+};
+#ifndef __cplusplus
+#if __STDC_VERSION__ >= 202311L
+typedef enum tenure_gate_mode tenure_gate_mode;
+#else
+typedef int32_t tenure_gate_mode;
+#endif // __STDC_VERSION__ >= 202311L
+#endif // __cplusplus
+
+/**
+ * Why a valid heartbeat did not renew the lease.
+ */
+enum tenure_heartbeat_rejection
+#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+  : int32_t
+#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+ {
+  /**
+   * The heartbeat was accepted.
+   */
+  TENURE_HEARTBEAT_REJECTION_NONE = 0,
+  /**
+   * The heartbeat has no nonce, and `gate.trust_receipt` is off.
+   */
+  TENURE_HEARTBEAT_REJECTION_NO_NONCE = 1,
+  /**
+   * The nonce was not issued by this gate, or is no longer valid.
+   */
+  TENURE_HEARTBEAT_REJECTION_UNKNOWN_NONCE = 2,
+  /**
+   * The TTL had already elapsed since the nonce was issued.
+   */
+  TENURE_HEARTBEAT_REJECTION_EXPIRED = 3,
+  /**
+   * The epoch is draining or drained.
+   */
+  TENURE_HEARTBEAT_REJECTION_DRAINING = 4,
+  /**
+   * The host missed its watchdog ping.
+   */
+  TENURE_HEARTBEAT_REJECTION_WATCHDOG_EXPIRED = 5,
+};
+#ifndef __cplusplus
+#if __STDC_VERSION__ >= 202311L
+typedef enum tenure_heartbeat_rejection tenure_heartbeat_rejection;
+#else
+typedef int32_t tenure_heartbeat_rejection;
+#endif // __STDC_VERSION__ >= 202311L
+#endif // __cplusplus
+
+/**
+ * Options of a gate.
+ */
+typedef struct tenure_gate_opts {
+  /**
+   * Size of this struct in bytes.
+   */
+  uint32_t struct_size;
+  /**
+   * Must be 0.
+   */
+  uint32_t reserved0;
+  /**
+   * `gate.*` settings that override the node's. Other settings are rejected.
+   */
+  const tenure_pair *settings;
+  /**
+   * Number of elements in `settings`.
+   */
+  size_t setting_count;
+} tenure_gate_opts;
+
+/**
+ * A write gate.
+ */
+typedef struct tenure_gate {
+  /**
+   * Opaque.
+   */
+  uint64_t id;
+} tenure_gate;
+
+/**
+ * A heartbeat, with which a controller grants or renews a gate's lease.
+ */
+typedef struct tenure_heartbeat {
+  /**
+   * Size of this struct in bytes.
+   */
+  uint32_t struct_size;
+  /**
+   * 0 or TENURE_HEARTBEAT_NONCE.
+   */
+  uint32_t flags;
+  /**
+   * Epoch of the lease. A new holder needs a higher epoch than the previous one.
+   */
+  uint64_t epoch;
+  /**
+   * Lease TTL in ms, from `gate.ttl_min_ms` to `gate.ttl_max_ms`. It counts from the time the
+   * nonce was issued or, with the unsafe option `gate.trust_receipt` and no nonce, from receipt.
+   */
+  uint64_t ttl_ms;
+  /**
+   * A nonce issued by this gate.
+   */
+  uint64_t nonce;
+  /**
+   * Must be 0.
+   */
+  uint64_t reserved[4];
+} tenure_heartbeat;
+
+/**
+ * The reply to a heartbeat.
+ */
+typedef struct tenure_heartbeat_reply {
+  /**
+   * Size of this struct in bytes.
+   */
+  uint32_t struct_size;
+  /**
+   * 1 if the lease was granted or renewed, otherwise 0.
+   */
+  int32_t accepted;
+  /**
+   * Epoch of the lease, or the highest known epoch if there is no lease.
+   */
+  uint64_t epoch;
+  /**
+   * Time until the lease expires; 0 without a lease.
+   */
+  uint64_t remaining_ms;
+  /**
+   * Nonce for the next heartbeat, whose TTL counts from now.
+   */
+  uint64_t next_nonce;
+  /**
+   * A #tenure_heartbeat_rejection.
+   */
+  int32_t rejection;
+} tenure_heartbeat_reply;
+
+/**
+ * The holder of a gate's lease.
+ */
+typedef struct tenure_leader {
+  /**
+   * Node ID.
+   */
+  tenure_bytes node;
+  /**
+   * Metadata passed to tenure_gate_hold().
+   */
+  tenure_bytes value;
+  /**
+   * Fencing token, which is the holder's epoch.
+   */
+  uint64_t token;
+} tenure_leader;
+
+/**
+ * State of a gate, and its counters since it was opened.
+ */
+typedef struct tenure_gate_state {
+  /**
+   * Size of this struct in bytes.
+   */
+  uint32_t struct_size;
+  /**
+   * The #tenure_reason why the gate is not open.
+   */
+  int32_t reason;
+  /**
+   * A #tenure_gate_phase.
+   */
+  int32_t phase;
+  /**
+   * A #tenure_gate_mode.
+   */
+  int32_t mode;
+  /**
+   * Epoch of the latest lease; 0 if there never was one.
+   */
+  uint64_t epoch;
+  /**
+   * Highest epoch seen from any node.
+   */
+  uint64_t epoch_seen;
+  /**
+   * Time until the lease expires; 0 without a lease.
+   */
+  uint64_t remaining_ms;
+  /**
+   * Leases granted.
+   */
+  uint64_t grants;
+  /**
+   * Lease renewals.
+   */
+  uint64_t renewals;
+  /**
+   * Leases lost.
+   */
+  uint64_t losses;
+  /**
+   * Permits issued.
+   */
+  uint64_t permits;
+  /**
+   * Permits not yet finished.
+   */
+  uint64_t in_flight;
+  /**
+   * Writes rejected.
+   */
+  uint64_t rejected;
+  /**
+   * Writes admitted only because of log-only mode.
+   */
+  uint64_t passed;
+  /**
+   * Writes that finished without a provably valid lease.
+   */
+  uint64_t uncertain;
+} tenure_gate_state;
+
+#ifdef __cplusplus
+extern "C" {
+#endif // __cplusplus
+
+/**
+ * Opens a gate. It rejects writes until tenure_gate_hold() or tenure_gate_heartbeat() provides a
+ * lease.
+ *
+ * @param node Node handle.
+ * @param name Gate name: 1 to 64 printable ASCII characters.
+ * @param opts Options, or NULL for the defaults.
+ * @param out_gate Receives the handle. Free it with tenure_gate_free().
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_MISUSE if the node has an open gate of this name;
+ *   #TENURE_ERR_UNKNOWN_OPTION. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_gate_open(tenure_node node,
+                         tenure_bytes name,
+                         const struct tenure_gate_opts *opts,
+                         struct tenure_gate *out_gate,
+                         tenure_error *err);
+
+/**
+ * Returns the cell on which the inline functions of tenure/permit.h operate, after checking that
+ * they use the library's memory layout.
+ *
+ * Call it through the macro tenure_gate_cell_of(), which supplies the first argument.
+ *
+ * @param gate_layout TENURE_GATE_LAYOUT_ID.
+ * @param gate Gate handle.
+ * @param out_cell Receives the cell. It remains readable for the lifetime of the process, and
+ *   rejects all writes after the gate is closed and in a forked child.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_ABI_MISMATCH. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe. May be called from a callback.
+ */
+int32_t tenure_gate_cell_of_abi(uint64_t gate_layout,
+                                struct tenure_gate gate,
+                                const tenure_gate_cell **out_cell,
+                                tenure_error *err);
+
+/**
+ * Changes the gate's mode immediately.
+ *
+ * @param gate Gate handle.
+ * @param mode A #tenure_gate_mode.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe. May be called from a callback.
+ */
+int32_t tenure_gate_set_mode(struct tenure_gate gate, int32_t mode, tenure_error *err);
+
+/**
+ * Waits until the gate admits writes. Use tenure_node_subscribe() to learn when it closes.
+ *
+ * @param gate Gate handle.
+ * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+ * @param out_epoch Receives the epoch; 0 if only an unsafe option admits writes. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_TIMEOUT, with the rejection reason in the message. Otherwise #TENURE_OK or a
+ *   common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_gate_wait(struct tenure_gate gate,
+                         uint64_t timeout_ms,
+                         uint64_t *out_epoch,
+                         tenure_error *err);
+
+/**
+ * Applies a controller's heartbeat. Writers cannot delay this call.
+ *
+ * @param gate Gate handle.
+ * @param heartbeat The heartbeat.
+ * @param out_reply Receives the reply. Initialize it with TENURE_HEARTBEAT_REPLY_INIT.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK for a valid heartbeat, even if `out_reply->accepted` is 0; #TENURE_ERR_FENCED
+ *   if the epoch is below the highest seen (`err->token`) or belongs to another node;
+ *   #TENURE_ERR_INVALID_ARGUMENT for a TTL out of range or too large an epoch increase;
+ *   #TENURE_ERR_IO if a new epoch cannot be persisted. An error leaves the lease unchanged.
+ * @note Thread-safe. May be called from a callback. A durable node waits for the disk if the epoch
+ *   is new.
+ */
+int32_t tenure_gate_heartbeat(struct tenure_gate gate,
+                              const struct tenure_heartbeat *heartbeat,
+                              struct tenure_heartbeat_reply *out_reply,
+                              tenure_error *err);
+
+/**
+ * Reports that the host is alive; see `gate.watchdog_timeout_ms`. Call it from code that stops if
+ * the host hangs, such as its main loop.
+ *
+ * @param gate Gate handle.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_gate_ping_watchdog(struct tenure_gate gate, tenure_error *err);
+
+/**
+ * Issues a nonce for the controller's next heartbeat, whose TTL counts from now. Every heartbeat
+ * reply also carries one.
+ *
+ * @param gate Gate handle.
+ * @param out_nonce Receives the nonce.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe. May be called from a callback.
+ */
+int32_t tenure_gate_next_nonce(struct tenure_gate gate, uint64_t *out_nonce, tenure_error *err);
+
+/**
+ * Reports an epoch seen elsewhere, such as in a replicated record. A higher epoch of another node
+ * closes the gate immediately.
+ *
+ * @param gate Gate handle.
+ * @param epoch The observed epoch.
+ * @param holder The node that owns the epoch: 1 to 64 printable ASCII characters.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_INVALID_ARGUMENT for too large an epoch increase; #TENURE_ERR_IO. Otherwise
+ *   #TENURE_OK or a common error.
+ * @note Thread-safe. May be called from a callback. A durable node waits for the disk if the epoch
+ *   is new.
+ */
+int32_t tenure_gate_observe(struct tenure_gate gate,
+                            uint64_t epoch,
+                            tenure_bytes holder,
+                            tenure_error *err);
+
+/**
+ * Drops the lease of a node that has become a replica, and stops the campaign of
+ * tenure_gate_hold(). The gate remembers the epochs it has seen. Its lease key is released once no
+ * write is in flight.
+ *
+ * @param gate Gate handle.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe. May be called from a callback.
+ */
+int32_t tenure_gate_reset(struct tenure_gate gate, tenure_error *err);
+
+/**
+ * Campaigns for a lease: a lock that the node's default session acquires and renews. The gate is
+ * open while the lock is held, and uses its fencing token as the epoch. The campaign continues
+ * until tenure_gate_resign(), tenure_gate_reset() or tenure_gate_close(). Returns immediately; see
+ * tenure_gate_wait().
+ *
+ * @param gate Gate handle.
+ * @param key Lease key, 1 to 1024 bytes.
+ * @param ttl_ms Lease TTL in ms, from 100 to the setting `session_ttl_ms`.
+ * @param metadata Published through tenure_gate_leader(), such as the service address; at most
+ *   1024 bytes.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_MISUSE if the gate is already campaigning; #TENURE_ERR_UNSUPPORTED on a lock
+ *   service if there is metadata, or if it has no fencing tokens and `service_unfenced_gates` is
+ *   off. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_gate_hold(struct tenure_gate gate,
+                         tenure_bytes key,
+                         uint64_t ttl_ms,
+                         tenure_bytes metadata,
+                         tenure_error *err);
+
+/**
+ * Returns the holder of the lease most recently passed to tenure_gate_hold(), which may be this
+ * node. The result is a local view that may be stale: use it only to redirect clients.
+ *
+ * @param gate Gate handle.
+ * @param out_leader Receives the holder, or NULL if there is none or it is unknown. Free it with
+ *   tenure_free().
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_gate_leader(struct tenure_gate gate,
+                           struct tenure_leader **out_leader,
+                           tenure_error *err);
+
+/**
+ * Stops admitting writes and waits for those in flight. On success, no permit of the old epoch
+ * exists or will be issued. A lease from tenure_gate_hold() is kept until tenure_gate_resign().
+ *
+ * @param gate Gate handle.
+ * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_TIMEOUT if writes are still in flight; the gate keeps draining. Otherwise
+ *   #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. The calling
+ *   thread must not hold a permit of this gate.
+ */
+int32_t tenure_gate_drain(struct tenure_gate gate, uint64_t timeout_ms, tenure_error *err);
+
+/**
+ * Cancels a drain that timed out or is in progress. The gate admits writes for the rest of its
+ * lease.
+ *
+ * @param gate Gate handle.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_MISUSE if the gate is not draining. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe. May be called from a callback.
+ */
+int32_t tenure_gate_cancel_drain(struct tenure_gate gate, tenure_error *err);
+
+/**
+ * Waits for the writes that are in flight now, while still admitting new ones. Call it after
+ * publishing a change that new writes check, such as a blocked key range.
+ *
+ * It does not wait for uncounted writes: replication, bootstrap, and writes admitted by an unsafe
+ * option before the mode changed.
+ *
+ * @param gate Gate handle.
+ * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_TIMEOUT if such a write is still in flight, so the timeout must exceed the
+ *   longest write; #TENURE_ERR_UNSAFE in disabled and log-only mode. Otherwise #TENURE_OK or a
+ *   common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. The calling
+ *   thread must not hold a permit of this gate.
+ */
+int32_t tenure_gate_grace(struct tenure_gate gate, uint64_t timeout_ms, tenure_error *err);
+
+/**
+ * Drains the gate and releases the lease of tenure_gate_hold(), so that a successor need not wait
+ * for it to expire.
+ *
+ * @param gate Gate handle.
+ * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_MISUSE without a campaign; #TENURE_ERR_TIMEOUT, in which case the lease is
+ *   kept. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. The calling
+ *   thread must not hold a permit of this gate.
+ */
+int32_t tenure_gate_resign(struct tenure_gate gate, uint64_t timeout_ms, tenure_error *err);
+
+/**
+ * Like tenure_gate_resign(), but transfers the lease to a specific candidate. Candidates ahead of
+ * it keep waiting.
+ *
+ * @param gate Gate handle.
+ * @param to Name of a node or session that is campaigning for the same key.
+ * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_UNAVAILABLE if `to` is not a candidate: the gate is not drained or, if `to`
+ *   withdrew during the drain, the lease is released. Otherwise #TENURE_OK or an error of
+ *   tenure_gate_resign().
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. The calling
+ *   thread must not hold a permit of this gate.
+ */
+int32_t tenure_gate_resign_to(struct tenure_gate gate,
+                              tenure_bytes to,
+                              uint64_t timeout_ms,
+                              tenure_error *err);
+
+/**
+ * Returns the gate's state and all its counters as a JSON object.
+ *
+ * @param gate Gate handle.
+ * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe. May be called from a callback.
+ */
+int32_t tenure_gate_status(struct tenure_gate gate,
+                           char **out_text,
+                           size_t *out_len,
+                           tenure_error *err);
+
+/**
+ * Returns the gate's state and main counters.
+ *
+ * @param gate Gate handle.
+ * @param out_state Receives the state. Initialize it with TENURE_GATE_STATE_INIT.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_gate_state_of(struct tenure_gate gate,
+                             struct tenure_gate_state *out_state,
+                             tenure_error *err);
+
+/**
+ * Closes the gate permanently, without waiting. In-flight writes finish as uncertain. The lease is
+ * released after the last of them, or expires. Idempotent.
+ *
+ * @param gate Gate handle.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe. May be called from a callback.
+ */
+int32_t tenure_gate_close(struct tenure_gate gate, tenure_error *err);
+
+/**
+ * Closes the gate and frees the handle. Writes may still be in flight.
+ *
+ * @param gate Handle to free. May be zero or already freed.
+ * @note Thread-safe, even during other calls on the handle. May be called from a callback. Does
+ *   nothing in a forked child.
+ */
+void tenure_gate_free(struct tenure_gate gate);
+
+#ifdef __cplusplus
+}  // extern "C"
+#endif  // __cplusplus
+
+/** The defaults of #tenure_gate_opts. */
+#define TENURE_GATE_OPTS_INIT \
+  {sizeof(tenure_gate_opts), 0, NULL, 0}
+
+/** The defaults of #tenure_heartbeat. */
+#define TENURE_HEARTBEAT_INIT \
+  {sizeof(tenure_heartbeat), 0, 0, 0, 0, {0}}
+
+/** The defaults of #tenure_heartbeat_reply. */
+#define TENURE_HEARTBEAT_REPLY_INIT \
+  {sizeof(tenure_heartbeat_reply), 0, 0, 0, 0, 0}
+
+/** The defaults of #tenure_gate_state. */
+#define TENURE_GATE_STATE_INIT \
+  {sizeof(tenure_gate_state), 0, 0, 0, 0, 0, 0, \
+   0, 0, 0, 0, 0, 0, 0, \
+   0}
+
+/** See tenure_gate_cell_of_abi(). */
+#define tenure_gate_cell_of(...) \
+  tenure_gate_cell_of_abi(TENURE_GATE_LAYOUT_ID, __VA_ARGS__)
+
+#endif /* TENURE_GATE_H */

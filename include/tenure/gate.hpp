@@ -1,0 +1,134 @@
+/// @file
+/// Write gates: leases, draining and status. Open a gate with Node::gate().
+#ifndef TENURE_GATE_HPP
+#define TENURE_GATE_HPP
+
+#include "base.hpp"
+#include "gate.h"
+#include "permit.hpp"
+
+namespace tenure {
+
+/// See #tenure_heartbeat.
+struct Heartbeat {
+  uint64_t epoch;
+  milliseconds ttl;
+  std::optional<uint64_t> nonce{};
+};
+
+/// See #tenure_heartbeat_reply.
+struct HeartbeatReply {
+  bool accepted;
+  uint64_t epoch;
+  milliseconds remaining;
+  uint64_t next_nonce;
+  HeartbeatRejection rejection;
+};
+
+/// See #tenure_gate_state.
+struct GateState {
+  GatePhase phase;
+  DenialReason reason;
+  GateMode mode;
+  uint64_t epoch, epoch_seen;
+  milliseconds remaining;
+  uint64_t grants, renewals, losses, permits, in_flight, rejected, passed, uncertain;
+};
+
+/// A write gate, which its destructor closes. Pass it to the write path as a GateRef.
+class Gate : public GateRef {
+ public:
+  /// Takes ownership of a handle.
+  static Result<Gate> adopt(tenure_gate handle) {
+    Handle owned(handle);
+    auto cell = detail::get<const tenure_gate_cell*>(
+        tenure_gate_cell_of_abi, TENURE_GATE_LAYOUT_ID, handle);
+    if (!cell) return cell.error();
+    return Gate(*cell, std::move(owned));
+  }
+
+  /// Campaigns for the lease `key`, and returns immediately.
+  /// @param key Lease key.
+  /// @param ttl Lease TTL, at most the setting `session_ttl_ms`.
+  /// @param metadata Published through leader(), such as the service address.
+  Result<void> hold(std::string_view key, milliseconds ttl, std::string_view metadata = {}) {
+    return detail::call(tenure_gate_hold, get(), key, ttl, metadata);
+  }
+  /// Waits until the gate admits writes, and returns the epoch.
+  Result<uint64_t> wait(milliseconds timeout = forever) const {
+    return detail::get<uint64_t>(tenure_gate_wait, get(), timeout);
+  }
+  /// Returns the lease holder, if one is known. It may be stale: use it only to redirect clients.
+  Result<std::optional<Leader>> leader() const {
+    return detail::get_optional(&from_c, tenure_gate_leader, get());
+  }
+  /// Applies a controller's heartbeat.
+  Result<HeartbeatReply> heartbeat(const Heartbeat& heartbeat) {
+    tenure_heartbeat in = TENURE_HEARTBEAT_INIT;
+    tenure_heartbeat_reply out = TENURE_HEARTBEAT_REPLY_INIT;
+    in.epoch = heartbeat.epoch;
+    in.ttl_ms = detail::ms(heartbeat.ttl);
+    in.flags = heartbeat.nonce ? TENURE_HEARTBEAT_NONCE : 0u;
+    in.nonce = heartbeat.nonce.value_or(0);
+    const auto done = detail::call(tenure_gate_heartbeat, get(), &in, &out);
+    if (!done) return done.error();
+    return HeartbeatReply{out.accepted != 0, out.epoch, detail::from_ms(out.remaining_ms),
+                          out.next_nonce, static_cast<HeartbeatRejection>(out.rejection)};
+  }
+  /// Issues a nonce for the next heartbeat, whose TTL counts from now.
+  Result<uint64_t> next_nonce() { return detail::get<uint64_t>(tenure_gate_next_nonce, get()); }
+  /// Reports that the host is alive.
+  void ping_watchdog() noexcept { tenure_gate_ping_watchdog(get(), nullptr); }
+  /// Reports another node's epoch. A higher epoch closes the gate.
+  Result<void> observe(uint64_t epoch, std::string_view holder) {
+    return detail::call(tenure_gate_observe, get(), epoch, holder);
+  }
+  Result<void> set_mode(GateMode mode) {
+    return detail::call(tenure_gate_set_mode, get(), static_cast<int32_t>(mode));
+  }
+  /// Drops the lease and stops campaigning, for a node that has become a replica.
+  Result<void> reset() { return detail::call(tenure_gate_reset, get()); }
+  /// Stops admitting writes and waits for those in flight.
+  Result<void> drain(milliseconds timeout) {
+    return detail::call(tenure_gate_drain, get(), timeout);
+  }
+  Result<void> cancel_drain() { return detail::call(tenure_gate_cancel_drain, get()); }
+  /// Waits for the writes that are in flight now, while still admitting new ones.
+  Result<void> grace(milliseconds timeout) {
+    return detail::call(tenure_gate_grace, get(), timeout);
+  }
+  /// Drains the gate and releases its lease.
+  Result<void> resign(milliseconds timeout) {
+    return detail::call(tenure_gate_resign, get(), timeout);
+  }
+  /// Drains the gate and transfers its lease to a specific candidate.
+  Result<void> resign_to(std::string_view node, milliseconds timeout) {
+    return detail::call(tenure_gate_resign_to, get(), node, timeout);
+  }
+  Result<void> close() { return detail::call(tenure_gate_close, get()); }
+  Result<GateState> state() const {
+    tenure_gate_state s = TENURE_GATE_STATE_INIT;
+    const auto done = detail::call(tenure_gate_state_of, get(), &s);
+    if (!done) return done.error();
+    return GateState{static_cast<GatePhase>(s.phase), static_cast<DenialReason>(s.reason),
+                     static_cast<GateMode>(s.mode), s.epoch, s.epoch_seen,
+                     detail::from_ms(s.remaining_ms), s.grants, s.renewals, s.losses, s.permits,
+                     s.in_flight, s.rejected, s.passed, s.uncertain};
+  }
+  /// Returns the state and all counters as JSON.
+  Result<std::string> status() const { return detail::get_text(tenure_gate_status, get()); }
+  tenure_gate get() const noexcept { return handle_.get(); }
+
+ private:
+  using Handle = detail::Handle<tenure_gate, tenure_gate_free>;
+  Gate(const tenure_gate_cell* cell, Handle handle) noexcept
+      : GateRef(cell), handle_(std::move(handle)) {}
+  static Leader from_c(const tenure_leader& l) {
+    return {detail::copy(l.node), detail::copy(l.value), l.token};
+  }
+  Handle handle_;
+};
+
+}  // namespace tenure
+
+#endif  // TENURE_GATE_HPP

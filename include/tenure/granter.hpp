@@ -1,0 +1,88 @@
+/// @file
+/// Granters: controllers that issue leases to the gates of other nodes.
+#ifndef TENURE_GRANTER_HPP
+#define TENURE_GRANTER_HPP
+
+#include "granter.h"
+#include "node.hpp"
+
+namespace tenure {
+
+/// A heartbeat, and the holder that must pass it to Gate::heartbeat().
+struct LeaseGrant {
+  std::string holder;
+  Heartbeat heartbeat;
+};
+
+/// See #tenure_issued_lease.
+struct IssuedLease {
+  std::string key, holder;
+  uint64_t epoch, term;
+  milliseconds remaining;
+  bool acknowledged;
+};
+
+/// Issues leases while it holds its own lock, which its destructor releases in the background.
+class Granter {
+ public:
+  /// Acquires the granter's lock.
+  static Result<Granter> open(const Node& node, std::string_view lock, milliseconds ttl,
+                              milliseconds timeout) {
+    return detail::get<Granter, tenure_granter>(
+        tenure_granter_open, node.get(), lock, ttl, timeout);
+  }
+  /// Takes ownership of a handle.
+  explicit Granter(tenure_granter handle) noexcept : handle_(handle) {}
+
+  /// Returns the fencing token of the granter's lock.
+  uint64_t term() const noexcept {
+    uint64_t term = 0;
+    tenure_granter_term(get(), &term, nullptr, nullptr);
+    return term;
+  }
+  /// Returns whether the granter still holds its lock, by its own clock.
+  bool is_leader() const noexcept {
+    uint64_t term = 0;
+    bool held = false;
+    return tenure_granter_term(get(), &term, &held, nullptr) == TENURE_OK && held;
+  }
+  /// Assigns a lease under `epoch`, or under the next epoch if 0, and returns that epoch. Fails
+  /// with Status::TooEarly while the previous holder may still act.
+  Result<uint64_t> promote(std::string_view key, std::string_view holder, uint64_t epoch = 0) {
+    return detail::get<uint64_t>(tenure_granter_promote, get(), key, holder, epoch);
+  }
+  /// Records that the holder may act for another TTL, and returns the heartbeat to send.
+  Result<LeaseGrant> heartbeat(std::string_view key, milliseconds ttl,
+                               std::optional<uint64_t> nonce) {
+    detail::Owned<tenure_lease_grant> out;
+    const auto done =
+        detail::call(tenure_granter_heartbeat, get(), key, ttl, nonce ? &*nonce : nullptr,
+            &out.data);
+    if (!done) return done.error();
+    return LeaseGrant{detail::copy(out.data->holder), {out.data->heartbeat.epoch, ttl, nonce}};
+  }
+  /// Records that the holder of `epoch` has stepped down.
+  Result<void> acknowledge(std::string_view key, uint64_t epoch) {
+    return detail::call(tenure_granter_acknowledge, get(), key, epoch);
+  }
+  Result<void> resign() { return detail::call(tenure_granter_resign, get()); }
+  tenure_granter get() const noexcept { return handle_.get(); }
+
+ private:
+  detail::Handle<tenure_granter, tenure_granter_free> handle_;
+};
+
+/// Lists up to `limit` issued leases under a prefix, sorted by key.
+inline Result<std::vector<IssuedLease>> issued_leases(const Node& node, std::string_view prefix,
+                                                      size_t limit) {
+  const auto convert = [](const tenure_issued_lease& l) {
+    return IssuedLease{detail::copy(l.key), detail::copy(l.holder), l.epoch, l.term,
+                       detail::from_ms(l.remaining_ms), l.acknowledged};
+  };
+  return detail::get_list<std::vector<IssuedLease>, tenure_issued_lease>(
+      convert, tenure_node_issued_leases, node.get(), prefix, limit);
+}
+
+}  // namespace tenure
+
+#endif  // TENURE_GRANTER_HPP

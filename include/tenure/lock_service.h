@@ -1,0 +1,192 @@
+/* Generated from src/ffi by `make fix`. Do not edit. */
+/**
+ * @file
+ * Runs a node on an external lock service that the host provides. See docs/plug-ins.md.
+ */
+#ifndef TENURE_LOCK_SERVICE_H
+#define TENURE_LOCK_SERVICE_H
+
+#include "node.h"
+
+/**
+ * Capability: every grant has a fencing token from 1 to 2^63 - 1, higher than all earlier tokens
+ * of its key and distinct from those of other keys.
+ */
+#define TENURE_LOCK_SERVICE_FENCING 1
+
+/**
+ * Capability: callers of `acquire` on all nodes are served in FIFO order.
+ */
+#define TENURE_LOCK_SERVICE_FAIR 2
+
+/**
+ * Capability: `holder` is linearizable.
+ */
+#define TENURE_LOCK_SERVICE_LINEARIZABLE_READS 4
+
+/**
+ * The holder of a lock, for a lock service to fill in.
+ */
+typedef struct tenure_lock_holder {
+  /**
+   * Size of this struct in bytes.
+   */
+  uint32_t struct_size;
+  /**
+   * Must be 0.
+   */
+  uint32_t reserved0;
+  /**
+   * The holder's token. Preset to 0, which means unknown.
+   */
+  uint64_t token;
+  /**
+   * Time until the grant expires. Preset to TENURE_FOREVER, which means unknown.
+   */
+  uint64_t remaining_ms;
+  /**
+   * The holder's node ID: 1 to 64 characters and a NUL.
+   */
+  char node[72];
+} tenure_lock_holder;
+
+/**
+ * Callbacks of a lock service. The library copies this struct.
+ *
+ * Callbacks run on library threads with all signals blocked and 2 MiB of stack. They may run
+ * concurrently, but `try_acquire`, `acquire`, `renew` and `release` are serialized per key. The
+ * exception is a call that exceeds its timeout: it is abandoned and may overlap the next one, and
+ * a grant that it still obtains is released. Callbacks must not call longjmp, exit their thread or
+ * close the node. `key` and `err` are valid until the callback returns.
+ *
+ * Each callback returns #TENURE_OK, a status that it documents, or #TENURE_ERR_UNAVAILABLE if the
+ * outcome is unknown, in which case the library retries. Any other status is passed to the node's
+ * caller. An exception or an unknown number counts as #TENURE_ERR_SERVICE_FAILED. A callback may
+ * describe a failure in `err->message`, which is initially empty; the other fields are ignored.
+ */
+typedef struct tenure_lock_service {
+  /**
+   * Size of this struct in bytes.
+   */
+  uint32_t struct_size;
+  /**
+   * `TENURE_LOCK_SERVICE_*` flags.
+   */
+  uint32_t capabilities;
+  /**
+   * TTLs are rounded up to a multiple of this, in ms. 0 means 1.
+   */
+  uint64_t ttl_granularity_ms;
+  /**
+   * TTLs are raised to at least this, in ms.
+   */
+  uint64_t ttl_min_ms;
+  /**
+   * Maximum TTL in ms. 0 means one day.
+   */
+  uint64_t ttl_max_ms;
+  /**
+   * This node's name in the service: 1 to 64 printable ASCII characters.
+   */
+  tenure_bytes node_id;
+  /**
+   * Passed to every callback.
+   */
+  void *user;
+  /**
+   * Required. Acquires the lock if it is free, and stores the token, or 0 without fencing.
+   * Otherwise returns #TENURE_ERR_BUSY, and may store the holder's token.
+   */
+  int32_t (*try_acquire)(void *user,
+                         tenure_bytes key,
+                         uint64_t ttl_ms,
+                         uint64_t timeout_ms,
+                         uint64_t *out_token,
+                         tenure_error *err);
+  /**
+   * Required. Releases the lock. Returns #TENURE_ERR_NOT_HOLDER, with no effect, if `token` is
+   * not the current grant.
+   */
+  int32_t (*release)(void *user,
+                     tenure_bytes key,
+                     uint64_t token,
+                     uint64_t timeout_ms,
+                     tenure_error *err);
+  /**
+   * Required. Reports the holder, or returns #TENURE_ERR_NOT_HOLDER if the lock is free.
+   */
+  int32_t (*holder)(void *user,
+                    tenure_bytes key,
+                    uint64_t timeout_ms,
+                    struct tenure_lock_holder *out_holder,
+                    tenure_error *err);
+  /**
+   * Extends the grant to `ttl_ms` from now. Returns #TENURE_ERR_NOT_HOLDER, with no effect, if
+   * `token` is not the current grant. If NULL, grants are not renewed.
+   */
+  int32_t (*renew)(void *user,
+                   tenure_bytes key,
+                   uint64_t token,
+                   uint64_t ttl_ms,
+                   uint64_t timeout_ms,
+                   tenure_error *err);
+  /**
+   * Like `try_acquire`, but waits for up to `wait_ms`. If NULL, the library polls `try_acquire`.
+   */
+  int32_t (*acquire)(void *user,
+                     tenure_bytes key,
+                     uint64_t ttl_ms,
+                     uint64_t wait_ms,
+                     uint64_t *out_token,
+                     tenure_error *err);
+  /**
+   * Called once with `user`, on any thread, after the last callback has returned. Not called if
+   * the library rejects this struct, nor in a forked child. May be NULL.
+   */
+  void (*free)(void *user);
+  /**
+   * Must be 0.
+   */
+  uint64_t reserved[4];
+} tenure_lock_service;
+
+#ifdef __cplusplus
+extern "C" {
+#endif // __cplusplus
+
+/**
+ * Opens a node whose locks, renewals, events and gates use a lock service.
+ *
+ * Call it through the macro tenure_node_open_with_service(), which supplies the first argument.
+ *
+ * @param abi_version TENURE_ABI_VERSION.
+ * @param opts Options, or NULL for the defaults.
+ * @param service The callbacks. On success the library owns `service->user` until it calls
+ *   `service->free`.
+ * @param out_node Receives the handle. Call tenure_node_close() and then tenure_node_free() on it.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_ABI_MISMATCH; #TENURE_ERR_INVALID_ARGUMENT for a missing callback, an
+ *   unknown capability, a `data_dir`, or a `node_id` that differs from the service's. Otherwise
+ *   #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_node_open_with_service_abi(uint32_t abi_version,
+                                          const tenure_node_opts *opts,
+                                          const struct tenure_lock_service *service,
+                                          tenure_node *out_node,
+                                          tenure_error *err);
+
+#ifdef __cplusplus
+}  // extern "C"
+#endif  // __cplusplus
+
+/** The defaults of #tenure_lock_service. */
+#define TENURE_LOCK_SERVICE_INIT \
+  {sizeof(tenure_lock_service), 0, 0, 0, 0, {NULL, 0}, NULL, \
+   NULL, NULL, NULL, NULL, NULL, NULL, {0}}
+
+/** See tenure_node_open_with_service_abi(). */
+#define tenure_node_open_with_service(...) \
+  tenure_node_open_with_service_abi(TENURE_ABI_VERSION, __VA_ARGS__)
+
+#endif /* TENURE_LOCK_SERVICE_H */

@@ -1,0 +1,1405 @@
+/* Generated from src/ffi by `make fix`. Do not edit. */
+/**
+ * @file
+ * The maintenance orchestrator: schedules, runs and task handlers. See docs/orchestrator.md.
+ *
+ * @warning Experimental: this API may change in any release.
+ */
+#ifndef TENURE_ORCHESTRATOR_H
+#define TENURE_ORCHESTRATOR_H
+
+#include "lock_service.h"
+
+/**
+ * Expected revision that matches any schedule, including a missing one.
+ */
+#define TENURE_ANY_REVISION UINT64_MAX
+
+/**
+ * A time that never arrives.
+ */
+#define TENURE_NEVER INT64_MAX
+
+/**
+ * Handler flag: the handler returns immediately, and the host calls tenure_task_finish() later.
+ */
+#define TENURE_TASK_DEFERRED 1
+
+/**
+ * The targets for which each tick runs.
+ */
+enum tenure_run_scope
+#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+  : int32_t
+#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+ {
+  /**
+   * One run, on one node.
+   */
+  TENURE_RUN_SCOPE_SINGLETON = 1,
+  /**
+   * One run on every node that has the required handlers and labels.
+   */
+  TENURE_RUN_SCOPE_EACH_NODE = 2,
+  /**
+   * One run for each target that the topology callback reports, on one of its nodes.
+   */
+  TENURE_RUN_SCOPE_EACH_TARGET = 3,
+};
+#ifndef __cplusplus
+#if __STDC_VERSION__ >= 202311L
+typedef enum tenure_run_scope tenure_run_scope;
+#else
+typedef int32_t tenure_run_scope;
+#endif // __STDC_VERSION__ >= 202311L
+#endif // __cplusplus
+
+/**
+ * Handling of a tick whose local time does not exist because of daylight saving.
+ */
+enum tenure_gap_policy
+#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+  : int32_t
+#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+ {
+  /**
+   * As in cron: skip if the hour field starts with `*`, otherwise shift.
+   */
+  TENURE_GAP_POLICY_AUTO = 0,
+  /**
+   * Run at the first instant after the gap.
+   */
+  TENURE_GAP_POLICY_SHIFT = 1,
+  /**
+   * Skip the tick.
+   */
+  TENURE_GAP_POLICY_SKIP = 2,
+};
+#ifndef __cplusplus
+#if __STDC_VERSION__ >= 202311L
+typedef enum tenure_gap_policy tenure_gap_policy;
+#else
+typedef int32_t tenure_gap_policy;
+#endif // __STDC_VERSION__ >= 202311L
+#endif // __cplusplus
+
+/**
+ * Handling of a tick whose local time occurs twice because of daylight saving.
+ */
+enum tenure_fold_policy
+#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+  : int32_t
+#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+ {
+  /**
+   * As in cron: both if the hour field starts with `*`, otherwise the first.
+   */
+  TENURE_FOLD_POLICY_AUTO = 0,
+  /**
+   * Run at the first occurrence.
+   */
+  TENURE_FOLD_POLICY_FIRST = 1,
+  /**
+   * Run at the second occurrence.
+   */
+  TENURE_FOLD_POLICY_LAST = 2,
+  /**
+   * Run at both occurrences.
+   */
+  TENURE_FOLD_POLICY_BOTH = 3,
+};
+#ifndef __cplusplus
+#if __STDC_VERSION__ >= 202311L
+typedef enum tenure_fold_policy tenure_fold_policy;
+#else
+typedef int32_t tenure_fold_policy;
+#endif // __STDC_VERSION__ >= 202311L
+#endif // __cplusplus
+
+/**
+ * Handling of ticks that could not start in time.
+ */
+enum tenure_misfire_policy
+#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+  : int32_t
+#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+ {
+  /**
+   * Run the latest tick.
+   */
+  TENURE_MISFIRE_POLICY_RUN_ONCE = 0,
+  /**
+   * Run none.
+   */
+  TENURE_MISFIRE_POLICY_SKIP = 1,
+  /**
+   * Run up to `misfire_limit` of the latest ticks.
+   */
+  TENURE_MISFIRE_POLICY_RUN_ALL = 2,
+};
+#ifndef __cplusplus
+#if __STDC_VERSION__ >= 202311L
+typedef enum tenure_misfire_policy tenure_misfire_policy;
+#else
+typedef int32_t tenure_misfire_policy;
+#endif // __STDC_VERSION__ >= 202311L
+#endif // __cplusplus
+
+/**
+ * Handling of a tick that is due while a run of the same target is active.
+ */
+enum tenure_overlap_policy
+#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+  : int32_t
+#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+ {
+  /**
+   * Skip the tick.
+   */
+  TENURE_OVERLAP_POLICY_SKIP = 0,
+  /**
+   * Queue up to `overlap_limit` ticks.
+   */
+  TENURE_OVERLAP_POLICY_BUFFER = 1,
+  /**
+   * Cancel the active run, and start once it has stopped.
+   */
+  TENURE_OVERLAP_POLICY_CANCEL_OTHER = 2,
+  /**
+   * Allow up to `overlap_limit` concurrent runs.
+   */
+  TENURE_OVERLAP_POLICY_ALLOW = 3,
+};
+#ifndef __cplusplus
+#if __STDC_VERSION__ >= 202311L
+typedef enum tenure_overlap_policy tenure_overlap_policy;
+#else
+typedef int32_t tenure_overlap_policy;
+#endif // __STDC_VERSION__ >= 202311L
+#endif // __cplusplus
+
+/**
+ * Handling of a run whose window closes.
+ */
+enum tenure_window_close_policy
+#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+  : int32_t
+#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+ {
+  /**
+   * Cancel the run.
+   */
+  TENURE_WINDOW_CLOSE_POLICY_CANCEL = 0,
+  /**
+   * Let the run finish.
+   */
+  TENURE_WINDOW_CLOSE_POLICY_FINISH = 1,
+  /**
+   * Signal the run to save a checkpoint and stop. It resumes in the next window.
+   */
+  TENURE_WINDOW_CLOSE_POLICY_CHECKPOINT = 2,
+};
+#ifndef __cplusplus
+#if __STDC_VERSION__ >= 202311L
+typedef enum tenure_window_close_policy tenure_window_close_policy;
+#else
+typedef int32_t tenure_window_close_policy;
+#endif // __STDC_VERSION__ >= 202311L
+#endif // __cplusplus
+
+/**
+ * Choice among the eligible workers.
+ */
+enum tenure_placement_policy
+#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+  : int32_t
+#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+ {
+  /**
+   * Rendezvous hashing, which keeps runs on the same worker.
+   */
+  TENURE_PLACEMENT_POLICY_RENDEZVOUS = 0,
+  /**
+   * The worker with the fewest runs.
+   */
+  TENURE_PLACEMENT_POLICY_LEAST_LOADED = 1,
+};
+#ifndef __cplusplus
+#if __STDC_VERSION__ >= 202311L
+typedef enum tenure_placement_policy tenure_placement_policy;
+#else
+typedef int32_t tenure_placement_policy;
+#endif // __STDC_VERSION__ >= 202311L
+#endif // __cplusplus
+
+/**
+ * Why a handler must stop.
+ */
+enum tenure_stop_reason
+#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+  : int32_t
+#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+ {
+  /**
+   * The handler may continue.
+   */
+  TENURE_STOP_REASON_NONE = 0,
+  /**
+   * The run was cancelled.
+   */
+  TENURE_STOP_REASON_CANCELLED = 1,
+  /**
+   * The task reached its time limit.
+   */
+  TENURE_STOP_REASON_TIMED_OUT = 2,
+  /**
+   * The schedule's window has closed.
+   */
+  TENURE_STOP_REASON_WINDOW_CLOSED = 3,
+  /**
+   * The attempt's lease has expired, so another attempt may be running.
+   */
+  TENURE_STOP_REASON_LOST = 4,
+  /**
+   * The orchestrator is closing.
+   */
+  TENURE_STOP_REASON_CLOSING = 5,
+  /**
+   * Another task failed, and the schedule halts on failure.
+   */
+  TENURE_STOP_REASON_HALTED = 6,
+};
+#ifndef __cplusplus
+#if __STDC_VERSION__ >= 202311L
+typedef enum tenure_stop_reason tenure_stop_reason;
+#else
+typedef int32_t tenure_stop_reason;
+#endif // __STDC_VERSION__ >= 202311L
+#endif // __cplusplus
+
+/**
+ * Options of an orchestrator.
+ */
+typedef struct tenure_orchestrator_opts {
+  /**
+   * Size of this struct in bytes.
+   */
+  uint32_t struct_size;
+  /**
+   * Version of this node, compared with a schedule's `min_version`.
+   */
+  uint32_t version;
+  /**
+   * Labels of this node, matched against a schedule's `required_labels`.
+   */
+  const tenure_pair *labels;
+  /**
+   * Number of labels.
+   */
+  size_t label_count;
+  /**
+   * Time after this node becomes the driver during which it limits the start rate; at most one
+   * day. Default: 30000.
+   */
+  uint64_t ramp_up_ms;
+  /**
+   * Unsafe option: offset added to the wall clock to simulate skew; at most one day.
+   */
+  int64_t wall_offset_ms;
+  /**
+   * Maximum number of concurrent runs on this node; 0 for no limit.
+   */
+  uint32_t capacity;
+  /**
+   * Whether this node may become the driver, which dispatches work. Default: true.
+   */
+  bool drive;
+  /**
+   * Unsafe option: keep schedules in memory and coordinate only through the lock of
+   * tenure_orchestrator_set_lock(). A tick can then run on several nodes.
+   */
+  bool lock_only;
+} tenure_orchestrator_opts;
+
+/**
+ * An orchestrator.
+ */
+typedef struct tenure_orchestrator {
+  /**
+   * Opaque.
+   */
+  uint64_t id;
+} tenure_orchestrator;
+
+/**
+ * Dependency on another task of the same schedule.
+ */
+typedef struct tenure_task_dependency {
+  /**
+   * Name of the upstream task.
+   */
+  tenure_bytes task;
+  /**
+   * If true, the upstream task only has to finish. Otherwise it must succeed.
+   */
+  bool allow_failure;
+} tenure_task_dependency;
+
+/**
+ * One step of a run.
+ */
+typedef struct tenure_task_spec {
+  /**
+   * Size of this struct in bytes.
+   */
+  uint32_t struct_size;
+  /**
+   * Minimum worker version.
+   */
+  uint32_t min_version;
+  /**
+   * Kind, which selects the handler.
+   */
+  tenure_bytes kind;
+  /**
+   * Name within the schedule; empty to use `kind`.
+   */
+  tenure_bytes name;
+  /**
+   * Handler parameters, at most 16 KiB; empty to use the schedule's.
+   */
+  tenure_bytes params;
+  /**
+   * Tasks that must finish first.
+   */
+  const struct tenure_task_dependency *after;
+  /**
+   * Number of dependencies.
+   */
+  size_t after_count;
+  /**
+   * Retry only failures whose message has one of these prefixes; none to retry all.
+   */
+  const tenure_bytes *retry_on;
+  /**
+   * Number of prefixes.
+   */
+  size_t retry_on_count;
+  /**
+   * Time limit per try; 0 for no limit.
+   */
+  uint64_t max_runtime_ms;
+  /**
+   * Maximum number of retries within an attempt.
+   */
+  uint32_t retry_max;
+  /**
+   * Backoff before the first retry, doubled for each further one. Default: 1000.
+   */
+  uint32_t retry_base_ms;
+  /**
+   * Maximum backoff. Default: 60000.
+   */
+  uint32_t retry_cap_ms;
+  /**
+   * Randomly shortens each backoff by up to this percentage. Default: 20.
+   */
+  uint32_t retry_jitter_percent;
+  /**
+   * Whether the task is idempotent.
+   */
+  bool idempotent;
+} tenure_task_spec;
+
+/**
+ * A daily time range in the schedule's zone. It wraps past midnight if `to_min < from_min`, and
+ * lasts 24 hours if they are equal.
+ */
+typedef struct tenure_time_window {
+  /**
+   * Opening minute of the day, 0 to 1439.
+   */
+  uint16_t from_min;
+  /**
+   * Closing minute of the day, 0 to 1439.
+   */
+  uint16_t to_min;
+  /**
+   * Days on which it opens: bit 0 is Sunday, and 0x7f is every day.
+   */
+  uint8_t days;
+} tenure_time_window;
+
+/**
+ * Units of a budget that a run acquires when it starts.
+ */
+typedef struct tenure_budget {
+  /**
+   * Budget name.
+   */
+  tenure_bytes name;
+  /**
+   * Number of units, at least 1.
+   */
+  uint32_t units;
+} tenure_budget;
+
+/**
+ * A throttle that applies during a time window.
+ */
+typedef struct tenure_throttle_window {
+  /**
+   * When the throttle applies.
+   */
+  struct tenure_time_window window;
+  /**
+   * Duty cycle per mille, 1 to 1000.
+   */
+  uint32_t intensity;
+  /**
+   * Maximum byte rate; 0 for no limit.
+   */
+  uint64_t bytes_per_s;
+} tenure_throttle_window;
+
+/**
+ * A schedule definition. Without `cron` and `every_ms`, it runs only on request.
+ */
+typedef struct tenure_schedule {
+  /**
+   * Size of this struct in bytes.
+   */
+  uint32_t struct_size;
+  /**
+   * A #tenure_run_scope. Required.
+   */
+  int32_t scope;
+  /**
+   * Schedule ID: 1 to 128 printable ASCII characters without spaces.
+   */
+  tenure_bytes id;
+  /**
+   * Tasks of a run.
+   */
+  const struct tenure_task_spec *tasks;
+  /**
+   * Number of tasks, 1 to 64.
+   */
+  size_t task_count;
+  /**
+   * Cron expression with 5 fields, 6 with seconds first, or an alias such as `@daily`.
+   */
+  tenure_bytes cron;
+  /**
+   * Fixed interval between ticks; 0 for none.
+   */
+  uint64_t every_ms;
+  /**
+   * Origin of the fixed intervals, in Unix ms.
+   */
+  int64_t anchor_ms;
+  /**
+   * IANA time zone of `cron` and all windows; empty for UTC.
+   */
+  tenure_bytes zone;
+  /**
+   * Handler parameters, at most 16 KiB.
+   */
+  tenure_bytes params;
+  /**
+   * Windows in which runs may start; none for any time.
+   */
+  const struct tenure_time_window *windows;
+  /**
+   * Number of windows, at most 64.
+   */
+  size_t window_count;
+  /**
+   * Windows in which no run starts.
+   */
+  const struct tenure_time_window *blackouts;
+  /**
+   * Number of blackouts, at most 64.
+   */
+  size_t blackout_count;
+  /**
+   * Budgets that a run needs.
+   */
+  const struct tenure_budget *budgets;
+  /**
+   * Number of budgets, at most 16.
+   */
+  size_t budget_count;
+  /**
+   * Labels that a worker must have.
+   */
+  const tenure_pair *required_labels;
+  /**
+   * Number of required labels.
+   */
+  size_t required_label_count;
+  /**
+   * Host-defined metadata.
+   */
+  const tenure_pair *attributes;
+  /**
+   * Number of attributes.
+   */
+  size_t attribute_count;
+  /**
+   * Time-of-day throttles. The first match overrides `intensity` and `bytes_per_s`.
+   */
+  const struct tenure_throttle_window *throttle_windows;
+  /**
+   * Number of time-of-day throttles, at most 64.
+   */
+  size_t throttle_window_count;
+  /**
+   * Maximum byte rate of a run; 0 for no limit.
+   */
+  uint64_t bytes_per_s;
+  /**
+   * Delay after which a tick counts as missed. 0 means none, or 60 s if misfires are skipped.
+   */
+  uint64_t start_deadline_ms;
+  /**
+   * Maximum start jitter.
+   */
+  uint64_t jitter_ms;
+  /**
+   * Time limit per attempt; 0 for no limit.
+   */
+  uint64_t max_runtime_ms;
+  /**
+   * Duty cycle of a run per mille, 1 to 1000. Default: 1000.
+   */
+  uint32_t intensity;
+  /**
+   * Maximum number of nodes or targets running concurrently: 0 for no limit, or -1 for 1 node or
+   * any number of targets. Not for singletons. Default: -1.
+   */
+  int32_t max_parallel;
+  /**
+   * For each-node scope: maximum percentage of nodes running concurrently; 0 for no limit.
+   */
+  uint32_t max_parallel_percent;
+  /**
+   * For each-node scope: skip the remaining nodes after this many failures; 0 for no limit.
+   */
+  uint32_t halt_after_failures;
+  /**
+   * Maximum number of concurrent tasks per run; 0 for no limit. Default: 1.
+   */
+  uint32_t max_parallel_tasks;
+  /**
+   * A #tenure_gap_policy.
+   */
+  int32_t gap;
+  /**
+   * A #tenure_fold_policy.
+   */
+  int32_t fold;
+  /**
+   * A #tenure_window_close_policy.
+   */
+  int32_t on_window_close;
+  /**
+   * A #tenure_placement_policy.
+   */
+  int32_t placement;
+  /**
+   * A #tenure_misfire_policy.
+   */
+  int32_t misfire;
+  /**
+   * 1 to 10000 if the misfire policy uses it, otherwise 0.
+   */
+  uint32_t misfire_limit;
+  /**
+   * A #tenure_overlap_policy.
+   */
+  int32_t overlap;
+  /**
+   * 1 to 100 if the overlap policy uses it, otherwise 0.
+   */
+  uint32_t overlap_limit;
+  /**
+   * Run lease TTL, 100 to 3600000. Default: 15000.
+   */
+  uint32_t lease_ms;
+  /**
+   * Time for a cancelled handler to stop before its run is marked stuck. Default: 30000.
+   */
+  uint32_t grace_ms;
+  /**
+   * Restarts after the run's lease expires, or -1 for 3 if all tasks are idempotent and
+   * otherwise 0. Default: -1.
+   */
+  int32_t lost_retries;
+  /**
+   * Minimum worker version.
+   */
+  uint32_t min_version;
+  /**
+   * Higher priorities start first. A waiting run gains one level per second.
+   */
+  uint8_t priority;
+  /**
+   * Whether a failed task stops the whole run.
+   */
+  bool halt_on_failure;
+  /**
+   * Whether ticks start runs. Default: true.
+   */
+  bool enabled;
+} tenure_schedule;
+
+/**
+ * Options of a requested run.
+ */
+typedef struct tenure_run_opts {
+  /**
+   * Size of this struct in bytes.
+   */
+  uint32_t struct_size;
+  /**
+   * Ignore the schedule's windows. Blackouts, pauses, overlap, budgets and locks still apply.
+   */
+  bool force;
+  /**
+   * Target of the run; empty for a singleton.
+   */
+  tenure_bytes target;
+  /**
+   * Idempotency key. Requests with the same key share one run while it is in the history.
+   */
+  tenure_bytes key;
+  /**
+   * Handler parameters. If `ptr` is NULL, the task's or schedule's parameters apply.
+   */
+  tenure_bytes params;
+  /**
+   * Tick of the run in Unix ms, or TENURE_NEVER for the current time. Default: TENURE_NEVER.
+   */
+  int64_t tick_ms;
+} tenure_run_opts;
+
+/**
+ * Decides whether a run may start on this node. Returns #TENURE_OK to allow it. Any other number
+ * postpones the run, and `err->message` may give the reason. `target` is empty for a singleton.
+ *
+ * The callback runs concurrently on library threads. Throwing or taking more than 5 s postpones
+ * the run. It must not call longjmp, exit its thread or close the orchestrator. Its arguments are
+ * valid until it returns.
+ */
+typedef int32_t (*tenure_precondition_fn)(void *user,
+                                          tenure_bytes schedule,
+                                          tenure_bytes target,
+                                          tenure_error *err);
+
+/**
+ * Adds one target and the names of its nodes (at most 1024) to a topology. Valid until the
+ * topology callback returns. Returns #TENURE_OK, or #TENURE_ERR_INVALID_ARGUMENT, which fails the
+ * whole topology.
+ */
+typedef int32_t (*tenure_target_fn)(void *targets,
+                                    tenure_bytes target,
+                                    const tenure_bytes *nodes,
+                                    size_t count);
+
+/**
+ * Lists the targets of a schedule by calling `add` with `targets` once for each. Returns
+ * #TENURE_OK, or any other number if they are unknown, in which case `err->message` may give the
+ * reason.
+ *
+ * The callback runs on a library thread, and an exception counts as a failure. It must not call
+ * longjmp, exit its thread or close the orchestrator.
+ */
+typedef int32_t (*tenure_topology_fn)(void *user,
+                                      tenure_bytes schedule,
+                                      tenure_target_fn add,
+                                      void *targets,
+                                      tenure_error *err);
+
+/**
+ * One try of one task.
+ */
+typedef struct tenure_task {
+  /**
+   * Opaque.
+   */
+  uint64_t id;
+} tenure_task;
+
+/**
+ * Runs a task. Returns #TENURE_OK if the task succeeded or, if deferred, has started. Any other
+ * number or an exception fails the task, and `err->message` may give the reason.
+ *
+ * A handler runs on its own thread and may block, and `task` is valid until it returns. A deferred
+ * handler runs on the orchestrator's thread and must not block, and `task` is valid until the host
+ * frees it. A handler must not call longjmp or exit its thread.
+ */
+typedef int32_t (*tenure_task_fn)(void *user, struct tenure_task task, tenure_error *err);
+
+/**
+ * Description of a task. Its strings are valid as long as the task's handle.
+ */
+typedef struct tenure_task_info {
+  /**
+   * Size of this struct in bytes.
+   */
+  uint32_t struct_size;
+  /**
+   * Attempt number, from 1. Earlier attempts were lost or postponed.
+   */
+  uint32_t attempt;
+  /**
+   * Try number within the attempt, from 1.
+   */
+  uint32_t try_number;
+  /**
+   * Must be 0.
+   */
+  uint32_t reserved0;
+  /**
+   * Run ID.
+   */
+  uint64_t run;
+  /**
+   * Fencing token, higher than those of all earlier attempts. Pass it to the resource that the
+   * task writes.
+   */
+  uint64_t token;
+  /**
+   * Tick of the run, in Unix ms.
+   */
+  int64_t tick_ms;
+  /**
+   * Schedule ID.
+   */
+  tenure_bytes schedule;
+  /**
+   * Node or target of the run; empty for a singleton.
+   */
+  tenure_bytes target;
+  /**
+   * Task kind.
+   */
+  tenure_bytes kind;
+  /**
+   * Task name within the schedule.
+   */
+  tenure_bytes name;
+  /**
+   * `schedule/target/tick`, the same for all attempts.
+   */
+  tenure_bytes idempotency_key;
+  /**
+   * Parameters of the request, else of the task, else of the schedule.
+   */
+  tenure_bytes params;
+} tenure_task_info;
+
+#ifdef __cplusplus
+extern "C" {
+#endif // __cplusplus
+
+/**
+ * Opens an orchestrator under the node's name. Orchestrators that share a ledger share its
+ * schedules. Each tick starts once, on an orchestrator that has handlers for it.
+ *
+ * @param node Node handle.
+ * @param opts Options, or NULL for the defaults.
+ * @param out_orchestrator Receives the handle. Call tenure_orchestrator_close() and then
+ *   tenure_orchestrator_free() on it.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_MISUSE on a lock service, or if the node already has an orchestrator.
+ *   Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_orchestrator_open(tenure_node node,
+                                 const struct tenure_orchestrator_opts *opts,
+                                 struct tenure_orchestrator *out_orchestrator,
+                                 tenure_error *err);
+
+/**
+ * Stops accepting work, signals the handlers to stop, and waits for them. Idempotent.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_TIMEOUT if handlers are still running: the orchestrator is closed, and their
+ *   runs are lost when their leases expire. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. A handler must
+ *   not call it either.
+ */
+int32_t tenure_orchestrator_close(struct tenure_orchestrator orchestrator,
+                                  uint64_t timeout_ms,
+                                  tenure_error *err);
+
+/**
+ * Frees the handle without blocking. If the orchestrator is still open, its runs are lost when
+ * their leases expire.
+ *
+ * @param orchestrator Handle to free. May be zero or already freed.
+ * @note Thread-safe, even during other calls on the handle. May be called from a callback. Does
+ *   nothing in a forked child.
+ */
+void tenure_orchestrator_free(struct tenure_orchestrator orchestrator);
+
+/**
+ * Creates or replaces a schedule.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param schedule The definition.
+ * @param expected The revision to replace, 0 if the schedule must not exist, or
+ *   TENURE_ANY_REVISION.
+ * @param out_revision Receives the new revision. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_FENCED if `expected` is not the current revision (`err->token`). Otherwise
+ *   #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_orchestrator_put(struct tenure_orchestrator orchestrator,
+                                const struct tenure_schedule *schedule,
+                                uint64_t expected,
+                                uint64_t *out_revision,
+                                tenure_error *err);
+
+/**
+ * Removes a schedule and its history, and cancels its runs.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param schedule Schedule ID.
+ * @param expected The current revision, or TENURE_ANY_REVISION.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule; #TENURE_ERR_FENCED if `expected`
+ *   is not the current revision. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_orchestrator_remove(struct tenure_orchestrator orchestrator,
+                                   tenure_bytes schedule,
+                                   uint64_t expected,
+                                   tenure_error *err);
+
+/**
+ * Enables or disables a schedule. Ticks that pass while it is disabled never run.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param schedule Schedule ID.
+ * @param enabled The new state.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule. Otherwise #TENURE_OK or a common
+ *   error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_orchestrator_enable(struct tenure_orchestrator orchestrator,
+                                   tenure_bytes schedule,
+                                   bool enabled,
+                                   tenure_error *err);
+
+/**
+ * Pauses a schedule. No new run starts, and runs in progress continue.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param schedule Schedule ID, or empty for all schedules.
+ * @param note Note for operators, at most 1024 bytes.
+ * @param until_ms End of the pause in Unix ms, or TENURE_NEVER.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule. Otherwise #TENURE_OK or a common
+ *   error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_orchestrator_pause(struct tenure_orchestrator orchestrator,
+                                  tenure_bytes schedule,
+                                  tenure_bytes note,
+                                  int64_t until_ms,
+                                  tenure_error *err);
+
+/**
+ * Resumes a paused schedule. Its misfire policy applies to the missed ticks.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param schedule Schedule ID, or empty to lift the pause of all schedules.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule. Otherwise #TENURE_OK or a common
+ *   error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_orchestrator_unpause(struct tenure_orchestrator orchestrator,
+                                    tenure_bytes schedule,
+                                    tenure_error *err);
+
+/**
+ * Restarts a schedule after a clock that ran ahead was corrected. Without this call, the schedule
+ * is idle until the time that the wrong clock showed. Ticks that started too early run again.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param schedule Schedule ID, or empty for all schedules.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule. Otherwise #TENURE_OK or a common
+ *   error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_orchestrator_reset(struct tenure_orchestrator orchestrator,
+                                  tenure_bytes schedule,
+                                  tenure_error *err);
+
+/**
+ * Sets the limit of a budget, which is a cluster-wide semaphore. Runs keep the units they hold.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param name Budget name.
+ * @param limit Number of units, or 0 to remove the budget.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_orchestrator_set_budget(struct tenure_orchestrator orchestrator,
+                                       tenure_bytes name,
+                                       uint32_t limit,
+                                       tenure_error *err);
+
+/**
+ * Requests an immediate run, from any node.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param schedule Schedule ID.
+ * @param opts Options, or NULL for the defaults.
+ * @param out_run Receives the run ID.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule. Otherwise #TENURE_OK or a common
+ *   error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_orchestrator_run_now(struct tenure_orchestrator orchestrator,
+                                    tenure_bytes schedule,
+                                    const struct tenure_run_opts *opts,
+                                    uint64_t *out_run,
+                                    tenure_error *err);
+
+/**
+ * Requests a run for each tick in a range. Ticks that are still in the history do not run twice.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param schedule Schedule ID.
+ * @param target Target of the runs; empty for a singleton.
+ * @param from_ms Start of the range in Unix ms, inclusive.
+ * @param to_ms End of the range in Unix ms, inclusive.
+ * @param out_count Receives the number of runs. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule or more than 10000 ticks. Otherwise
+ *   #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_orchestrator_backfill(struct tenure_orchestrator orchestrator,
+                                     tenure_bytes schedule,
+                                     tenure_bytes target,
+                                     int64_t from_ms,
+                                     int64_t to_ms,
+                                     uint64_t *out_count,
+                                     tenure_error *err);
+
+/**
+ * Cancels a run, from any node. A run that has not started ends immediately.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param run Run ID.
+ * @param reason Note for operators, at most 1024 bytes.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_INVALID_ARGUMENT if no active run has this ID. Otherwise #TENURE_OK or a
+ *   common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_orchestrator_cancel(struct tenure_orchestrator orchestrator,
+                                   uint64_t run,
+                                   tenure_bytes reason,
+                                   tenure_error *err);
+
+/**
+ * Sets a lock to acquire around each run on this node, like ThemisDB's setDistributedLock(). A run
+ * that cannot acquire it is skipped, and its history names the holder. Ticks are still claimed in
+ * the ledger unless `lock_only` is set. Runs in progress keep their lock.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param service The callbacks, of which `try_acquire`, `release` and `holder` are used; or NULL
+ *   for no lock. On success the library owns `service->user` until it calls `service->free`.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe. May be called from a callback.
+ */
+int32_t tenure_orchestrator_set_lock(struct tenure_orchestrator orchestrator,
+                                     const tenure_lock_service *service,
+                                     tenure_error *err);
+
+/**
+ * Returns the next ticks of a schedule.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param schedule Schedule ID.
+ * @param limit Maximum number of ticks.
+ * @param out_ticks Receives the times in Unix ms, or NULL if there are none. Free it with
+ *   tenure_free().
+ * @param out_count Receives the number of elements.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_orchestrator_next_fires(struct tenure_orchestrator orchestrator,
+                                       tenure_bytes schedule,
+                                       uint32_t limit,
+                                       int64_t **out_ticks,
+                                       size_t *out_count,
+                                       tenure_error *err);
+
+/**
+ * Reports a schedule's definition, revision and state as JSON; `null` if it does not exist.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param schedule Schedule ID.
+ * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_orchestrator_schedule(struct tenure_orchestrator orchestrator,
+                                     tenure_bytes schedule,
+                                     char **out_text,
+                                     size_t *out_len,
+                                     tenure_error *err);
+
+/**
+ * Reports the schedules as a JSON array, sorted by ID.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param after Only IDs after this one are listed. Empty starts at the first.
+ * @param limit Maximum number of schedules.
+ * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_orchestrator_schedules(struct tenure_orchestrator orchestrator,
+                                      tenure_bytes after,
+                                      uint32_t limit,
+                                      char **out_text,
+                                      size_t *out_len,
+                                      tenure_error *err);
+
+/**
+ * Reports the latest history records of a schedule as a JSON array.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param schedule Schedule ID.
+ * @param limit Maximum number of records.
+ * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_orchestrator_history(struct tenure_orchestrator orchestrator,
+                                    tenure_bytes schedule,
+                                    uint32_t limit,
+                                    char **out_text,
+                                    size_t *out_len,
+                                    tenure_error *err);
+
+/**
+ * Reports a run as JSON; `null` if it is unknown.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param run Run ID.
+ * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_orchestrator_run(struct tenure_orchestrator orchestrator,
+                                uint64_t run,
+                                char **out_text,
+                                size_t *out_len,
+                                tenure_error *err);
+
+/**
+ * Reports the active runs as a JSON array.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param limit Maximum number of runs.
+ * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_orchestrator_runs(struct tenure_orchestrator orchestrator,
+                                 uint32_t limit,
+                                 char **out_text,
+                                 size_t *out_len,
+                                 tenure_error *err);
+
+/**
+ * Reports the orchestrator's status as a JSON object.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_orchestrator_status(struct tenure_orchestrator orchestrator,
+                                   char **out_text,
+                                   size_t *out_len,
+                                   tenure_error *err);
+
+/**
+ * Reports the orchestrator's health as a JSON object.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_orchestrator_health(struct tenure_orchestrator orchestrator,
+                                   char **out_text,
+                                   size_t *out_len,
+                                   tenure_error *err);
+
+/**
+ * Reports the task kinds that have a handler on this node as a JSON array.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_orchestrator_handlers(struct tenure_orchestrator orchestrator,
+                                     char **out_text,
+                                     size_t *out_len,
+                                     tenure_error *err);
+
+/**
+ * Adds a precondition that is checked before each attempt on this node. A postponed run does not
+ * fail: it reports the reason, and is checked again after 5 s.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param precondition The callback.
+ * @param user Passed to the callback.
+ * @param free Called once with `user`, on any thread, when the callback is no longer needed. Not
+ *   called if this call fails, nor in a forked child. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe. May be called from a callback.
+ */
+int32_t tenure_orchestrator_add_precondition(struct tenure_orchestrator orchestrator,
+                                             tenure_precondition_fn precondition,
+                                             void *user,
+                                             void (*free)(void *user),
+                                             tenure_error *err);
+
+/**
+ * Sets the callback that lists the targets of each-target schedules. The driver calls it before
+ * each tick, so set it on every node that may become the driver. If it fails or takes more than 5
+ * s, the last known targets are used, and status and health report the failure.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param topology The callback, or NULL to remove it, in which case `free` is not called.
+ * @param user Passed to the callback.
+ * @param free Called once with `user`, on any thread, when the callback is no longer needed. Not
+ *   called if this call fails, nor in a forked child. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe. May be called from a callback.
+ */
+int32_t tenure_orchestrator_set_topology(struct tenure_orchestrator orchestrator,
+                                         tenure_topology_fn topology,
+                                         void *user,
+                                         void (*free)(void *user),
+                                         tenure_error *err);
+
+/**
+ * Registers or replaces the handler of a task kind. This node receives only runs for which it has
+ * all the handlers. Tries in progress keep their handler.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param kind Task kind: 1 to 128 printable ASCII characters without spaces.
+ * @param handler The callback.
+ * @param user Passed to the callback.
+ * @param free Called once with `user`, on any thread, when the callback is no longer needed. Not
+ *   called if this call fails, nor in a forked child. May be NULL.
+ * @param flags 0 or TENURE_TASK_DEFERRED.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_MISUSE on a client, which runs no tasks. Otherwise #TENURE_OK or a common
+ *   error.
+ * @note Thread-safe. May be called from a callback.
+ */
+int32_t tenure_orchestrator_register(struct tenure_orchestrator orchestrator,
+                                     tenure_bytes kind,
+                                     tenure_task_fn handler,
+                                     void *user,
+                                     void (*free)(void *user),
+                                     uint32_t flags,
+                                     tenure_error *err);
+
+/**
+ * Returns the description of a task.
+ *
+ * @param task Task handle.
+ * @param out_info Receives the description. Initialize it with TENURE_TASK_INFO_INIT.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_task_get_info(struct tenure_task task,
+                             struct tenure_task_info *out_info,
+                             tenure_error *err);
+
+/**
+ * Returns whether the handler must stop, and reason.
+ *
+ * @param task Task handle.
+ * @param timeout_ms Maximum time to wait for a reason, in ms. 0 does not wait.
+ * @param out_stop Receives a #tenure_stop_reason.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe. Blocks for at most `timeout_ms`.
+ */
+int32_t tenure_task_stop_reason(struct tenure_task task,
+                                uint64_t timeout_ms,
+                                int32_t *out_stop,
+                                tenure_error *err);
+
+/**
+ * Checks by the local clock that the attempt still holds its lease. Call it before and after every
+ * write that a later attempt relies on.
+ *
+ * @param task Task handle.
+ * @param out_remaining_ms Receives the time until the lease expires. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_EXPIRED, with the attempt's token in `err->token`, if the lease may have
+ *   expired or the run has result. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_task_check(struct tenure_task task, uint64_t *out_remaining_ms, tenure_error *err);
+
+/**
+ * Reports the run's progress, which is sent with the next lease renewal.
+ *
+ * @param task Task handle.
+ * @param per_mille Progress, 0 to 1000.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_task_progress(struct tenure_task task, uint32_t per_mille, tenure_error *err);
+
+/**
+ * Returns the task's latest checkpoint from any attempt; empty if there is none.
+ *
+ * @param task Task handle.
+ * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_task_checkpoint(struct tenure_task task,
+                               char **out_text,
+                               size_t *out_len,
+                               tenure_error *err);
+
+/**
+ * Saves a checkpoint for later tries and attempts.
+ *
+ * @param task Task handle.
+ * @param data The checkpoint, at most 65536 bytes.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_FENCED if this is no longer the current attempt. Otherwise #TENURE_OK or a
+ *   common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_task_save_checkpoint(struct tenure_task task, tenure_bytes data, tenure_error *err);
+
+/**
+ * Sleeps after a unit of work for as long as the schedule's throttle requires. Returns early if
+ * the handler must stop.
+ *
+ * @param task Task handle.
+ * @param byte_count Bytes read and written since the previous call.
+ * @param out_stop Receives a #tenure_stop_reason. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and blocking.
+ */
+int32_t tenure_task_pace(struct tenure_task task,
+                         uint64_t byte_count,
+                         int32_t *out_stop,
+                         tenure_error *err);
+
+/**
+ * Finishes a deferred task. Only the first call has an effect. The handle must still be freed.
+ *
+ * @param task Task handle.
+ * @param status #TENURE_OK for success, or any other number for failure.
+ * @param message Reason for a failure, at most 4096 bytes.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_task_finish(struct tenure_task task,
+                           int32_t status,
+                           tenure_bytes message,
+                           tenure_error *err);
+
+/**
+ * Frees the handle of a deferred task, without blocking. An unfinished task fails.
+ *
+ * @param task Handle to free. May be zero or already freed.
+ * @note Thread-safe, even during other calls on the handle. May be called from a callback. Does
+ *   nothing in a forked child.
+ */
+void tenure_task_free(struct tenure_task task);
+
+#ifdef __cplusplus
+}  // extern "C"
+#endif  // __cplusplus
+
+/** The defaults of #tenure_orchestrator_opts. */
+#define TENURE_ORCHESTRATOR_OPTS_INIT \
+  {sizeof(tenure_orchestrator_opts), 0, NULL, 0, 30000, 0, 0, \
+   true, false}
+
+/** The defaults of #tenure_run_opts. */
+#define TENURE_RUN_OPTS_INIT \
+  {sizeof(tenure_run_opts), false, {NULL, 0}, {NULL, 0}, {NULL, 0}, TENURE_NEVER}
+
+/** The defaults of #tenure_task_spec. */
+#define TENURE_TASK_SPEC_INIT \
+  {sizeof(tenure_task_spec), 0, {NULL, 0}, {NULL, 0}, {NULL, 0}, NULL, 0, \
+   NULL, 0, 0, 0, 1000, 60000, 20, \
+   false}
+
+/** The defaults of #tenure_schedule. */
+#define TENURE_SCHEDULE_INIT \
+  {sizeof(tenure_schedule), 0, {NULL, 0}, NULL, 0, {NULL, 0}, 0, \
+   0, {NULL, 0}, {NULL, 0}, NULL, 0, NULL, 0, \
+   NULL, 0, NULL, 0, NULL, 0, NULL, \
+   0, 0, 0, 0, 0, 1000, -1, \
+   0, 0, 1, 0, 0, 0, 0, \
+   0, 0, 0, 0, 15000, 30000, -1, \
+   0, 0, false, true}
+
+/** The defaults of #tenure_task_info. */
+#define TENURE_TASK_INFO_INIT \
+  {sizeof(tenure_task_info), 0, 0, 0, 0, 0, 0, \
+   {NULL, 0}, {NULL, 0}, {NULL, 0}, {NULL, 0}, {NULL, 0}, {NULL, 0}}
+
+#endif /* TENURE_ORCHESTRATOR_H */

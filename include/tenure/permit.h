@@ -1,0 +1,456 @@
+/**
+ * @file
+ * The write path: inline functions that decide whether this process may acknowledge a write.
+ *
+ * Guarantee. If the host acknowledges a write only after tenure_gate_finish() returns
+ * #TENURE_VERDICT_HELD, every acknowledged write completed while the lease was provably valid. A
+ * write that arrives later carries the old epoch, and is rejected wherever the new epoch is known;
+ * see tenure_gate_check_epoch().
+ *
+ * @code
+ *   tenure_gate_permit permit;
+ *   int reason = tenure_gate_enter(cell, &permit);
+ *   if (reason != TENURE_REASON_NONE) return reject(client, tenure_reason_name(reason));
+ *   write(batch, permit.epoch);
+ *   if (tenure_gate_finish(&permit) == TENURE_VERDICT_HELD) acknowledge(client);
+ *   else report_unknown_outcome(client);
+ * @endcode
+ *
+ * Ownership. The library owns the cell, which remains readable for the lifetime of the process and
+ * rejects all writes once its gate is closed or freed. The caller owns the permit, and must
+ * release it exactly once, with tenure_gate_finish() or tenure_gate_leave(). Releasing it again,
+ * or releasing a zeroed permit, is harmless and yields #TENURE_VERDICT_UNCERTAIN.
+ *
+ * Threads. Any thread may use any cell. No function blocks, locks or allocates. After a thread's
+ * first use of a gate, the fast path calls only the kernel's clock. A permit belongs to one thread
+ * at a time; releasing it on another thread costs one atomic addition. No function is async-
+ * signal-safe.
+ *
+ * Layout. tenure_gate_cell_of() verifies the layout of the calling translation unit. Compile all
+ * code that shares a cell with the same version of this header.
+ *
+ * fork(). Cells are wiped in a forked child: the parent's gates reject writes with
+ * #TENURE_REASON_FORKED, and in-flight writes are uncertain. The child may open its own gates.
+ *
+ * Requires GCC or Clang, C99 or C++11, and 64-bit Linux.
+ */
+#ifndef TENURE_PERMIT_H
+#define TENURE_PERMIT_H
+
+#include "reason.h"
+
+#ifdef __cplusplus
+extern "C" {
+#endif
+
+/* Memory layout shared with the library. Hosts must not use it directly. */
+
+#define TENURE_GATE_LAYOUT 2
+#define TENURE_GATE_SLOTS 1024u
+#define TENURE_GATE_SLOTS_OFFSET 4096u
+#define TENURE_GATE_PHASE 64u
+
+#define TENURE_CELL_MODE_WIPED 0u
+#define TENURE_CELL_MODE_DISABLED 1u
+#define TENURE_CELL_MODE_BOOTTIME 2u
+#define TENURE_CELL_MODE_TSC 3u
+#define TENURE_CELL_MODE_EMPTY 8u
+#define TENURE_GATE_CLOCK_BOOTTIME 7
+
+/* Deadlines on one clock. A deadline is in the future if the unsigned time until it is below
+   `limit`. Between `hard` and `last`, the slow path decides the verdict. */
+typedef struct tenure_gate_window {
+  uint64_t soft;
+  uint64_t hard;
+  uint64_t limit;
+  uint64_t last;
+} tenure_gate_window;
+
+/** The shared state of one gate. Its fields are private. */
+typedef struct tenure_gate_cell {
+  uint32_t mode;
+  uint32_t layout;
+  uint64_t epoch;
+  tenure_gate_window boottime;
+  uint64_t clock;
+  uint32_t phase;
+  uint32_t drain;
+  tenure_gate_window tsc;
+  uint32_t kind;
+  uint32_t fenced;
+  uint32_t reason;
+  uint32_t idle;
+  uint64_t lease_end;
+  uint64_t injected;
+  uint64_t epoch_seen;
+} tenure_gate_cell;
+
+/* One thread's permit counters during one grace period. */
+typedef struct tenure_gate_counters {
+  uint64_t entered;
+  uint64_t left;
+  uint64_t left_remote;
+  uint64_t closest;
+  uint64_t padding[4];
+} tenure_gate_counters;
+
+/* One thread's counters at one gate. The cell's `phase` is the offset of the counters for new
+   permits: 0 or TENURE_GATE_PHASE. The library flips it to wait for older permits. */
+typedef struct tenure_gate_slot {
+  tenure_gate_counters phases[2];
+} tenure_gate_slot;
+
+/** Permission for one write. All fields except `epoch` are private. */
+typedef struct tenure_gate_permit {
+  const tenure_gate_cell *cell;
+  /**
+   * The epoch to store with the write. 0 if the write was admitted without a lease: by an unsafe
+   * option, as replication, or as an empty batch.
+   */
+  uint64_t epoch;
+  uint32_t slot;
+  uint32_t mode;
+} tenure_gate_permit;
+
+/** Fingerprint of this layout, which the library compares with its own before returning a cell. */
+#define TENURE_GATE_LAYOUT_ID                                                                    \
+  ((uint64_t)TENURE_GATE_LAYOUT << 56 | offsetof(tenure_gate_cell, epoch) << 48 |                \
+   offsetof(tenure_gate_cell, boottime) << 40 | offsetof(tenure_gate_cell, phase) << 32 |        \
+   offsetof(tenure_gate_cell, tsc) << 24 | offsetof(tenure_gate_cell, epoch_seen) << 16 |        \
+   sizeof(tenure_gate_slot) << 8 | sizeof(tenure_gate_permit))
+
+typedef char tenure_gate_assert_cell[offsetof(tenure_gate_cell, tsc) == 64 ? 1 : -1];
+typedef char tenure_gate_assert_slot[sizeof(tenure_gate_slot) == 2 * TENURE_GATE_PHASE ? 1 : -1];
+typedef char
+    tenure_gate_assert_permit[sizeof(long) == 8 && sizeof(tenure_gate_permit) == 24 ? 1 : -1];
+
+/* Slow paths, which only the inline functions call. */
+
+/* Returns this thread's slot number, from 1. */
+uint32_t tenure_gate_thread_index(void);
+/* Rejects an unknown class with TENURE_REASON_CLOSED. */
+int32_t tenure_gate_enter_slow(const tenure_gate_cell *cell, uint32_t write_class,
+                               tenure_gate_permit *out_permit);
+int32_t tenure_gate_finish_slow(tenure_gate_permit *permit);
+int32_t tenure_gate_precommit_slow(const tenure_gate_permit *permit);
+void tenure_gate_leave_slow(tenure_gate_permit *permit);
+int32_t tenure_gate_check_slow(const tenure_gate_cell *cell, uint64_t *out_epoch);
+/**
+ * Returns the stable name of a reason, such as "expired".
+ *
+ * @param reason Any number.
+ * @return A static string; "none" for #TENURE_REASON_NONE and "unknown" for an unknown reason.
+ * @note Thread-safe and non-blocking.
+ */
+const char *tenure_reason_name(int32_t reason);
+
+/* The fast path. */
+
+#define TENURE_GATE_INLINE static inline __attribute__((always_inline, unused))
+#define TENURE_GATE_LIKELY(x) __builtin_expect(!!(x), 1)
+#define TENURE_GATE_UNLIKELY(x) __builtin_expect(!!(x), 0)
+#if defined(__x86_64__)
+#define TENURE_GATE_HAS_TSC 1
+#define TENURE_GATE_RDTSC() __builtin_ia32_rdtsc()
+#else
+#define TENURE_GATE_HAS_TSC 0
+#define TENURE_GATE_RDTSC() ((uint64_t)1 << 63)
+#endif
+
+/* With this TLS model, even a shared object reads the variable without a call. glibc reserves
+   space for such variables in modules loaded by dlopen(), but musl rejects the module. */
+#ifdef __GLIBC__
+#define TENURE_GATE_TLS __attribute__((tls_model("initial-exec"), unused))
+#else
+#define TENURE_GATE_TLS __attribute__((unused))
+#endif
+
+/* Offset of this thread's slot in every cell; 0 before the first lookup, or if the thread has
+   no private slot. Each translation unit has its own copy, with the same value. */
+static __thread uint32_t tenure_gate_tls_slot TENURE_GATE_TLS;
+
+/* Without optimization, GCC emits unused static functions unless they are inline. A program that
+   loads the library with dlopen() would then fail to link. */
+#ifdef __OPTIMIZE__
+#define TENURE_GATE_COLD static __attribute__((noinline, cold, unused))
+#else
+#define TENURE_GATE_COLD static inline
+#endif
+
+TENURE_GATE_COLD uint32_t tenure_gate_find_slot(void) {
+  uint32_t index = tenure_gate_thread_index();
+  if (index - 1 < TENURE_GATE_SLOTS)
+    tenure_gate_tls_slot =
+        TENURE_GATE_SLOTS_OFFSET + (index - 1) * (uint32_t)sizeof(tenure_gate_slot);
+  return tenure_gate_tls_slot;
+}
+
+TENURE_GATE_INLINE tenure_gate_counters *tenure_gate_counters_at(const tenure_gate_cell *cell,
+                                                                 uint32_t offset) {
+  return (tenure_gate_counters *)((uintptr_t)cell + offset);
+}
+
+/* Reads the clock of `mode`. A failed read returns a time after every deadline. */
+TENURE_GATE_INLINE uint64_t tenure_gate_now(const tenure_gate_cell *cell, uint32_t mode) {
+  typedef int (*clock_function)(int32_t, void *);
+  struct {
+    int64_t seconds, nanoseconds;
+  } t; /* a struct timespec, which strict C99 does not have */
+  if (mode == TENURE_CELL_MODE_TSC) return TENURE_GATE_RDTSC();
+  if (TENURE_GATE_UNLIKELY(
+          ((clock_function)(uintptr_t)cell->clock)(TENURE_GATE_CLOCK_BOOTTIME, &t) != 0))
+    return (uint64_t)1 << 63;
+  return (uint64_t)t.seconds * 1000000000u + (uint64_t)t.nanoseconds;
+}
+
+TENURE_GATE_INLINE const tenure_gate_window *tenure_gate_window_of(const tenure_gate_cell *cell,
+                                                                   uint32_t mode) {
+  return mode == TENURE_CELL_MODE_TSC ? &cell->tsc : &cell->boottime;
+}
+
+/* Admits a write for which no drain waits. */
+TENURE_GATE_INLINE int tenure_gate_enter_uncounted(const tenure_gate_cell *cell,
+                                                   tenure_gate_permit *permit, uint32_t mode) {
+  permit->cell = cell;
+  permit->epoch = 0;
+  permit->slot = 0;
+  permit->mode = mode;
+  return TENURE_REASON_NONE;
+}
+
+/* Returns whether a permit passes without any check. The library is never called for such a
+   permit, because the cell of a null tenure::GateRef is not the library's. */
+TENURE_GATE_INLINE int tenure_gate_is_unchecked(const tenure_gate_permit *permit) {
+  return permit->mode == TENURE_CELL_MODE_EMPTY ||
+         (permit->mode == TENURE_CELL_MODE_DISABLED &&
+          __atomic_load_n(&permit->cell->mode, __ATOMIC_RELAXED) == TENURE_CELL_MODE_DISABLED);
+}
+
+/* tenure_gate_enter() for a constant mode. Returns 1 if the write is admitted, and otherwise 0,
+   with the counters unchanged. */
+TENURE_GATE_INLINE int tenure_gate_enter_as(const tenure_gate_cell *cell,
+                                            tenure_gate_permit *permit, uint32_t mode) {
+  const tenure_gate_window *const window = tenure_gate_window_of(cell, mode);
+  tenure_gate_counters *counters;
+  uint64_t soft;
+  uint32_t offset = tenure_gate_tls_slot;
+  if (TENURE_GATE_UNLIKELY(offset == 0) && (offset = tenure_gate_find_slot()) == 0) return 0;
+  offset += __atomic_load_n(&cell->phase, __ATOMIC_RELAXED);
+  counters = tenure_gate_counters_at(cell, offset);
+  permit->cell = cell;
+  permit->slot = offset;
+  permit->mode = mode;
+  /* Count the write before reading the deadline. A drain's process-wide barrier keeps the CPU
+     from reordering the two. */
+  __atomic_store_n(&counters->entered, __atomic_load_n(&counters->entered, __ATOMIC_RELAXED) + 1,
+                   __ATOMIC_RELAXED);
+  __atomic_signal_fence(__ATOMIC_SEQ_CST);
+  permit->epoch = __atomic_load_n(&cell->epoch, __ATOMIC_ACQUIRE);
+  soft = __atomic_load_n(&window->soft, __ATOMIC_ACQUIRE);
+  if (TENURE_GATE_LIKELY(soft - tenure_gate_now(cell, mode) <
+                         __atomic_load_n(&window->limit, __ATOMIC_RELAXED)))
+    return 1;
+  __atomic_store_n(&counters->entered, __atomic_load_n(&counters->entered, __ATOMIC_RELAXED) - 1,
+                   __ATOMIC_RELEASE);
+  return 0;
+}
+
+/**
+ * Requests a permit for a client write. A drain waits until the permit is released. After a
+ * rejection there is nothing to release.
+ *
+ * @param cell Cell from tenure_gate_cell_of().
+ * @param permit Receives the permit if the write is admitted.
+ * @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection.
+ */
+TENURE_GATE_INLINE int tenure_gate_enter(const tenure_gate_cell *cell, tenure_gate_permit *permit) {
+  const uint32_t mode = __atomic_load_n(&cell->mode, __ATOMIC_RELAXED);
+  if (TENURE_GATE_HAS_TSC && mode == TENURE_CELL_MODE_TSC) {
+    if (TENURE_GATE_LIKELY(tenure_gate_enter_as(cell, permit, TENURE_CELL_MODE_TSC)))
+      return TENURE_REASON_NONE;
+  } else if (mode == TENURE_CELL_MODE_BOOTTIME) {
+    if (TENURE_GATE_LIKELY(tenure_gate_enter_as(cell, permit, TENURE_CELL_MODE_BOOTTIME)))
+      return TENURE_REASON_NONE;
+  } else if (mode == TENURE_CELL_MODE_DISABLED) {
+    return tenure_gate_enter_uncounted(cell, permit, TENURE_CELL_MODE_DISABLED);
+  }
+  return tenure_gate_enter_slow(cell, TENURE_WRITE_CLASS_CLIENT, permit);
+}
+
+/**
+ * Like tenure_gate_enter(), for a write of any class.
+ *
+ * @param cell Cell from tenure_gate_cell_of().
+ * @param write_class A #tenure_write_class.
+ * @param permit Receives the permit if the write is admitted.
+ * @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection.
+ */
+TENURE_GATE_INLINE int tenure_gate_enter_class(const tenure_gate_cell *cell, uint32_t write_class,
+                                               tenure_gate_permit *permit) {
+  if (write_class == TENURE_WRITE_CLASS_CLIENT) return tenure_gate_enter(cell, permit);
+  if (write_class <= TENURE_WRITE_CLASS_DEFERRABLE &&
+      __atomic_load_n(&cell->mode, __ATOMIC_RELAXED) == TENURE_CELL_MODE_DISABLED)
+    return tenure_gate_enter_uncounted(cell, permit, TENURE_CELL_MODE_DISABLED);
+  return tenure_gate_enter_slow(cell, write_class, permit);
+}
+
+/**
+ * Like tenure_gate_enter_class(), for a batch. An empty batch is always admitted, and its verdict
+ * is always #TENURE_VERDICT_HELD.
+ *
+ * @param cell Cell from tenure_gate_cell_of().
+ * @param write_class A #tenure_write_class.
+ * @param writes Number of writes in the batch.
+ * @param permit Receives the permit if the write is admitted.
+ * @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection.
+ */
+TENURE_GATE_INLINE int tenure_gate_enter_batch(const tenure_gate_cell *cell, uint32_t write_class,
+                                               size_t writes, tenure_gate_permit *permit) {
+  if (writes != 0) return tenure_gate_enter_class(cell, write_class, permit);
+  return tenure_gate_enter_uncounted(cell, permit, TENURE_CELL_MODE_EMPTY);
+}
+
+/* Returns whether the write could be acknowledged now, with margin to spare. */
+TENURE_GATE_INLINE int tenure_gate_still_held(const tenure_gate_permit *permit, uint32_t mode) {
+  const tenure_gate_cell *const cell = permit->cell;
+  const tenure_gate_window *const window = tenure_gate_window_of(cell, mode);
+  uint64_t hard;
+  /* Order these reads after the write. Read the deadline before the epoch: if the epoch still
+     matches the permit, the deadline belongs to that epoch. */
+  __atomic_signal_fence(__ATOMIC_SEQ_CST);
+  hard = __atomic_load_n(&window->hard, __ATOMIC_ACQUIRE);
+  /* A wiped cell in a forked child has epoch 0, which fails this test before the null clock
+     pointer is called. */
+  if (TENURE_GATE_UNLIKELY(__atomic_load_n(&cell->epoch, __ATOMIC_ACQUIRE) != permit->epoch))
+    return 0;
+  return hard - tenure_gate_now(cell, mode) < __atomic_load_n(&window->limit, __ATOMIC_RELAXED);
+}
+
+/* tenure_gate_finish() for a constant mode. Returns 1 if it released the permit with
+   TENURE_VERDICT_HELD, and 0 if it did nothing. */
+TENURE_GATE_INLINE int tenure_gate_finish_as(tenure_gate_permit *permit, uint32_t mode) {
+  const uint32_t slot = permit->slot & ~TENURE_GATE_PHASE;
+  tenure_gate_counters *counters;
+  if (TENURE_GATE_UNLIKELY(slot != tenure_gate_tls_slot)) {
+    /* Either another thread took the permit, or another translation unit did and this one has
+       not looked up the slot yet. */
+    if (tenure_gate_tls_slot != 0 || slot != tenure_gate_find_slot()) return 0;
+  }
+  if (TENURE_GATE_UNLIKELY(!tenure_gate_still_held(permit, mode))) return 0;
+  counters = tenure_gate_counters_at(permit->cell, permit->slot);
+  /* Decide the verdict before releasing the permit, so that no verdict follows a drain. */
+  __atomic_store_n(&counters->left, __atomic_load_n(&counters->left, __ATOMIC_RELAXED) + 1,
+                   __ATOMIC_RELEASE);
+  permit->mode = TENURE_CELL_MODE_WIPED;
+  return 1;
+}
+
+/**
+ * Releases a permit and returns the verdict. Call it after the write is complete (written, synced
+ * or replicated, as the host guarantees) and before acknowledging it.
+ *
+ * @param permit The permit.
+ * @return A #tenure_verdict.
+ */
+TENURE_GATE_INLINE int tenure_gate_finish(tenure_gate_permit *permit) {
+  const uint32_t mode = permit->mode;
+  if (TENURE_GATE_HAS_TSC && mode == TENURE_CELL_MODE_TSC) {
+    if (TENURE_GATE_LIKELY(tenure_gate_finish_as(permit, TENURE_CELL_MODE_TSC)))
+      return TENURE_VERDICT_HELD;
+  } else if (mode == TENURE_CELL_MODE_BOOTTIME) {
+    if (TENURE_GATE_LIKELY(tenure_gate_finish_as(permit, TENURE_CELL_MODE_BOOTTIME)))
+      return TENURE_VERDICT_HELD;
+  } else if (tenure_gate_is_unchecked(permit)) {
+    permit->mode = TENURE_CELL_MODE_WIPED;
+    return TENURE_VERDICT_HELD;
+  }
+  return tenure_gate_finish_slow(permit);
+}
+
+/**
+ * Returns the verdict that the write would get now, without releasing the permit. Call it only
+ * before the first irrevocable step: stopping later would leave a partial transaction, whereas
+ * continuing leaves a complete one with an uncertain verdict.
+ *
+ * @param permit The permit.
+ * @return A #tenure_verdict.
+ */
+TENURE_GATE_INLINE int tenure_gate_precommit(const tenure_gate_permit *permit) {
+  if (TENURE_GATE_HAS_TSC && permit->mode == TENURE_CELL_MODE_TSC) {
+    if (TENURE_GATE_LIKELY(tenure_gate_still_held(permit, TENURE_CELL_MODE_TSC)))
+      return TENURE_VERDICT_HELD;
+  } else if (permit->mode == TENURE_CELL_MODE_BOOTTIME) {
+    if (TENURE_GATE_LIKELY(tenure_gate_still_held(permit, TENURE_CELL_MODE_BOOTTIME)))
+      return TENURE_VERDICT_HELD;
+  } else if (tenure_gate_is_unchecked(permit)) {
+    return TENURE_VERDICT_HELD;
+  }
+  return tenure_gate_precommit_slow(permit);
+}
+
+/**
+ * Releases the permit of an abandoned write, which must not be acknowledged.
+ *
+ * @param permit The permit.
+ */
+TENURE_GATE_INLINE void tenure_gate_leave(tenure_gate_permit *permit) {
+  if (permit->slot == 0)
+    permit->mode = TENURE_CELL_MODE_WIPED;
+  else
+    tenure_gate_leave_slow(permit);
+}
+
+/* tenure_gate_check() for a constant mode. Returns 1 if the gate is open. */
+TENURE_GATE_INLINE int tenure_gate_check_as(const tenure_gate_cell *cell, uint64_t *out_epoch,
+                                            uint32_t mode) {
+  const tenure_gate_window *const window = tenure_gate_window_of(cell, mode);
+  const uint64_t epoch = out_epoch ? __atomic_load_n(&cell->epoch, __ATOMIC_ACQUIRE) : 0;
+  const uint64_t soft = __atomic_load_n(&window->soft, __ATOMIC_ACQUIRE);
+  if (TENURE_GATE_UNLIKELY(soft - tenure_gate_now(cell, mode) >=
+                           __atomic_load_n(&window->limit, __ATOMIC_RELAXED)))
+    return 0;
+  if (out_epoch) *out_epoch = epoch;
+  return 1;
+}
+
+/**
+ * Tests whether a client write would be admitted now. Use it for reads that only the lease holder
+ * may serve, and to reject requests early. It updates no counter, and a drain does not wait for
+ * the caller.
+ *
+ * @param cell Cell from tenure_gate_cell_of().
+ * @param out_epoch Receives the epoch; 0 if only an unsafe option admits writes. May be NULL.
+ * @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection.
+ */
+TENURE_GATE_INLINE int tenure_gate_check(const tenure_gate_cell *cell, uint64_t *out_epoch) {
+  const uint32_t mode = __atomic_load_n(&cell->mode, __ATOMIC_RELAXED);
+  if (TENURE_GATE_HAS_TSC && mode == TENURE_CELL_MODE_TSC) {
+    if (TENURE_GATE_LIKELY(tenure_gate_check_as(cell, out_epoch, TENURE_CELL_MODE_TSC)))
+      return TENURE_REASON_NONE;
+  } else if (mode == TENURE_CELL_MODE_BOOTTIME) {
+    if (TENURE_GATE_LIKELY(tenure_gate_check_as(cell, out_epoch, TENURE_CELL_MODE_BOOTTIME)))
+      return TENURE_REASON_NONE;
+  } else if (mode == TENURE_CELL_MODE_DISABLED) {
+    if (out_epoch) *out_epoch = 0;
+    return TENURE_REASON_NONE;
+  }
+  return tenure_gate_check_slow(cell, out_epoch);
+}
+
+/**
+ * Fences a received record, for example on a replica. Call it atomically with the write that it
+ * guards.
+ *
+ * @param cell Cell from tenure_gate_cell_of().
+ * @param epoch Epoch of the record.
+ * @return 0 if `epoch` is at least the highest epoch seen; otherwise that highest epoch.
+ */
+TENURE_GATE_INLINE uint64_t tenure_gate_check_epoch(const tenure_gate_cell *cell, uint64_t epoch) {
+  const uint64_t seen = __atomic_load_n(&cell->epoch_seen, __ATOMIC_ACQUIRE);
+  return epoch >= seen ? 0 : seen;
+}
+
+#ifdef __cplusplus
+}
+#endif
+#endif /* TENURE_PERMIT_H */

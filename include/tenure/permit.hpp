@@ -1,0 +1,214 @@
+/// @file
+/// The write path of a gate: GateRef, Permit and Scope.
+///
+/// This header uses no C++ standard header, so files that only write compile quickly. Nothing here
+/// allocates, throws or blocks.
+#ifndef TENURE_PERMIT_HPP
+#define TENURE_PERMIT_HPP
+
+#include "enums.hpp"
+#include "permit.h"
+
+namespace tenure {
+
+/// Returns the stable name of a reason, such as "expired".
+inline const char* to_string(DenialReason reason) noexcept {
+  return tenure_reason_name(static_cast<int32_t>(reason));
+}
+
+/// Permission for one write. A drain waits until it is finished or destroyed. It belongs to one
+/// thread at a time.
+///
+///     tenure::Permit permit = gate.enter();
+///     if (!permit) return reject(permit.reason_name());
+///     write(batch, permit.epoch());
+///     if (permit.finish() == tenure::Verdict::Held) acknowledge();
+///     else report_unknown_outcome();
+class Permit {
+ public:
+  Permit(Permit&& other) noexcept
+      : raw_(other.raw_), reason_(other.reason_), committed_(other.committed_) {
+    other.reason_ = TENURE_REASON_CLOSED;
+  }
+  Permit& operator=(Permit&&) = delete;
+  /// Releases an unfinished permit. Its write must not be acknowledged.
+  ~Permit() {
+    if (*this) tenure_gate_leave(&raw_);
+  }
+
+  /// Returns whether the write is admitted.
+  explicit operator bool() const noexcept { return reason_ == TENURE_REASON_NONE; }
+  DenialReason reason() const noexcept { return static_cast<DenialReason>(reason_); }
+  const char* reason_name() const noexcept { return to_string(reason()); }
+  /// Returns the epoch to store with the write, or 0 if it was admitted without a lease. Store such
+  /// a write without an epoch, because replicas would reject an old one.
+  uint64_t epoch() const noexcept { return raw_.epoch; }
+  /// Returns whether an irrevocable step may proceed; call it before each one. Once true, the
+  /// result
+  /// stays true, because stopping would leave a partial transaction. False releases the permit.
+  bool precommit() noexcept {
+    if (!*this || committed_) return bool(*this);
+    committed_ = tenure_gate_precommit(&raw_) == TENURE_VERDICT_HELD;
+    if (!committed_) {
+      reason_ = tenure_gate_check(raw_.cell, nullptr);
+      // The gate has reopened under another epoch.
+      if (reason_ == TENURE_REASON_NONE) reason_ = TENURE_REASON_EXPIRED;
+      tenure_gate_leave(&raw_);
+    }
+    return committed_;
+  }
+  /// Releases the permit once the write is complete. Acknowledge the write only after
+  /// Verdict::Held.
+  [[nodiscard]] Verdict finish() noexcept {
+    if (!*this) return Verdict::Uncertain;
+    reason_ = TENURE_REASON_CLOSED;
+    return static_cast<Verdict>(tenure_gate_finish(&raw_));
+  }
+
+ private:
+  friend class GateRef;
+  friend class Scope;
+  // A rejected permit, for scopes that share another one.
+  Permit() noexcept : raw_{}, reason_(TENURE_REASON_CLOSED) {}
+  explicit Permit(const tenure_gate_cell* cell) noexcept : reason_(tenure_gate_enter(cell, &raw_)) {
+    if (!*this) raw_.epoch = 0;
+  }
+  Permit(const tenure_gate_cell* cell, WriteClass write_class, size_t writes) noexcept
+      : reason_(tenure_gate_enter_batch(cell, static_cast<uint32_t>(write_class), writes, &raw_)) {
+    if (!*this) raw_.epoch = 0;
+  }
+
+  tenure_gate_permit raw_;
+  int32_t reason_;
+  bool committed_ = false;
+};
+
+namespace detail {
+
+// A null GateRef points to a permanently disabled cell, so that the write path needs no null check.
+inline constexpr tenure_gate_cell null_cell = [] {
+  tenure_gate_cell cell{};
+  cell.mode = TENURE_CELL_MODE_DISABLED;
+  return cell;
+}();
+
+}  // namespace detail
+
+/// A copyable reference to a gate. It never dangles: once the gate is closed, it rejects all
+/// writes.
+///
+/// A null GateRef admits every write, with epoch 0 and Verdict::Held, so a server can run without
+/// Tenure and keep the same write path.
+class GateRef {
+ public:
+  /// @param cell A cell from tenure_gate_cell_of(), or null.
+  explicit GateRef(const tenure_gate_cell* cell) noexcept
+      : cell_(cell != nullptr ? cell : &detail::null_cell) {}
+  /// Creates a null reference.
+  constexpr GateRef() noexcept : cell_(&detail::null_cell) {}
+
+  /// Requests a permit for a client write.
+  Permit enter() const noexcept { return Permit(cell_); }
+  Permit enter(WriteClass write_class) const noexcept { return Permit(cell_, write_class, 1); }
+  /// Requests a permit for a batch. An empty batch is always admitted and may be acknowledged.
+  Permit enter_batch(size_t writes, WriteClass write_class = WriteClass::Client) const noexcept {
+    return Permit(cell_, write_class, writes);
+  }
+  /// Returns whether a write would be admitted now. It takes no permit and updates no counter.
+  bool check(uint64_t* epoch = nullptr) const noexcept {
+    return tenure_gate_check(cell_, epoch) == TENURE_REASON_NONE;
+  }
+  /// Fences a received record. Returns 0 if its epoch is current, or else the highest epoch seen.
+  uint64_t check_epoch(uint64_t epoch) const noexcept {
+    return tenure_gate_check_epoch(cell_, epoch);
+  }
+  /// Returns the cell, which is never null.
+  const tenure_gate_cell* cell() const noexcept { return cell_; }
+
+ private:
+  const tenure_gate_cell* cell_;
+};
+
+/// Shares one permit among all writes that a thread performs for one command.
+///
+///     std::string Connection::execute(Command& command) {
+///       tenure::Scope scope(gate);
+///       if (!scope) return rejected(scope);
+///       std::string reply = command.run();  // calls Storage::write()
+///       return scope.finish() == tenure::Verdict::Held ? reply : unknown_outcome();
+///     }
+///     Status Storage::write(Batch& batch) {
+///       tenure::Scope scope(gate);
+///       if (!scope.precommit()) return rejected(scope);
+///       batch.stamp(scope.epoch());
+///       Status status = db->write(batch);
+///       return scope.finish() == tenure::Verdict::Held ? status : unknown_outcome();
+///     }
+///
+/// A thread's outermost scope takes the permit, and nested scopes share it or its rejection. The
+/// storage layer can therefore open a scope for every write, which also covers background work and
+/// commands that are not known to write.
+///
+/// A scope lives on one thread's stack. Do not keep one while waiting for a client, or in fibers or
+/// coroutines that can change threads; pass a Permit instead.
+class Scope {
+ public:
+  explicit Scope(GateRef gate, WriteClass write_class = WriteClass::Client) noexcept
+      : outer_(find(gate.cell())),
+        cell_(gate.cell()),
+        own_(outer_ != nullptr ? Permit() : gate.enter(write_class)) {
+    if (outer_ != nullptr) return;
+    below_ = top_;
+    top_ = this;
+  }
+  Scope(const Scope&) = delete;
+  Scope& operator=(const Scope&) = delete;
+  static void* operator new(size_t) = delete;
+  /// Releases the permit of an unfinished outermost scope. Its writes must not be acknowledged.
+  ~Scope() { unlink(); }
+
+  /// Returns whether writes are admitted.
+  explicit operator bool() const noexcept { return bool(permit()); }
+  DenialReason reason() const noexcept { return permit().reason(); }
+  const char* reason_name() const noexcept { return permit().reason_name(); }
+  /// Returns whether an outer scope owns the permit.
+  bool nested() const noexcept { return outer_ != nullptr; }
+  /// See Permit::epoch().
+  uint64_t epoch() const noexcept { return permit().epoch(); }
+  /// See Permit::precommit(). The result is shared by all scopes of the permit.
+  bool precommit() noexcept { return permit().precommit(); }
+  /// Finishes the scope. Only the outermost scope releases the permit, and only its verdict allows
+  /// an acknowledgement. In a nested scope, Verdict::Held means that the caller may continue.
+  [[nodiscard]] Verdict finish() noexcept {
+    if (outer_ != nullptr) return outer_->own_ ? Verdict::Held : Verdict::Uncertain;
+    unlink();
+    return own_.finish();
+  }
+
+ private:
+  Permit& permit() noexcept { return outer_ != nullptr ? outer_->own_ : own_; }
+  const Permit& permit() const noexcept { return outer_ != nullptr ? outer_->own_ : own_; }
+  static Scope* find(const tenure_gate_cell* cell) noexcept {
+    Scope* scope = top_;
+    while (scope != nullptr && scope->cell_ != cell) scope = scope->below_;
+    return scope;
+  }
+  void unlink() noexcept {
+    for (Scope** link = &top_; *link != nullptr; link = &(*link)->below_) {
+      if (*link != this) continue;
+      *link = below_;
+      return;
+    }
+  }
+
+  // This thread's outermost scopes, one per gate.
+  static inline thread_local Scope* top_ TENURE_GATE_TLS = nullptr;
+  Scope* const outer_;
+  Scope* below_ = nullptr;
+  const tenure_gate_cell* const cell_;
+  Permit own_;
+};
+
+}  // namespace tenure
+
+#endif  // TENURE_PERMIT_HPP

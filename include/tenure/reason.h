@@ -1,0 +1,178 @@
+/* Generated from src/ffi by `make fix`. Do not edit. */
+/**
+ * @file
+ * Enumerations of the write gate.
+ */
+#ifndef TENURE_REASON_H
+#define TENURE_REASON_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+/**
+ * Why a write is rejected. Treat an unknown value from a newer library as a rejection.
+ */
+enum tenure_reason
+#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+  : int32_t
+#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+ {
+  /**
+   * The write is admitted.
+   */
+  TENURE_REASON_NONE = 0,
+  /**
+   * No lease was granted since the gate was opened or reset.
+   */
+  TENURE_REASON_NEVER_GRANTED = 1,
+  /**
+   * The lease has expired, or too little of it remains for a new write.
+   */
+  TENURE_REASON_EXPIRED = 2,
+  /**
+   * Another node has a higher epoch.
+   */
+  TENURE_REASON_SUPERSEDED = 3,
+  /**
+   * The gate is draining or drained.
+   */
+  TENURE_REASON_DRAINING = 4,
+  /**
+   * The clocks disagree, or the deadline was not refreshed within the refresh window.
+   */
+  TENURE_REASON_CLOCK = 5,
+  /**
+   * The node is poisoned.
+   */
+  TENURE_REASON_POISONED = 6,
+  /**
+   * This process is a forked child of the one that opened the gate.
+   */
+  TENURE_REASON_FORKED = 7,
+  /**
+   * The gate was closed permanently.
+   */
+  TENURE_REASON_CLOSED = 8,
+  /**
+   * The machine was suspended, and no lease has been granted since.
+   */
+  TENURE_REASON_SUSPENDED = 9,
+  /**
+   * The machine was restored from a snapshot, cloned or moved. A higher epoch reopens the gate.
+   */
+  TENURE_REASON_RESTORED = 10,
+  /**
+   * The host missed its watchdog ping.
+   */
+  TENURE_REASON_WATCHDOG_EXPIRED = 11,
+  /**
+   * Routed writes only: another group owns the shard. Redirect the client.
+   */
+  TENURE_REASON_AWAY = 32,
+  /**
+   * Routed writes only: the shard is migrating. Park the request until the `unpark` callback.
+   */
+  TENURE_REASON_FROZEN = 33,
+  /**
+   * Routed writes only: the shard does not exist, or the routing table is not loaded yet.
+   */
+  TENURE_REASON_UNKNOWN_SHARD = 34,
+};
+#ifndef __cplusplus
+#if __STDC_VERSION__ >= 202311L
+typedef enum tenure_reason tenure_reason;
+#else
+typedef int32_t tenure_reason;
+#endif // __STDC_VERSION__ >= 202311L
+#endif // __cplusplus
+
+/**
+ * Whether a completed write may be acknowledged.
+ */
+enum tenure_verdict
+#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+  : int32_t
+#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+ {
+  /**
+   * The write completed while the lease was provably valid. Acknowledge it.
+   */
+  TENURE_VERDICT_HELD = 0,
+  /**
+   * The lease may have expired before the write completed. Do not acknowledge it.
+   */
+  TENURE_VERDICT_UNCERTAIN = 1,
+};
+#ifndef __cplusplus
+#if __STDC_VERSION__ >= 202311L
+typedef enum tenure_verdict tenure_verdict;
+#else
+typedef int32_t tenure_verdict;
+#endif // __STDC_VERSION__ >= 202311L
+#endif // __cplusplus
+
+/**
+ * Origin of a write, which determines the admission rule.
+ */
+enum tenure_write_class
+#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+  : int32_t
+#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+ {
+  /**
+   * A client's write. Requires the lease.
+   */
+  TENURE_WRITE_CLASS_CLIENT = 0,
+  /**
+   * A write that a replica applies from its primary. Admitted unless this node holds the lease,
+   * in which case it is rejected as superseded.
+   */
+  TENURE_WRITE_CLASS_REPLICATION = 1,
+  /**
+   * Data loaded before the node starts serving. Admitted like replication.
+   */
+  TENURE_WRITE_CLASS_BOOTSTRAP = 2,
+  /**
+   * A background write that can wait. Requires the lease, but its rejections are not counted.
+   */
+  TENURE_WRITE_CLASS_DEFERRABLE = 3,
+};
+#ifndef __cplusplus
+#if __STDC_VERSION__ >= 202311L
+typedef enum tenure_write_class tenure_write_class;
+#else
+typedef int32_t tenure_write_class;
+#endif // __STDC_VERSION__ >= 202311L
+#endif // __cplusplus
+
+/**
+ * Phase of a gate.
+ */
+enum tenure_gate_phase
+#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+  : int32_t
+#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+ {
+  /**
+   * Writes are rejected.
+   */
+  TENURE_GATE_PHASE_CLOSED = 0,
+  /**
+   * Writes are admitted.
+   */
+  TENURE_GATE_PHASE_OPEN = 1,
+  /**
+   * New writes are rejected, and in-flight writes may finish.
+   */
+  TENURE_GATE_PHASE_DRAINING = 2,
+};
+#ifndef __cplusplus
+#if __STDC_VERSION__ >= 202311L
+typedef enum tenure_gate_phase tenure_gate_phase;
+#else
+typedef int32_t tenure_gate_phase;
+#endif // __STDC_VERSION__ >= 202311L
+#endif // __cplusplus
+
+#endif /* TENURE_REASON_H */

@@ -1,0 +1,175 @@
+/**
+ * @file
+ * The routed write path: inline functions that find a shard's gate and obtain a permit from it.
+ *
+ * In addition to the guarantee of tenure/permit.h, at most one group admits writes to a migrating
+ * shard, and every write admitted before the cutover is copied.
+ *
+ * @code
+ *   tenure_route_permit permit;
+ *   int reason = tenure_route_enter(routes, shard, &permit);
+ *   if (reason == TENURE_REASON_FROZEN) return park(request);    // until the unpark callback
+ *   if (reason != TENURE_REASON_NONE) return redirect(client);   // see tenure_shards_locate()
+ *   write(batch, permit.gate.epoch);
+ *   wait_for_replicas();                                         // see tenure_shards_acks()
+ *   if (tenure_route_finish(&permit) == TENURE_VERDICT_HELD) acknowledge(client);
+ *   else report_unknown_outcome(client);
+ * @endcode
+ *
+ * The library owns the routing table, which remains readable for the lifetime of the process. The
+ * rules of tenure/permit.h for permits, threads and fork() apply.
+ *
+ * @warning Experimental: this API may change in any release.
+ */
+#ifndef TENURE_ROUTE_H
+#define TENURE_ROUTE_H
+
+#include "permit.h"
+
+#ifdef __cplusplus
+extern "C" {
+#endif
+
+/* Memory layout shared with the library. Hosts must not use it directly. */
+
+#define TENURE_ROUTE_GATE_BITS 30u
+#define TENURE_ROUTE_GATE_MASK ((1u << TENURE_ROUTE_GATE_BITS) - 1u)
+#define TENURE_ROUTE_OPEN 2u
+#define TENURE_ROUTE_STAMP_BITS 24u
+
+/** A node's lock-free routing table. Its fields are private. */
+typedef struct tenure_routes {
+  uint32_t layout;
+  uint32_t shards;
+  const uint64_t *words;
+  const tenure_gate_cell *const *gates;
+} tenure_routes;
+
+/** Fingerprint of this layout, which the library compares with its own. */
+#define TENURE_ROUTE_LAYOUT_ID                                                                  \
+  (TENURE_GATE_LAYOUT_ID ^                                                                      \
+   ((uint64_t)TENURE_ROUTE_OPEN << 32 | TENURE_ROUTE_GATE_BITS << 24 |                          \
+    offsetof(tenure_routes, shards) << 16 | offsetof(tenure_routes, words) << 8 |               \
+    offsetof(tenure_routes, gates)))
+
+/** Permission for a write to shards of one group. Only `gate.epoch` is public. */
+typedef struct tenure_route_permit {
+  tenure_gate_permit gate;
+  const tenure_routes *routes;
+} tenure_route_permit;
+
+/* Returns the rejection reason for a shard that is not open. */
+TENURE_GATE_INLINE int tenure_route_reason(uint64_t word) {
+  const uint32_t state = (uint32_t)(word >> TENURE_ROUTE_GATE_BITS) & 3u;
+  if (state == 1u) return TENURE_REASON_AWAY;
+  return state == 3u ? TENURE_REASON_FROZEN : TENURE_REASON_UNKNOWN_SHARD;
+}
+
+/* Loads a shard's routing entry. Returns 0 and sets `*reason` if the shard is not open here. */
+TENURE_GATE_INLINE uint64_t tenure_route_word(const tenure_routes *routes, uint32_t shard,
+                                              int *reason) {
+  uint64_t word;
+  if (TENURE_GATE_UNLIKELY(shard >= __atomic_load_n(&routes->shards, __ATOMIC_ACQUIRE))) {
+    *reason = TENURE_REASON_UNKNOWN_SHARD;
+    return 0;
+  }
+  word = __atomic_load_n(&routes->words[shard], __ATOMIC_ACQUIRE);
+  if (TENURE_GATE_LIKELY(((uint32_t)(word >> TENURE_ROUTE_GATE_BITS) & 3u) == TENURE_ROUTE_OPEN))
+    return word;
+  *reason = tenure_route_reason(word);
+  return 0;
+}
+
+TENURE_GATE_INLINE const tenure_gate_cell *tenure_route_gate(const tenure_routes *routes,
+                                                             uint64_t word) {
+  return __atomic_load_n(&routes->gates[(uint32_t)word & TENURE_ROUTE_GATE_MASK], __ATOMIC_ACQUIRE);
+}
+
+/**
+ * Requests a permit for a client write to a shard. A cutover waits until the permit is released.
+ * After a rejection there is nothing to release.
+ *
+ * @param routes Routing table from tenure_shards_routes().
+ * @param shard Shard number.
+ * @param permit Receives the permit if the write is admitted.
+ * @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection.
+ */
+TENURE_GATE_INLINE int tenure_route_enter(const tenure_routes *routes, uint32_t shard,
+                                          tenure_route_permit *permit) {
+  int reason = TENURE_REASON_UNKNOWN_SHARD;
+  for (;;) {
+    const uint64_t word = tenure_route_word(routes, shard, &reason);
+    if (TENURE_GATE_UNLIKELY(word == 0)) return reason;
+    reason = tenure_gate_enter(tenure_route_gate(routes, word), &permit->gate);
+    if (TENURE_GATE_UNLIKELY(reason != TENURE_REASON_NONE)) return reason;
+    permit->routes = routes;
+    /* Count the write before rereading the entry. */
+    __atomic_signal_fence(__ATOMIC_SEQ_CST);
+    if (TENURE_GATE_LIKELY(__atomic_load_n(&routes->words[shard], __ATOMIC_ACQUIRE) == word))
+      return TENURE_REASON_NONE;
+    tenure_gate_leave(&permit->gate);
+  }
+}
+
+/**
+ * Extends a permit to another shard of the same group. The permit stays valid either way.
+ *
+ * @param permit The permit.
+ * @param shard Shard number.
+ * @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection. A shard of another group
+ *   yields #TENURE_REASON_AWAY.
+ */
+TENURE_GATE_INLINE int tenure_route_extend(const tenure_route_permit *permit, uint32_t shard) {
+  int reason = TENURE_REASON_UNKNOWN_SHARD;
+  const uint64_t word = tenure_route_word(permit->routes, shard, &reason);
+  if (TENURE_GATE_UNLIKELY(word == 0)) return reason;
+  return tenure_route_gate(permit->routes, word) == permit->gate.cell ? TENURE_REASON_NONE
+                                                                      : TENURE_REASON_AWAY;
+}
+
+/**
+ * Releases a permit, like tenure_gate_finish(). Call it once all required replicas have
+ * acknowledged the write.
+ *
+ * @param permit The permit.
+ * @return A #tenure_verdict.
+ */
+TENURE_GATE_INLINE int tenure_route_finish(tenure_route_permit *permit) {
+  return tenure_gate_finish(&permit->gate);
+}
+
+/**
+ * Releases the permit of an abandoned write, which must not be acknowledged.
+ *
+ * @param permit The permit.
+ */
+TENURE_GATE_INLINE void tenure_route_leave(tenure_route_permit *permit) {
+  tenure_gate_leave(&permit->gate);
+}
+
+/**
+ * Tests whether this process may serve a read as the shard's primary. Call it before and after the
+ * read, which is valid if both calls succeed with the same stamp.
+ *
+ * @param routes Routing table from tenure_shards_routes().
+ * @param shard Shard number.
+ * @param out_stamp Receives the stamp.
+ * @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection.
+ */
+TENURE_GATE_INLINE int tenure_route_check(const tenure_routes *routes, uint32_t shard,
+                                          uint64_t *out_stamp) {
+  int reason = TENURE_REASON_UNKNOWN_SHARD;
+  uint64_t epoch = 0;
+  const uint64_t word = tenure_route_word(routes, shard, &reason);
+  if (TENURE_GATE_UNLIKELY(word == 0)) return reason;
+  reason = tenure_gate_check(tenure_route_gate(routes, word), &epoch);
+  /* Include the epoch, because the lease may be lost and regained while the entry is unchanged. */
+  *out_stamp = epoch << TENURE_ROUTE_STAMP_BITS |
+               ((word >> 32) & ((1u << TENURE_ROUTE_STAMP_BITS) - 1u));
+  return reason;
+}
+
+#ifdef __cplusplus
+}
+#endif
+#endif /* TENURE_ROUTE_H */

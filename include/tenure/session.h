@@ -1,0 +1,155 @@
+/* Generated from src/ffi by `make fix`. Do not edit. */
+/**
+ * @file
+ * Sessions: the identities that hold locks.
+ */
+#ifndef TENURE_SESSION_H
+#define TENURE_SESSION_H
+
+#include "node.h"
+
+/**
+ * Size of a session secret in bytes.
+ */
+#define TENURE_SECRET_SIZE 16
+
+/**
+ * A session. It loses all its locks if it is not renewed within its TTL.
+ */
+typedef struct tenure_session {
+  /**
+   * Opaque.
+   */
+  uint64_t id;
+} tenure_session;
+
+/**
+ * A lock held by a session.
+ */
+typedef struct tenure_grant {
+  /**
+   * Lock key.
+   */
+  tenure_bytes key;
+  /**
+   * Fencing token.
+   */
+  uint64_t token;
+} tenure_grant;
+
+#ifdef __cplusplus
+extern "C" {
+#endif // __cplusplus
+
+/**
+ * Returns the node's default session, which is named after the node.
+ *
+ * @param node Node handle.
+ * @param out_session Receives the handle, which is the same on every call. It is freed with the
+ *   node's handle, and tenure_session_free() ignores it.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe. May be called from a callback.
+ */
+int32_t tenure_node_session(tenure_node node,
+                            struct tenure_session *out_session,
+                            tenure_error *err);
+
+/**
+ * Opens an additional session, which the library renews.
+ *
+ * @param node Node handle.
+ * @param name Holder name that other nodes see: 1 to 64 printable ASCII characters.
+ * @param ttl_ms TTL in ms, 100 to 86400000.
+ * @param out_session Receives the handle. Free it with tenure_session_free().
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_session_open(tenure_node node,
+                            tenure_bytes name,
+                            uint64_t ttl_ms,
+                            struct tenure_session *out_session,
+                            tenure_error *err);
+
+/**
+ * Closes a session: its locks are released, and its pending calls fail with #TENURE_ERR_CLOSED.
+ * Idempotent.
+ *
+ * @param session Session handle.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_MISUSE for the default session. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_session_close(struct tenure_session session, tenure_error *err);
+
+/**
+ * Frees the handle. An open session is closed in the background.
+ *
+ * @param session Handle to free. May be zero or already freed.
+ * @note Thread-safe, even during other calls on the handle. May be called from a callback. Does
+ *   nothing in a forked child.
+ */
+void tenure_session_free(struct tenure_session session);
+
+/**
+ * Returns the session secret, with which a later process can call tenure_node_take_over(). Store
+ * it where only that process can read it. It changes when the session reopens after a loss.
+ *
+ * @param session Session handle.
+ * @param out_secret Receives TENURE_SECRET_SIZE bytes.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe. Waits for the disk or a quorum unless the node is in memory, so call it from
+ *   a callback only on an in-memory node.
+ */
+int32_t tenure_session_secret(struct tenure_session session,
+                              uint8_t *out_secret,
+                              tenure_error *err);
+
+/**
+ * Opens a session that replaces another one, whose process may have exited or stalled. The old
+ * session is closed, and its requests are rejected from then on.
+ *
+ * @param node Node handle.
+ * @param name Holder name, as for tenure_session_open().
+ * @param ttl_ms TTL in ms, 100 to 86400000.
+ * @param secret The old session's secret.
+ * @param keep If true, the new session inherits the locks, each under a higher fencing token; see
+ *   tenure_session_inherited(). Otherwise they are lost, and become free after their lock delays.
+ * @param out_session Receives the handle. Free it with tenure_session_free().
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_EXPIRED if the old session no longer exists; #TENURE_ERR_LIMIT if it holds
+ *   more than 4096 locks. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_node_take_over(tenure_node node,
+                              tenure_bytes name,
+                              uint64_t ttl_ms,
+                              tenure_bytes secret,
+                              bool keep,
+                              struct tenure_session *out_session,
+                              tenure_error *err);
+
+/**
+ * Returns the locks inherited by tenure_node_take_over(), sorted by token. Each lock is returned
+ * only once, and the caller must then release it like any other.
+ *
+ * @param session Session handle.
+ * @param out_grants Receives the array, or NULL if it is empty. Free it with tenure_free().
+ * @param out_count Receives the number of elements.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe. Waits for the disk or a quorum unless the node is in memory, so call it from
+ *   a callback only on an in-memory node.
+ */
+int32_t tenure_session_inherited(struct tenure_session session,
+                                 struct tenure_grant **out_grants,
+                                 size_t *out_count,
+                                 tenure_error *err);
+
+#ifdef __cplusplus
+}  // extern "C"
+#endif  // __cplusplus
+
+#endif /* TENURE_SESSION_H */

@@ -1,0 +1,148 @@
+//! Conventions, statuses and basic types of the C API.
+//!
+//! Handles. Objects are identified by typed integer handles, passed by value. A handle that was
+//! never issued, is freed or has another type yields #TENURE_ERR_BAD_HANDLE and is never
+//! dereferenced. A handle may be freed while other threads use it. The zero handle identifies
+//! nothing.
+//!
+//! Statuses. Functions return a #tenure_status as int32_t: 0 is success, 1-99 are expected
+//! outcomes, 100-199 usage errors, 200-299 environment failures, and 900-999 library bugs. Classify
+//! unknown statuses with tenure_status_is().
+//!
+//! Common errors. Any function may return #TENURE_ERR_INVALID_ARGUMENT, #TENURE_ERR_BAD_HANDLE,
+//! #TENURE_ERR_FORKED, #TENURE_ERR_CLOSED, #TENURE_ERR_LIMIT, #TENURE_ERR_POISONED, or
+//! #TENURE_ERR_PANIC, which means that a bug was caught and the node is now poisoned. A function
+//! that uses the ledger may also return #TENURE_ERR_UNAVAILABLE (no quorum in time, so the outcome
+//! is unknown), #TENURE_ERR_IO, #TENURE_ERR_FORBIDDEN (denied by the ACL) or
+//! #TENURE_ERR_UNSUPPORTED (not provided by the lock service or the minimal build).
+//!
+//! Parameters. Inputs come first, then callbacks, outputs (`out_*`) and `err`. Outputs are written
+//! only on success. Inputs are borrowed for the duration of the call, and copied if needed later.
+//! Durations are in milliseconds.
+//!
+//! Options. Options are passed in a struct. Initialize it with its `TENURE_*_INIT` macro, which
+//! sets `struct_size` and the defaults. Unknown flags and nonzero reserved fields are rejected.
+//!
+//! Results. A result of variable size is allocated by the library. One call of tenure_free() frees
+//! it, with everything that it points to. JSON is returned only for status reports.
+//!
+//! Threads. Every function documents its thread rules. No function is async-signal-safe. A call
+//! needs at most 64 KiB of stack. See #tenure_done_fn for the rules that apply to callbacks.
+//!
+//! fork(). In a forked child, calls on the parent's handles return #TENURE_ERR_FORKED, gates are
+//! closed, and freeing a handle does nothing. The child may open its own node. A daemon must open
+//! its node after it forks.
+//!
+//! File descriptors. While a node is open, do not close descriptors that you did not open, as
+//! closefrom(3) does. A durable node detects the loss of its files: it is poisoned, and does not
+//! write to files that reuse their numbers. Network connections cannot detect it.
+//!
+//! Process state. The library's threads are named `tenure-*` and block all signals. The library
+//! installs no signal handlers, never writes to descriptors 0 to 2, keeps its own descriptors at 3
+//! and above with FD_CLOEXEC, and aborts the process only if `gate.on_expiry` requests it.
+
+use std::ffi::{c_char, c_void};
+
+use super::guard::guard_or;
+use crate::base::{Error, Result, Status};
+
+/// ABI version. It changes only when compiled programs would break. Opening a node or a fence fails
+/// with #TENURE_ERR_ABI_MISMATCH unless the header and the library agree on it.
+pub const TENURE_ABI_VERSION: u32 = 3;
+
+/// A timeout that never expires.
+pub const TENURE_FOREVER: u64 = u64::MAX;
+
+/// A borrowed byte string. Text is UTF-8 and need not be NUL-terminated. `{NULL, 0}` is empty.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_bytes {
+    /// First byte. May be NULL only if `len` is 0.
+    pub ptr: *const c_void,
+    /// Length in bytes.
+    pub len: usize,
+}
+
+/// A name and a value, such as a setting or a label.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_pair {
+    /// Name, as UTF-8.
+    pub name: tenure_bytes,
+    /// Value, as UTF-8.
+    pub value: tenure_bytes,
+}
+
+/// Error details, in memory that the caller provides. It needs no initialization and no cleanup.
+/// After a successful call, `status` is #TENURE_OK and `message` is empty.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_error {
+    /// Always 256, set by the library.
+    pub struct_size: u32,
+    /// The status that the call returned.
+    pub status: i32,
+    /// TENURE_IS_RETRIABLE, TENURE_IS_MAYBE_APPLIED and TENURE_IS_FATAL, as they apply.
+    pub flags: u32,
+    /// errno of the failed system call, or 0.
+    pub os_errno: i32,
+    /// The fencing token or epoch concerned, such as the holder's after #TENURE_ERR_BUSY; or 0.
+    pub token: u64,
+    /// Time until a retry can succeed, in ms, after #TENURE_ERR_TOO_EARLY; otherwise 0.
+    pub retry_after_ms: u64,
+    /// Must be 0.
+    pub reserved: u64,
+    /// Description that names the argument, file, key or limit concerned. Always NUL-terminated,
+    /// and truncated at a character boundary.
+    pub message: [c_char; 216],
+}
+
+/// Returns the library's version.
+///
+/// @return major * 1000000 + minor * 1000 + patch. Compare it with TENURE_VERSION_NUMBER.
+/// @note Thread-safe and non-blocking. May be called from a callback and after fork().
+#[unsafe(no_mangle)]
+pub extern "C" fn tenure_version_number() -> u32 {
+    fn part(text: &str) -> u32 {
+        text.parse().unwrap_or(0)
+    }
+    guard_or(0, || {
+        part(env!("CARGO_PKG_VERSION_MAJOR")) * 1_000_000
+            + part(env!("CARGO_PKG_VERSION_MINOR")) * 1_000
+            + part(env!("CARGO_PKG_VERSION_PATCH"))
+    })
+}
+
+/// Returns the library's version as text, such as "0.1.0".
+///
+/// @return A static string.
+/// @note Thread-safe and non-blocking. May be called from a callback and after fork().
+#[unsafe(no_mangle)]
+pub extern "C" fn tenure_version_string() -> *const c_char {
+    guard_or(c"".as_ptr(), || concat!(env!("CARGO_PKG_VERSION"), "\0").as_ptr().cast())
+}
+
+/// Returns the library's ABI version.
+///
+/// @return The TENURE_ABI_VERSION that the library was built with.
+/// @note Thread-safe and non-blocking. May be called from a callback and after fork().
+#[unsafe(no_mangle)]
+pub extern "C" fn tenure_abi_version() -> u32 {
+    guard_or(TENURE_ABI_VERSION, || TENURE_ABI_VERSION)
+}
+
+/// Fails unless the caller was compiled with the same `what` as the library.
+pub(super) fn check_abi(what: &str, header: u64, library: u64) -> Result<()> {
+    if header == library {
+        return Ok(());
+    }
+    let text = format!(
+        "cannot use this library: its {what} is {library:#x}, but the header's is {header:#x}; \
+          recompile with the library's headers"
+    );
+    Err(Error::new(Status::AbiMismatch, text))
+}
+
+pub(super) fn check_abi_version(header: u32) -> Result<()> {
+    check_abi("ABI version", header.into(), TENURE_ABI_VERSION.into())
+}

@@ -1,0 +1,234 @@
+//! Queries for the holders and waiters of locks.
+
+use super::args::{OutParameter, bytes, check_limit, ms_up};
+use super::base::{tenure_bytes, tenure_error};
+use super::guard::guard_on;
+use super::lock::tenure_lock_mode;
+use super::node::{NodeObject, tenure_node};
+use super::owned::{Arena, OwnedOut};
+use super::session::key_from_c;
+use super::session::{SessionObject, tenure_session};
+use crate::base::key::KEY_MAX;
+use crate::node::{Holder, LockMode, Waiter};
+
+/// A holder of a lock, or a waiter in its queue.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_holder {
+    /// Session name, which is the node ID for a default session.
+    pub node: tenure_bytes,
+    /// Metadata of the grant or request.
+    pub metadata: tenure_bytes,
+    /// Session ID.
+    pub session: u64,
+    /// Fencing token; 0 for a waiter.
+    pub token: u64,
+    /// Time until the grant expires on the ledger clock unless renewed; 0 for a waiter.
+    pub remaining_ms: u64,
+    /// Time spent holding or waiting.
+    pub elapsed_ms: u64,
+    /// A #tenure_lock_mode.
+    pub mode: i32,
+    /// Semaphore units; 1 in other modes.
+    pub units: u32,
+    /// Total units of the semaphore; 1 in other modes.
+    pub limit: u32,
+    /// Number of waiters for the lock; 0 for a waiter.
+    pub waiters: u32,
+}
+
+/// A held lock.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_lock_info {
+    /// Lock key.
+    pub key: tenure_bytes,
+    /// The holders.
+    pub holders: *const tenure_holder,
+    /// Number of holders.
+    pub holder_count: usize,
+}
+
+/// The holders and waiters of a lock.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_contenders {
+    /// The holders, sorted by token.
+    pub holders: *const tenure_holder,
+    /// Number of holders.
+    pub holder_count: usize,
+    /// The waiters, in queue order.
+    pub waiters: *const tenure_holder,
+    /// Number of waiters.
+    pub waiter_count: usize,
+    /// Remaining lock delay in ms.
+    pub delay_ms: u64,
+}
+
+/// Returns the holder of a lock. Of several holders, it returns the one with the lowest token.
+/// Linearizable.
+///
+/// @param session Session handle.
+/// @param key Lock key, 1 to 1024 bytes.
+/// @param out_holder Receives the holder, or NULL if the lock is free. Free it with tenure_free().
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe. Waits for the disk or a quorum unless the node is in memory, so call it from
+///   a callback only on an in-memory node.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_session_holder(
+    session: tenure_session,
+    key: tenure_bytes,
+    out_holder: *mut *mut tenure_holder,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_on(session.id, err, |s: &SessionObject| {
+        let out = OwnedOut::object(out_holder, "out_holder")?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.put(s.session.holder(key_from_c(key)?)?, holder_to_c) }
+    })
+}
+
+/// Returns the holder of a lock from this node's own state, which may be stale.
+///
+/// @param session Session handle.
+/// @param key Lock key, 1 to 1024 bytes.
+/// @param out_holder Receives the holder, or NULL if the lock is free. Free it with tenure_free().
+/// @param out_applied Receives this node's applied log index; 0 for an in-memory node. May be NULL.
+/// @param out_age_ms Receives an upper bound on the staleness; 0 for a standalone node. May be
+///   NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_session_holder_local(
+    session: tenure_session,
+    key: tenure_bytes,
+    out_holder: *mut *mut tenure_holder,
+    out_applied: *mut u64,
+    out_age_ms: *mut u64,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_on(session.id, err, |s: &SessionObject| {
+        let out = OwnedOut::object(out_holder, "out_holder")?;
+        let applied = OutParameter::optional(out_applied, "out_applied")?;
+        let age = OutParameter::optional(out_age_ms, "out_age_ms")?;
+        // SAFETY: guaranteed by the caller.
+        unsafe {
+            let local = s.session.holder_local(key_from_c(key)?)?;
+            out.put(local.holder, holder_to_c)?;
+            applied.set(local.applied);
+            age.set(ms_up(local.age));
+        }
+        Ok(())
+    })
+}
+
+/// Returns the holders and waiters of a lock. Linearizable.
+///
+/// @param session Session handle.
+/// @param key Lock key, 1 to 1024 bytes.
+/// @param out_contenders Receives the result. Free it with tenure_free().
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe. Waits for the disk or a quorum unless the node is in memory, so call it from
+///   a callback only on an in-memory node.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_session_contenders(
+    session: tenure_session,
+    key: tenure_bytes,
+    out_contenders: *mut *mut tenure_contenders,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_on(session.id, err, |s: &SessionObject| {
+        let out = OwnedOut::object(out_contenders, "out_contenders")?;
+        // SAFETY: guaranteed by the caller.
+        unsafe {
+            out.put([s.session.contenders(key_from_c(key)?)?], |arena, found| {
+                let (holders, holder_count) = arena.list(found.holders, holder_to_c);
+                let (waiters, waiter_count) = arena.list(found.waiters, waiter_to_c);
+                tenure_contenders {
+                    holders,
+                    holder_count,
+                    waiters,
+                    waiter_count,
+                    delay_ms: ms_up(found.delay),
+                }
+            })
+        }
+    })
+}
+
+/// Lists the held locks under a prefix, sorted by key.
+///
+/// @param node Node handle.
+/// @param prefix Key prefix, at most 1024 bytes. Empty matches every key.
+/// @param limit Maximum number of locks, 1 to 1048576.
+/// @param out_locks Receives the array, or NULL if it is empty. Free it with tenure_free().
+/// @param out_count Receives the number of elements.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe. Waits for the disk or a quorum unless the node is in memory, so call it from
+///   a callback only on an in-memory node.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_node_locks(
+    node: tenure_node,
+    prefix: tenure_bytes,
+    limit: usize,
+    out_locks: *mut *mut tenure_lock_info,
+    out_count: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_on(node.id, err, |n: &NodeObject| {
+        let out = OwnedOut::list(out_locks, "out_locks", out_count)?;
+        check_limit("limit", limit, 1 << 20)?;
+        // SAFETY: guaranteed by the caller.
+        unsafe {
+            out.put(n.node.locks(bytes(prefix, "prefix", KEY_MAX)?, limit)?, |arena, info| {
+                let (holders, holder_count) = arena.list(info.holders, holder_to_c);
+                tenure_lock_info { key: arena.bytes(info.key.as_bytes()), holders, holder_count }
+            })
+        }
+    })
+}
+
+pub(super) fn holder_to_c(arena: &mut Arena, holder: Holder) -> tenure_holder {
+    let (mode, units, limit) = mode_to_c(holder.mode);
+    tenure_holder {
+        node: arena.bytes(holder.node),
+        metadata: arena.bytes(holder.metadata),
+        session: holder.session.0,
+        token: holder.token.0,
+        remaining_ms: ms_up(holder.remaining),
+        elapsed_ms: holder.held_for.as_millis() as u64,
+        mode,
+        units,
+        limit,
+        waiters: holder.waiters,
+    }
+}
+
+fn waiter_to_c(arena: &mut Arena, waiter: Waiter) -> tenure_holder {
+    let (mode, units, limit) = mode_to_c(waiter.mode);
+    tenure_holder {
+        node: arena.bytes(waiter.node),
+        metadata: arena.bytes(waiter.metadata),
+        session: waiter.session.0,
+        token: 0,
+        remaining_ms: 0,
+        elapsed_ms: waiter.waited.as_millis() as u64,
+        mode,
+        units,
+        limit,
+        waiters: 0,
+    }
+}
+
+/// Returns the mode, the units and the limit.
+fn mode_to_c(mode: LockMode) -> (i32, u32, u32) {
+    match mode {
+        LockMode::Exclusive => (tenure_lock_mode::Exclusive as i32, 1, 1),
+        LockMode::Shared => (tenure_lock_mode::Shared as i32, 1, 1),
+        LockMode::Permits { count, limit } => (tenure_lock_mode::Semaphore as i32, count, limit),
+    }
+}

@@ -1,0 +1,102 @@
+//! Enumerations of the write gate.
+
+use crate::gate::{DenialReason, GatePhase, RouteDenial, WriteClass};
+
+/// Why a write is rejected. Treat an unknown value from a newer library as a rejection.
+#[repr(i32)]
+pub enum tenure_reason {
+    /// The write is admitted.
+    None = 0,
+    /// No lease was granted since the gate was opened or reset.
+    NeverGranted = 1,
+    /// The lease has expired, or too little of it remains for a new write.
+    Expired = 2,
+    /// Another node has a higher epoch.
+    Superseded = 3,
+    /// The gate is draining or drained.
+    Draining = 4,
+    /// The clocks disagree, or the deadline was not refreshed within the refresh window.
+    Clock = 5,
+    /// The node is poisoned.
+    Poisoned = 6,
+    /// This process is a forked child of the one that opened the gate.
+    Forked = 7,
+    /// The gate was closed permanently.
+    Closed = 8,
+    /// The machine was suspended, and no lease has been granted since.
+    Suspended = 9,
+    /// The machine was restored from a snapshot, cloned or moved. A higher epoch reopens the gate.
+    Restored = 10,
+    /// The host missed its watchdog ping.
+    WatchdogExpired = 11,
+    /// Routed writes only: another group owns the shard. Redirect the client.
+    Away = 32,
+    /// Routed writes only: the shard is migrating. Park the request until the `unpark` callback.
+    Frozen = 33,
+    /// Routed writes only: the shard does not exist, or the routing table is not loaded yet.
+    UnknownShard = 34,
+}
+
+/// Whether a completed write may be acknowledged.
+#[repr(i32)]
+pub enum tenure_verdict {
+    /// The write completed while the lease was provably valid. Acknowledge it.
+    Held = 0,
+    /// The lease may have expired before the write completed. Do not acknowledge it.
+    Uncertain = 1,
+}
+
+/// Origin of a write, which determines the admission rule.
+#[repr(i32)]
+pub enum tenure_write_class {
+    /// A client's write. Requires the lease.
+    Client = 0,
+    /// A write that a replica applies from its primary. Admitted unless this node holds the lease,
+    /// in which case it is rejected as superseded.
+    Replication = 1,
+    /// Data loaded before the node starts serving. Admitted like replication.
+    Bootstrap = 2,
+    /// A background write that can wait. Requires the lease, but its rejections are not counted.
+    Deferrable = 3,
+}
+
+/// Phase of a gate.
+#[repr(i32)]
+pub enum tenure_gate_phase {
+    /// Writes are rejected.
+    Closed = 0,
+    /// Writes are admitted.
+    Open = 1,
+    /// New writes are rejected, and in-flight writes may finish.
+    Draining = 2,
+}
+
+pub(super) fn phase_to_c(phase: GatePhase) -> tenure_gate_phase {
+    match phase {
+        GatePhase::Closed => tenure_gate_phase::Closed,
+        GatePhase::Open => tenure_gate_phase::Open,
+        GatePhase::Draining => tenure_gate_phase::Draining,
+    }
+}
+
+// These values cross the ABI without conversion.
+const _: () = {
+    assert!(tenure_reason::NeverGranted as i32 == DenialReason::NeverGranted as i32);
+    assert!(tenure_reason::Expired as i32 == DenialReason::Expired as i32);
+    assert!(tenure_reason::Superseded as i32 == DenialReason::Superseded as i32);
+    assert!(tenure_reason::Draining as i32 == DenialReason::Draining as i32);
+    assert!(tenure_reason::Clock as i32 == DenialReason::Clock as i32);
+    assert!(tenure_reason::Poisoned as i32 == DenialReason::Poisoned as i32);
+    assert!(tenure_reason::Forked as i32 == DenialReason::Forked as i32);
+    assert!(tenure_reason::Closed as i32 == DenialReason::Closed as i32);
+    assert!(tenure_reason::Suspended as i32 == DenialReason::Suspended as i32);
+    assert!(tenure_reason::Restored as i32 == DenialReason::Restored as i32);
+    assert!(tenure_reason::WatchdogExpired as i32 == DenialReason::HostSilent as i32);
+    assert!(tenure_reason::Away as i32 == RouteDenial::Away.code());
+    assert!(tenure_reason::Frozen as i32 == RouteDenial::Frozen.code());
+    assert!(tenure_reason::UnknownShard as i32 == RouteDenial::Unknown.code());
+    assert!(tenure_write_class::Client as i32 == WriteClass::Client as i32);
+    assert!(tenure_write_class::Replication as i32 == WriteClass::Replication as i32);
+    assert!(tenure_write_class::Bootstrap as i32 == WriteClass::Bootstrap as i32);
+    assert!(tenure_write_class::Deferrable as i32 == WriteClass::Deferrable as i32);
+};

@@ -1,0 +1,542 @@
+//! Schedule definitions, and their conversion from C.
+
+use std::collections::BTreeMap;
+
+use super::args::{array, options, out_of_range, text};
+use super::base::{tenure_bytes, tenure_pair};
+use crate::base::{Error, Result};
+use crate::node::orchestrator::{
+    FoldPolicy, GapPolicy, MisfirePolicy, OverlapPolicy, PlacementPolicy, RetryPolicy, RunScope,
+    Schedule, Task, TaskDependency, Throttle, ThrottleWindow, TimeWindow, WindowClosePolicy,
+};
+
+/// The targets for which each tick runs.
+#[repr(i32)]
+pub enum tenure_run_scope {
+    /// One run, on one node.
+    Singleton = 1,
+    /// One run on every node that has the required handlers and labels.
+    EachNode = 2,
+    /// One run for each target that the topology callback reports, on one of its nodes.
+    EachTarget = 3,
+}
+
+/// Handling of a tick whose local time does not exist because of daylight saving.
+#[repr(i32)]
+pub enum tenure_gap_policy {
+    /// As in cron: skip if the hour field starts with `*`, otherwise shift.
+    Auto = 0,
+    /// Run at the first instant after the gap.
+    Shift = 1,
+    /// Skip the tick.
+    Skip = 2,
+}
+
+/// Handling of a tick whose local time occurs twice because of daylight saving.
+#[repr(i32)]
+pub enum tenure_fold_policy {
+    /// As in cron: both if the hour field starts with `*`, otherwise the first.
+    Auto = 0,
+    /// Run at the first occurrence.
+    First = 1,
+    /// Run at the second occurrence.
+    Last = 2,
+    /// Run at both occurrences.
+    Both = 3,
+}
+
+/// Handling of ticks that could not start in time.
+#[repr(i32)]
+pub enum tenure_misfire_policy {
+    /// Run the latest tick.
+    RunOnce = 0,
+    /// Run none.
+    Skip = 1,
+    /// Run up to `misfire_limit` of the latest ticks.
+    RunAll = 2,
+}
+
+/// Handling of a tick that is due while a run of the same target is active.
+#[repr(i32)]
+pub enum tenure_overlap_policy {
+    /// Skip the tick.
+    Skip = 0,
+    /// Queue up to `overlap_limit` ticks.
+    Buffer = 1,
+    /// Cancel the active run, and start once it has stopped.
+    CancelOther = 2,
+    /// Allow up to `overlap_limit` concurrent runs.
+    Allow = 3,
+}
+
+/// Handling of a run whose window closes.
+#[repr(i32)]
+pub enum tenure_window_close_policy {
+    /// Cancel the run.
+    Cancel = 0,
+    /// Let the run finish.
+    Finish = 1,
+    /// Signal the run to save a checkpoint and stop. It resumes in the next window.
+    Checkpoint = 2,
+}
+
+/// Choice among the eligible workers.
+#[repr(i32)]
+pub enum tenure_placement_policy {
+    /// Rendezvous hashing, which keeps runs on the same worker.
+    Rendezvous = 0,
+    /// The worker with the fewest runs.
+    LeastLoaded = 1,
+}
+
+/// A daily time range in the schedule's zone. It wraps past midnight if `to_min < from_min`, and
+/// lasts 24 hours if they are equal.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_time_window {
+    /// Opening minute of the day, 0 to 1439.
+    pub from_min: u16,
+    /// Closing minute of the day, 0 to 1439.
+    pub to_min: u16,
+    /// Days on which it opens: bit 0 is Sunday, and 0x7f is every day.
+    pub days: u8,
+}
+
+/// A throttle that applies during a time window.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_throttle_window {
+    /// When the throttle applies.
+    pub window: tenure_time_window,
+    /// Duty cycle per mille, 1 to 1000.
+    pub intensity: u32,
+    /// Maximum byte rate; 0 for no limit.
+    pub bytes_per_s: u64,
+}
+
+/// Units of a budget that a run acquires when it starts.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_budget {
+    /// Budget name.
+    pub name: tenure_bytes,
+    /// Number of units, at least 1.
+    pub units: u32,
+}
+
+/// Dependency on another task of the same schedule.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_task_dependency {
+    /// Name of the upstream task.
+    pub task: tenure_bytes,
+    /// If true, the upstream task only has to finish. Otherwise it must succeed.
+    pub allow_failure: bool,
+}
+
+/// One step of a run.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_task_spec {
+    /// Size of this struct in bytes.
+    pub struct_size: u32,
+    /// Minimum worker version.
+    pub min_version: u32,
+    /// Kind, which selects the handler.
+    pub kind: tenure_bytes,
+    /// Name within the schedule; empty to use `kind`.
+    pub name: tenure_bytes,
+    /// Handler parameters, at most 16 KiB; empty to use the schedule's.
+    pub params: tenure_bytes,
+    /// Tasks that must finish first.
+    pub after: *const tenure_task_dependency,
+    /// Number of dependencies.
+    pub after_count: usize,
+    /// Retry only failures whose message has one of these prefixes; none to retry all.
+    pub retry_on: *const tenure_bytes,
+    /// Number of prefixes.
+    pub retry_on_count: usize,
+    /// Time limit per try; 0 for no limit.
+    pub max_runtime_ms: u64,
+    /// Maximum number of retries within an attempt.
+    pub retry_max: u32,
+    /// Backoff before the first retry, doubled for each further one. Default: 1000.
+    pub retry_base_ms: u32,
+    /// Maximum backoff. Default: 60000.
+    pub retry_cap_ms: u32,
+    /// Randomly shortens each backoff by up to this percentage. Default: 20.
+    pub retry_jitter_percent: u32,
+    /// Whether the task is idempotent.
+    pub idempotent: bool,
+}
+
+/// A schedule definition. Without `cron` and `every_ms`, it runs only on request.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_schedule {
+    /// Size of this struct in bytes.
+    pub struct_size: u32,
+    /// A #tenure_run_scope. Required.
+    pub scope: i32,
+    /// Schedule ID: 1 to 128 printable ASCII characters without spaces.
+    pub id: tenure_bytes,
+    /// Tasks of a run.
+    pub tasks: *const tenure_task_spec,
+    /// Number of tasks, 1 to 64.
+    pub task_count: usize,
+    /// Cron expression with 5 fields, 6 with seconds first, or an alias such as `@daily`.
+    pub cron: tenure_bytes,
+    /// Fixed interval between ticks; 0 for none.
+    pub every_ms: u64,
+    /// Origin of the fixed intervals, in Unix ms.
+    pub anchor_ms: i64,
+    /// IANA time zone of `cron` and all windows; empty for UTC.
+    pub zone: tenure_bytes,
+    /// Handler parameters, at most 16 KiB.
+    pub params: tenure_bytes,
+    /// Windows in which runs may start; none for any time.
+    pub windows: *const tenure_time_window,
+    /// Number of windows, at most 64.
+    pub window_count: usize,
+    /// Windows in which no run starts.
+    pub blackouts: *const tenure_time_window,
+    /// Number of blackouts, at most 64.
+    pub blackout_count: usize,
+    /// Budgets that a run needs.
+    pub budgets: *const tenure_budget,
+    /// Number of budgets, at most 16.
+    pub budget_count: usize,
+    /// Labels that a worker must have.
+    pub required_labels: *const tenure_pair,
+    /// Number of required labels.
+    pub required_label_count: usize,
+    /// Host-defined metadata.
+    pub attributes: *const tenure_pair,
+    /// Number of attributes.
+    pub attribute_count: usize,
+    /// Time-of-day throttles. The first match overrides `intensity` and `bytes_per_s`.
+    pub throttle_windows: *const tenure_throttle_window,
+    /// Number of time-of-day throttles, at most 64.
+    pub throttle_window_count: usize,
+    /// Maximum byte rate of a run; 0 for no limit.
+    pub bytes_per_s: u64,
+    /// Delay after which a tick counts as missed. 0 means none, or 60 s if misfires are skipped.
+    pub start_deadline_ms: u64,
+    /// Maximum start jitter.
+    pub jitter_ms: u64,
+    /// Time limit per attempt; 0 for no limit.
+    pub max_runtime_ms: u64,
+    /// Duty cycle of a run per mille, 1 to 1000. Default: 1000.
+    pub intensity: u32,
+    /// Maximum number of nodes or targets running concurrently: 0 for no limit, or -1 for 1 node or
+    /// any number of targets. Not for singletons. Default: -1.
+    pub max_parallel: i32,
+    /// For each-node scope: maximum percentage of nodes running concurrently; 0 for no limit.
+    pub max_parallel_percent: u32,
+    /// For each-node scope: skip the remaining nodes after this many failures; 0 for no limit.
+    pub halt_after_failures: u32,
+    /// Maximum number of concurrent tasks per run; 0 for no limit. Default: 1.
+    pub max_parallel_tasks: u32,
+    /// A #tenure_gap_policy.
+    pub gap: i32,
+    /// A #tenure_fold_policy.
+    pub fold: i32,
+    /// A #tenure_window_close_policy.
+    pub on_window_close: i32,
+    /// A #tenure_placement_policy.
+    pub placement: i32,
+    /// A #tenure_misfire_policy.
+    pub misfire: i32,
+    /// 1 to 10000 if the misfire policy uses it, otherwise 0.
+    pub misfire_limit: u32,
+    /// A #tenure_overlap_policy.
+    pub overlap: i32,
+    /// 1 to 100 if the overlap policy uses it, otherwise 0.
+    pub overlap_limit: u32,
+    /// Run lease TTL, 100 to 3600000. Default: 15000.
+    pub lease_ms: u32,
+    /// Time for a cancelled handler to stop before its run is marked stuck. Default: 30000.
+    pub grace_ms: u32,
+    /// Restarts after the run's lease expires, or -1 for 3 if all tasks are idempotent and
+    /// otherwise 0. Default: -1.
+    pub lost_retries: i32,
+    /// Minimum worker version.
+    pub min_version: u32,
+    /// Higher priorities start first. A waiting run gains one level per second.
+    pub priority: u8,
+    /// Whether a failed task stops the whole run.
+    pub halt_on_failure: bool,
+    /// Whether ticks start runs. Default: true.
+    pub enabled: bool,
+}
+
+/// Longest string that is read, in bytes. The core enforces tighter limits.
+const STRING_MAX: usize = 1 << 20;
+
+/// # Safety
+/// As [`text`].
+pub(super) unsafe fn string_from_c(given: tenure_bytes, name: &str) -> Result<String> {
+    // SAFETY: guaranteed by the caller.
+    unsafe { text(given, name, STRING_MAX) }.map(str::to_owned)
+}
+
+/// # Safety
+/// As [`array`], and each element must satisfy [`text`].
+pub(super) unsafe fn strings_from_c(
+    first: *const tenure_bytes,
+    count: usize,
+    name: &str,
+) -> Result<Vec<String>> {
+    // SAFETY: guaranteed by the caller.
+    unsafe { array(first, count, name)?.iter().map(|item| string_from_c(*item, name)).collect() }
+}
+
+/// # Safety
+/// As [`array`], and each pair must satisfy [`text`].
+pub(super) unsafe fn map_from_c(
+    first: *const tenure_pair,
+    count: usize,
+    name: &str,
+) -> Result<BTreeMap<String, String>> {
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        unique(
+            name,
+            array(first, count, name)?.iter().map(|pair| {
+                Ok((string_from_c(pair.name, name)?, string_from_c(pair.value, name)?))
+            }),
+        )
+    }
+}
+
+fn unique<V>(
+    name: &str,
+    entries: impl Iterator<Item = Result<(String, V)>>,
+) -> Result<BTreeMap<String, V>> {
+    let mut map = BTreeMap::new();
+    for entry in entries {
+        let (key, value) = entry?;
+        if map.insert(key.clone(), value).is_some() {
+            return Err(Error::invalid(name, format_args!("duplicate name {key:?}")));
+        }
+    }
+    Ok(map)
+}
+
+/// Returns the value that is paired with the enumerator `given`.
+fn choose<T, const N: usize>(name: &str, given: i32, choices: [(i32, T); N]) -> Result<T> {
+    let found = choices.into_iter().find(|(code, _)| *code == given);
+    found.map(|(_, value)| value).ok_or_else(|| out_of_range(name, given.into()))
+}
+
+/// Converts a count for which -1 selects the default.
+fn optional_count(name: &str, given: i32) -> Result<Option<u32>> {
+    (given != -1)
+        .then(|| u32::try_from(given).map_err(|_| out_of_range(name, given.into())))
+        .transpose()
+}
+
+fn window_from_c(window: &tenure_time_window) -> TimeWindow {
+    TimeWindow { from_min: window.from_min, to_min: window.to_min, days: window.days }
+}
+
+fn scope_from_c(s: &tenure_schedule) -> Result<RunScope> {
+    let parallel = optional_count("max_parallel", s.max_parallel)?;
+    let each_node = RunScope::EachNode {
+        max_parallel: parallel.unwrap_or(1),
+        max_parallel_percent: s.max_parallel_percent,
+        halt_after_failures: s.halt_after_failures,
+    };
+    let scope = choose(
+        "scope",
+        s.scope,
+        [
+            (tenure_run_scope::Singleton as i32, RunScope::Singleton),
+            (tenure_run_scope::EachNode as i32, each_node),
+            (
+                tenure_run_scope::EachTarget as i32,
+                RunScope::EachShard { max_parallel: parallel.unwrap_or(0) },
+            ),
+        ],
+    )?;
+    reject_unused(
+        "the scope",
+        &[
+            ("max_parallel", scope == RunScope::Singleton && parallel.is_some()),
+            ("max_parallel_percent", scope != each_node && s.max_parallel_percent != 0),
+            ("halt_after_failures", scope != each_node && s.halt_after_failures != 0),
+        ],
+    )?;
+    Ok(scope)
+}
+
+/// Fails for the first field that is set although `context` does not use it.
+pub(super) fn reject_unused(context: &str, fields: &[(&str, bool)]) -> Result<()> {
+    match fields.iter().find(|(_, is_unused)| *is_unused) {
+        Some((name, _)) => Err(Error::invalid(name, format_args!("does not apply to {context}"))),
+        None => Ok(()),
+    }
+}
+
+/// # Safety
+/// Everything that `t` points to must be readable.
+unsafe fn task_from_c(t: &tenure_task_spec) -> Result<Task> {
+    // The size is also the array's stride, so no other version can be read.
+    if t.struct_size as usize != size_of::<tenure_task_spec>() {
+        return Err(Error::invalid("tasks", "wrong struct_size; use TENURE_TASK_SPEC_INIT"));
+    }
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        let dependency = |d: &tenure_task_dependency| {
+            Ok(TaskDependency { task: string_from_c(d.task, "after")?, done: d.allow_failure })
+        };
+        Ok(Task {
+            name: string_from_c(t.name, "task name")?,
+            kind: string_from_c(t.kind, "task kind")?,
+            after: array(t.after, t.after_count, "after")?
+                .iter()
+                .map(dependency)
+                .collect::<Result<_>>()?,
+            retry: RetryPolicy {
+                max: t.retry_max,
+                base_ms: t.retry_base_ms,
+                cap_ms: t.retry_cap_ms,
+                jitter_percent: t.retry_jitter_percent,
+            },
+            retry_on: strings_from_c(t.retry_on, t.retry_on_count, "retry_on")?,
+            max_runtime_ms: t.max_runtime_ms,
+            idempotent: t.idempotent,
+            min_version: t.min_version,
+            params: string_from_c(t.params, "task params")?,
+        })
+    }
+}
+
+/// Converts the policies, and leaves all other fields at their defaults.
+fn policies_from_c(s: &tenure_schedule) -> Result<Schedule> {
+    let misfire = choose(
+        "misfire",
+        s.misfire,
+        [
+            (tenure_misfire_policy::RunOnce as i32, MisfirePolicy::RunOnce),
+            (tenure_misfire_policy::Skip as i32, MisfirePolicy::Skip),
+            (tenure_misfire_policy::RunAll as i32, MisfirePolicy::RunAll(s.misfire_limit)),
+        ],
+    )?;
+    let overlap = choose(
+        "overlap",
+        s.overlap,
+        [
+            (tenure_overlap_policy::Skip as i32, OverlapPolicy::Skip),
+            (tenure_overlap_policy::Buffer as i32, OverlapPolicy::Buffer(s.overlap_limit)),
+            (tenure_overlap_policy::CancelOther as i32, OverlapPolicy::CancelOther),
+            (tenure_overlap_policy::Allow as i32, OverlapPolicy::Allow(s.overlap_limit)),
+        ],
+    )?;
+    let limits_overlap = matches!(overlap, OverlapPolicy::Buffer(_) | OverlapPolicy::Allow(_));
+    reject_unused(
+        "the policy",
+        &[
+            ("misfire_limit", s.misfire_limit != 0 && !matches!(misfire, MisfirePolicy::RunAll(_))),
+            ("overlap_limit", s.overlap_limit != 0 && !limits_overlap),
+        ],
+    )?;
+    Ok(Schedule {
+        misfire,
+        overlap,
+        scope: Some(scope_from_c(s)?),
+        gap: choose(
+            "gap",
+            s.gap,
+            [
+                (tenure_gap_policy::Auto as i32, GapPolicy::Auto),
+                (tenure_gap_policy::Shift as i32, GapPolicy::Shift),
+                (tenure_gap_policy::Skip as i32, GapPolicy::Skip),
+            ],
+        )?,
+        fold: choose(
+            "fold",
+            s.fold,
+            [
+                (tenure_fold_policy::Auto as i32, FoldPolicy::Auto),
+                (tenure_fold_policy::First as i32, FoldPolicy::First),
+                (tenure_fold_policy::Last as i32, FoldPolicy::Last),
+                (tenure_fold_policy::Both as i32, FoldPolicy::Both),
+            ],
+        )?,
+        on_close: choose(
+            "on_window_close",
+            s.on_window_close,
+            [
+                (tenure_window_close_policy::Cancel as i32, WindowClosePolicy::Cancel),
+                (tenure_window_close_policy::Finish as i32, WindowClosePolicy::Finish),
+                (tenure_window_close_policy::Checkpoint as i32, WindowClosePolicy::Checkpoint),
+            ],
+        )?,
+        placement: choose(
+            "placement",
+            s.placement,
+            [
+                (tenure_placement_policy::Rendezvous as i32, PlacementPolicy::Rendezvous),
+                (tenure_placement_policy::LeastLoaded as i32, PlacementPolicy::LeastLoaded),
+            ],
+        )?,
+        ..Schedule::default()
+    })
+}
+
+/// # Safety
+/// As [`options`].
+pub(super) unsafe fn schedule_from_c(given: *const tenure_schedule) -> Result<Schedule> {
+    let throttle = |t: &tenure_throttle_window| ThrottleWindow {
+        window: window_from_c(&t.window),
+        throttle: Throttle { intensity: t.intensity, bytes_per_s: t.bytes_per_s },
+    };
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        let s = options(given, "schedule")?.ok_or_else(|| Error::invalid("schedule", "is NULL"))?;
+        let zone = string_from_c(s.zone, "zone")?;
+        let tasks = array(s.tasks, s.task_count, "tasks")?.iter().map(|task| task_from_c(task));
+        let budget = |b: &tenure_budget| Ok((string_from_c(b.name, "budgets")?, b.units));
+        Ok(Schedule {
+            id: string_from_c(s.id, "id")?,
+            cron: string_from_c(s.cron, "cron")?,
+            every_ms: s.every_ms,
+            anchor_ms: s.anchor_ms,
+            zone: if zone.is_empty() { Schedule::default().zone } else { zone },
+            tasks: tasks.collect::<Result<_>>()?,
+            width: s.max_parallel_tasks,
+            halt_on_failure: s.halt_on_failure,
+            windows: array(s.windows, s.window_count, "windows")?
+                .iter()
+                .map(window_from_c)
+                .collect(),
+            blackouts: array(s.blackouts, s.blackout_count, "blackouts")?
+                .iter()
+                .map(window_from_c)
+                .collect(),
+            start_deadline_ms: s.start_deadline_ms,
+            jitter_ms: s.jitter_ms,
+            budgets: unique(
+                "budgets",
+                array(s.budgets, s.budget_count, "budgets")?.iter().map(budget),
+            )?,
+            priority: s.priority,
+            lease_ms: s.lease_ms,
+            grace_ms: s.grace_ms,
+            max_runtime_ms: s.max_runtime_ms,
+            lost_retries: optional_count("lost_retries", s.lost_retries)?,
+            requires: map_from_c(s.required_labels, s.required_label_count, "required_labels")?,
+            min_version: s.min_version,
+            throttle: Throttle { intensity: s.intensity, bytes_per_s: s.bytes_per_s },
+            throttle_at: array(s.throttle_windows, s.throttle_window_count, "throttle_windows")?
+                .iter()
+                .map(throttle)
+                .collect(),
+            enabled: s.enabled,
+            params: string_from_c(s.params, "params")?,
+            attributes: map_from_c(s.attributes, s.attribute_count, "attributes")?,
+            ..policies_from_c(&s)?
+        })
+    }
+}

@@ -1,0 +1,223 @@
+//! Commands that change the routing table.
+
+use std::ffi::c_char;
+
+use super::args::{OutParameter, options, out_of_range};
+use super::base::{tenure_bytes, tenure_error};
+use super::guard::guard_blocking;
+use super::owned::{TextOut, json};
+use super::schedule::{reject_unused, string_from_c, strings_from_c};
+use super::shards::{ShardsObject, tenure_shards};
+use crate::base::{Error, Result};
+use crate::node::shards::{GroupOrder, RouteOrder, ShardCommand};
+
+/// Action of a command. Each action lists the fields of #tenure_shard_command that it uses. Other
+/// fields must keep their defaults.
+#[repr(i32)]
+pub enum tenure_shard_action {
+    /// Sets the number of shards, once: count.
+    Define = 1,
+    /// Creates a group: group, nodes (its replicas), count (its size), min_in_sync, durable,
+    /// shards.
+    CreateGroup = 2,
+    /// Deletes an empty group: group.
+    Dissolve = 3,
+    /// Migrates shards to a group: shards, group, pause_ms.
+    Migrate = 4,
+    /// Adds, removes or replaces a replica: group, node (to add), replaces (to remove).
+    ChangeReplica = 5,
+    /// Switches the primary over: group, node.
+    SetPrimary = 6,
+    /// Moves the primaries off a node: node.
+    Evacuate = 7,
+    /// Undoes an evacuation: node.
+    Restore = 8,
+    /// Moves all replicas off nodes and removes them: nodes.
+    Decommission = 9,
+    /// Aborts a migration: migration.
+    Abort = 10,
+    /// Promotes a replica that may lack acknowledged writes: group, node.
+    AcceptLoss = 11,
+    /// Enables the rebalancer.
+    BalanceOn = 12,
+    /// Disables the rebalancer.
+    BalanceOff = 13,
+    /// Runs one rebalancing round. Takes no revision.
+    BalanceNow = 14,
+    /// Corrects the routing table after cluster recovery: shards, group.
+    Assign = 15,
+    /// Confirms the routing table after cluster recovery. Until then, actions other than assign
+    /// fail with #TENURE_ERR_UNSAFE.
+    Confirm = 16,
+}
+
+/// A command that changes the routing table.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_shard_command {
+    /// Size of this struct in bytes.
+    pub struct_size: u32,
+    /// A #tenure_shard_action.
+    pub action: i32,
+    /// Group name.
+    pub group: tenure_bytes,
+    /// Node ID.
+    pub node: tenure_bytes,
+    /// Node ID of the replica to remove.
+    pub replaces: tenure_bytes,
+    /// Node IDs.
+    pub nodes: *const tenure_bytes,
+    /// Number of elements in `nodes`.
+    pub node_count: usize,
+    /// Shard ranges, such as `0-100,200`.
+    pub shards: tenure_bytes,
+    /// Migration ID.
+    pub migration: u64,
+    /// Revision of the routing table on which the command is based, or UINT64_MAX for any. Default:
+    /// UINT64_MAX.
+    pub revision: u64,
+    /// Number of shards, or the group size; 0 for the default size.
+    pub count: u32,
+    /// Minimum number of in-sync replicas; 0 for the default.
+    pub min_in_sync: u32,
+    /// Maximum write pause of the cutover; 0 for the default.
+    pub pause_ms: u32,
+    /// Whether the group's replicas keep their data across restarts. Default: true.
+    pub durable: bool,
+}
+
+/// Executes a command.
+///
+/// @param shards Shards handle.
+/// @param command The command.
+/// @param out_id Receives the ID of the migration that started, or 0. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_UNSAFE if data or availability would be lost; #TENURE_ERR_BUSY if the
+///   migration `err->token` conflicts; #TENURE_ERR_CONFLICT if an affected row changed after
+///   `revision`; #TENURE_ERR_MISUSE; #TENURE_ERR_REFUSED. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_execute(
+    shards: tenure_shards,
+    command: *const tenure_shard_command,
+    out_id: *mut u64,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_blocking(shards.id, err, |s: ShardsObject| {
+        let out = OutParameter::optional(out_id, "out_id")?;
+        // SAFETY: guaranteed by the caller.
+        let command = unsafe { command_from_c(command)? };
+        let id = s.0.execute(command.ok_or_else(|| Error::invalid("command", "is NULL"))?)?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.set(id) };
+        Ok(())
+    })
+}
+
+/// Dry-runs a command. Reports, as a JSON object, why it would be rejected and which commands the
+/// rebalancer would issue afterwards.
+///
+/// @param shards Shards handle.
+/// @param command The command, or NULL for the rebalancer's current plan.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK, even if the command would be rejected; or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_plan(
+    shards: tenure_shards,
+    command: *const tenure_shard_command,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_blocking(shards.id, err, |s: ShardsObject| {
+        let out = TextOut::new(out_text, out_len)?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.put(&json(&s.0.plan(command_from_c(command)?)?.to_json())?) }
+    })
+}
+
+/// # Safety
+/// As [`options`].
+unsafe fn command_from_c(given: *const tenure_shard_command) -> Result<Option<ShardCommand>> {
+    use tenure_shard_action as Action;
+    // SAFETY: guaranteed by the caller.
+    let Some(c) = (unsafe { options(given, "command")? }) else { return Ok(None) };
+    // SAFETY: guaranteed by the caller.
+    let (group, node, replaces, ranges, nodes) = unsafe {
+        (
+            string_from_c(c.group, "group")?,
+            string_from_c(c.node, "node")?,
+            string_from_c(c.replaces, "replaces")?,
+            string_from_c(c.shards, "shards")?,
+            strings_from_c(c.nodes, c.node_count, "nodes")?,
+        )
+    };
+    let revision = (c.revision != u64::MAX).then_some(c.revision);
+    let is_set = [
+        ("group", !group.is_empty()),
+        ("node", !node.is_empty()),
+        ("replaces", !replaces.is_empty()),
+        ("shards", !ranges.is_empty()),
+        ("nodes", !nodes.is_empty()),
+        ("migration", c.migration != 0),
+        ("count", c.count != 0),
+        ("min_in_sync", c.min_in_sync != 0),
+        ("pause_ms", c.pause_ms != 0),
+        ("durable", !c.durable),
+    ];
+    let reject_others = |used: &[&str]| {
+        reject_unused(
+            "the action",
+            &is_set.map(|(name, is_set)| (name, is_set && !used.contains(&name))),
+        )
+    };
+    let parse = || crate::node::shards::parse_runs(&ranges);
+    let is = |action: Action| c.action == action as i32;
+    let (used, change): (&[&str], _) = match c.action {
+        _ if is(Action::Define) => (&["count"], RouteOrder::Define(c.count)),
+        _ if is(Action::CreateGroup) => {
+            let runs = if ranges.is_empty() { Vec::new() } else { parse()? };
+            let group = GroupOrder {
+                name: group,
+                members: nodes,
+                size: c.count,
+                min_in_sync: c.min_in_sync,
+                durable: c.durable,
+                runs,
+            };
+            (
+                &["group", "nodes", "count", "min_in_sync", "durable", "shards"],
+                RouteOrder::Group(group),
+            )
+        }
+        _ if is(Action::Dissolve) => (&["group"], RouteOrder::Dissolve(group)),
+        _ if is(Action::Migrate) => (
+            &["shards", "group", "pause_ms"],
+            RouteOrder::Move { runs: parse()?, to: group, budget_ms: c.pause_ms },
+        ),
+        _ if is(Action::ChangeReplica) => {
+            (&["group", "node", "replaces"], RouteOrder::Member { group, node, replaces })
+        }
+        _ if is(Action::SetPrimary) => (&["group", "node"], RouteOrder::Lead { group, node }),
+        _ if is(Action::Evacuate) => (&["node"], RouteOrder::Drain(node)),
+        _ if is(Action::Restore) => (&["node"], RouteOrder::Undrain(node)),
+        _ if is(Action::Decommission) => (&["nodes"], RouteOrder::Leave(nodes)),
+        _ if is(Action::Abort) => (&["migration"], RouteOrder::Abort(c.migration)),
+        _ if is(Action::AcceptLoss) => (&["group", "node"], RouteOrder::AcceptLoss { group, node }),
+        _ if is(Action::BalanceOn) => (&[], RouteOrder::Balance(true)),
+        _ if is(Action::BalanceOff) => (&[], RouteOrder::Balance(false)),
+        _ if is(Action::Assign) => {
+            (&["shards", "group"], RouteOrder::Assign { runs: parse()?, to: group })
+        }
+        _ if is(Action::Confirm) => (&[], RouteOrder::Confirm),
+        _ if is(Action::BalanceNow) => {
+            reject_unused("the action", &[("revision", revision.is_some())])?;
+            return reject_others(&[]).map(|()| Some(ShardCommand::Rebalance));
+        }
+        other => return Err(out_of_range("action", other.into())),
+    };
+    reject_others(used).map(|()| Some(ShardCommand::Change { change, revision }))
+}
